@@ -18,7 +18,7 @@ def anchor_of(context: ScenarioContext, event: StepEvent) -> PartitionId | None:
     node = context.cluster.machines[event.node].node
     partitions = node.replicas.leader_partitions() if node is not None else ()
     states = [partition.state for partition in partitions if partition.raft_group.id == event.replica_set_id]
-    prepared = [share for state in states if state is not None for share in state.open.locks.prepared.values()]
+    prepared = [branch for state in states if state is not None for branch in state.open.locks.prepared.values()]
     return prepared[-1].anchor if prepared else None
 
 

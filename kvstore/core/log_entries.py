@@ -2,8 +2,8 @@
 
 The entries of a group that carries many partitions have this payload, which needs format level 2:
 
-    GroupEntry      := mark, [first_stamp, next_stamp, closed_timestamp, [Share ...], [change ...]]
-    Share           := [partition, first_stamp, [batch bytes ...], joint, [[partition, count] ...]]
+    GroupEntry      := mark, [first_stamp, next_stamp, closed_timestamp, [Subentry ...], [change ...]]
+    Subentry        := [partition, first_stamp, [batch bytes ...], joint, [[partition, count] ...]]
     OpenPartitions  := [0, first, count, settings]
     DropPartitions  := [1, first, count]
     SealPartition   := [2, partition, hand_over]
@@ -74,18 +74,18 @@ Run = tuple[PartitionId, int]
 """A partition, and how many adjacent commands of a batch belong to it."""
 
 
-class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Batches of one partition, with consecutive stamps."""
+class Subentry(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A part of a log entry: batches of one partition, with consecutive stamps."""
 
     partition: PartitionId
     first_stamp: int
     batches: list[bytes]
     joint: int = 0
-    """Adjacent shares with the same number, which is not 0, are one transaction: all of them are written or none. Each
-    has one `PrepareRequest`.
+    """Adjacent subentries with the same number, which is not 0, are one transaction: all of them are written or none.
+    Each has one `PrepareRequest`.
     """
     runs: tuple[Run, ...] = ()
-    """If set, the only batch spans these partitions. The share then means the same as one share for each run."""
+    """If set, the only batch spans these partitions. The subentry then means the same as one subentry for each run."""
 
     @property
     def partitions(self) -> list[PartitionId]:
@@ -171,13 +171,13 @@ PartitionChange = (
 
 
 class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The content of one log entry. It has shares or changes, never both."""
+    """The content of one log entry. It has subentries or changes, never both."""
 
     first_stamp: int
     next_stamp: int
     """The stamp after those of all batches. So a replica that skips some of them gets the same time."""
     closed_timestamp: int
-    shares: list[Share]
+    subentries: list[Subentry]
     changes: list[PartitionChange] = []
 
 
@@ -221,68 +221,77 @@ def parts_of(batch: WriteBatch, runs: Iterable[Run]) -> Iterator[tuple[Partition
         start += count
 
 
-def _logged_shares(payload: bytes, group: RaftGroupId) -> tuple[int, list[Share]]:
+def _logged_subentries(payload: bytes, group: RaftGroupId) -> tuple[int, list[Subentry]]:
     if is_group_entry(payload):
         entry = decode_entry(payload)
-        return entry.first_stamp, entry.shares
+        return entry.first_stamp, entry.subentries
     if payload.startswith(CONFIGURATION_MARK):
         return 0, []
     single = decode_payload(payload)
-    return single.first_stamp, [Share(PartitionId(group), single.first_stamp, single.batches)] if single.batches else []
+    return single.first_stamp, [
+        Subentry(PartitionId(group), single.first_stamp, single.batches)
+    ] if single.batches else []
 
 
-def shares_of(payload: bytes, group: RaftGroupId, is_wanted: Callable[[PartitionId], bool]) -> tuple[int, list[Share]]:
-    """Return the first stamp of an entry in the log of either kind of group, and the shares of the wanted partitions.
+def subentries_of(
+    payload: bytes, group: RaftGroupId, is_wanted: Callable[[PartitionId], bool]
+) -> tuple[int, list[Subentry]]:
+    """Return the first stamp of an entry in the log of either kind of group, and the subentries of the wanted
+    partitions.
 
     None of these spans partitions. Raises VersionSkew.
     """
-    first_stamp, logged = _logged_shares(payload, group)
-    shares: list[Share] = []
-    for share in logged:
-        if not share.runs and is_wanted(share.partition):
-            shares.append(share)
+    first_stamp, logged = _logged_subentries(payload, group)
+    subentries: list[Subentry] = []
+    for subentry in logged:
+        if not subentry.runs and is_wanted(subentry.partition):
+            subentries.append(subentry)
 
         # A spanning batch is divided into its runs. It is decoded only if one of them is wanted.
         start = 0
         batch = None
-        for partition, count in share.runs:
+        for partition, count in subentry.runs:
             if is_wanted(partition):
-                batch = batch or decode_batch(share.batches[0])
-                shares.append(Share(partition, share.first_stamp + start, [encode(batch.part(start, start + count))]))
+                batch = batch or decode_batch(subentry.batches[0])
+                subentries.append(
+                    Subentry(partition, subentry.first_stamp + start, [encode(batch.part(start, start + count))])
+                )
             start += count
-    return first_stamp, shares
+    return first_stamp, subentries
 
 
-class SplitEntry:
-    """An entry for readers of many of its partitions. `shares_of` would examine all runs for each of them."""
+class EntryByPartition:
+    """An entry for readers of many of its partitions. `subentries_of` would examine all runs for each of them."""
 
     def __init__(self, payload: bytes, group: RaftGroupId) -> None:
         """Raises VersionSkew."""
-        self.first_stamp, self._logged = _logged_shares(payload, group)
+        self.first_stamp, self._logged = _logged_subentries(payload, group)
 
     @cached_property
     def partitions(self) -> Collection[PartitionId]:
-        return {partition for share in self._logged for partition in share.partitions}
+        return {partition for subentry in self._logged for partition in subentry.partitions}
 
     @cached_property
-    def _parts(self) -> dict[PartitionId, list[tuple[Share, WriteBatch | None, int, int]]]:
+    def _parts(self) -> dict[PartitionId, list[tuple[Subentry, WriteBatch | None, int, int]]]:
         """Decoded only if a reader wants the writes of some partition."""
         parts = defaultdict(list)
-        for share in self._logged:
+        for subentry in self._logged:
             start = 0
-            batch = decode_batch(share.batches[0]) if share.runs else None
-            for partition, count in share.runs or [(share.partition, 0)]:
-                parts[partition].append((share, batch, start, start + count))
+            batch = decode_batch(subentry.batches[0]) if subentry.runs else None
+            for partition, count in subentry.runs or [(subentry.partition, 0)]:
+                parts[partition].append((subentry, batch, start, start + count))
                 start += count
         return parts
 
-    def shares_of(self, partition: PartitionId) -> list[Share]:
+    def subentries_of(self, partition: PartitionId) -> list[Subentry]:
         return [
-            share if batch is None else Share(partition, share.first_stamp + start, [encode(batch.part(start, end))])
-            for share, batch, start, end in self._parts.get(partition, ())
+            subentry
+            if batch is None
+            else Subentry(partition, subentry.first_stamp + start, [encode(batch.part(start, end))])
+            for subentry, batch, start, end in self._parts.get(partition, ())
         ]
 
 
 def batches_of(payload: bytes) -> Iterable[bytes]:
     """Return all batches of a log entry. Raises VersionSkew."""
-    return [batch for share in _logged_shares(payload, RaftGroupId(0))[1] for batch in share.batches]
+    return [batch for subentry in _logged_subentries(payload, RaftGroupId(0))[1] for batch in subentry.batches]

@@ -12,8 +12,8 @@
     Release           := [7, client, sequence]         from the client, never in a log: releases its locks
     CommitBatch       := [8, [{partition: PrepareRequest ...} ...]]
                                                        from the client, never in a log: many commits; format level 2
-    FingerprintedShare := [10, the fields of a PrepareRequest, fingerprint]   format level 4
-    ExpiringShare     := [11, the fields of a FingerprintedShare, valid_until]   format level 5
+    FingerprintedBranch := [10, the fields of a PrepareRequest, fingerprint]   format level 4
+    ExpiringBranch    := [11, the fields of a FingerprintedBranch, valid_until]   format level 5
     Publication       := [20, [[key, record] ...]]     from a node to a leaderless partition; format level 4
 
 A transaction is one operation: (client, sequence) identifies it in every partition, so that each partition stores its
@@ -90,7 +90,7 @@ class RangeCheck(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
-    """The reads and writes of a transaction in one partition."""
+    """A *branch* of a transaction, as in XA: its reads and writes in one partition."""
 
     client: int
     answered_below: int
@@ -185,17 +185,17 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
             raise InvalidRequest("a transaction writes each key once")
 
 
-class FingerprintedShare(PrepareRequest, frozen=True, tag=10):
-    """A share that is refused if its operation id was used for other content. It has the fingerprint of the whole
+class FingerprintedBranch(PrepareRequest, frozen=True, tag=10):
+    """A branch that is refused if its operation id was used for other content. It has the fingerprint of the whole
     transaction, and so have the decisions and the queries for them.
     """
 
     fingerprint: Fingerprint = 0
 
 
-class ExpiringShare(FingerprintedShare, frozen=True, tag=11):
-    """A share of a transaction that has read a leaderless value with a ttl. No log has that value, so each compares its
-    own stamp with the earliest expiry.
+class ExpiringBranch(FingerprintedBranch, frozen=True, tag=11):
+    """A branch of a transaction that has read a leaderless value with a ttl. No log has that value, so each compares
+    its own stamp with the earliest expiry.
     """
 
     valid_until: Annotated[int, msgspec.Meta(ge=0, le=STAMP_MAX)] = 0
@@ -250,7 +250,7 @@ class CommitRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     client: int
     answered_below: int
     sequence: int
-    shares: list[tuple[PartitionId, bytes]]
+    branches: list[tuple[PartitionId, bytes]]
     """Encoded PrepareRequests by partition; the first is the anchor. They have no `anchor` and `participants`."""
 
 
@@ -261,8 +261,8 @@ class Release(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
     sequence: int
 
 
-Shares = dict[PartitionId, PrepareRequest]
-"""A transaction: the share of each partition. The first one is the anchor."""
+Branches = dict[PartitionId, PrepareRequest]
+"""A transaction: the branch of each partition. The first one is the anchor."""
 
 
 class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
@@ -272,35 +272,35 @@ class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8)
     or nil if this call had no effect on it. The client then sends that transaction alone.
     """
 
-    transactions: list[Shares]
+    transactions: list[Branches]
 
     @property
     def frees_space(self) -> bool:
         """Whether it needs no disk space."""
-        return all(share.frees_space for shares in self.transactions for share in shares.values())
+        return all(branch.frees_space for branches in self.transactions for branch in branches.values())
 
     @property
     def deletes_intents(self) -> bool:
         """As in `PrepareRequest`."""
-        return all(share.deletes_intents for shares in self.transactions for share in shares.values())
+        return all(branch.deletes_intents for branches in self.transactions for branch in branches.values())
 
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
         if not 1 <= len(self.transactions) <= OPERATIONS_MAX or not all(self.transactions):
-            raise InvalidRequest(f"a batch has 1 to {OPERATIONS_MAX} transactions, and each has a share")
+            raise InvalidRequest(f"a batch has 1 to {OPERATIONS_MAX} transactions, and each has a branch")
 
-        for shares in self.transactions:
-            first = next(iter(shares.values()))
+        for branches in self.transactions:
+            first = next(iter(branches.values()))
             operations = 0
             check_operation(first.client, first.sequence)
-            for share in shares.values():
-                if share.client != first.client or share.sequence != first.sequence:
-                    raise InvalidRequest("the shares of a transaction have the same operation id")
-                if share.anchor or share.participants or share.prepared_at:
+            for branch in branches.values():
+                if branch.client != first.client or branch.sequence != first.sequence:
+                    raise InvalidRequest("the branches of a transaction have the same operation id")
+                if branch.anchor or branch.participants or branch.prepared_at:
                     raise InvalidRequest("only nodes may set the coordinator of a transaction")
-                share.check(value_bytes_max)
-                operations += share.operations
-            check_size(max(operations, len(shares)))
+                branch.check(value_bytes_max)
+                operations += branch.operations
+            check_size(max(operations, len(branches)))
 
 
 class Publication(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20):
@@ -316,7 +316,7 @@ class Publication(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20
 
 PLAIN_BATCHES: Final = (PutBatch, CommandBatch)
 """The batches outside transactions, for `isinstance`."""
-TransactionBatch = PrepareRequest | FingerprintedShare | ExpiringShare | Decision | DecisionQuery | DecisionForgotten
+TransactionBatch = PrepareRequest | FingerprintedBranch | ExpiringBranch | Decision | DecisionQuery | DecisionForgotten
 LogBatch = CommandBatch | FingerprintedBatch | PutBatch | TransactionBatch
 """The batches that a log entry in leader mode may hold."""
 AnyBatch = LogBatch | CommitRequest | CommitBatch | Release | Publication | CausalCommits
@@ -372,8 +372,8 @@ def partitions_of_commit(data: bytes) -> list[int]:
     if data[:1] in _SHORT_ARRAYS and data[1:2] in _PLAIN_TAGS:
         return []
     match decode_any(data):
-        case CommitRequest(shares=shares):
-            return [partition for partition, _ in shares]
+        case CommitRequest(branches=branches):
+            return [partition for partition, _ in branches]
         case CommitBatch(transactions=transactions):
             return [partition for transaction in transactions for partition in transaction]
     return []

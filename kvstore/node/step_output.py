@@ -19,7 +19,7 @@ from kvstore.node.requests.messages import Answer
 from kvstore.storage.engine import DiskBatch, Operation
 
 
-class LostBranch(msgspec.Struct, frozen=True):
+class LostSuffix(msgspec.Struct, frozen=True):
     """What is left of a log that the leader has contradicted (`replication/raft/contradiction.py`)."""
 
     replica_set_id: ReplicaSetId
@@ -50,7 +50,7 @@ class StepOutput(msgspec.Struct, eq=False):
     """Replicas that found a damaged row, and its description."""
     lost: list[tuple[PartitionId, DroppedValue]] = []
     """Values that conflicts dropped, for the ledger."""
-    lost_branches: tuple[LostBranch, ...] = ()
+    lost_suffixes: tuple[LostSuffix, ...] = ()
     refusals: list[tuple[int, Answer]] = []
     """Answers to requests that were not admitted."""
     replies_after_fsync: list[tuple[int, Answer]] = []

@@ -1,12 +1,11 @@
 """Coordinator of one transaction over several partitions. Pure: it handles responses and returns the next requests.
 
-A *share* is the part of a transaction in one partition. The *anchor* is the partition whose log decides; the others are
-the *participants*. A *fingerprint* is a hash of a transaction's content, which tells a retry from another transaction
-with the same id.
+The *anchor* is the partition whose log decides; the others are the *participants*. A *fingerprint* is a hash of a
+transaction's content, which tells a retry from another transaction with the same id.
 
     PREPARING ──all prepared──► DECIDING ──the anchor's entry──► NOTIFYING ──all notified──► DONE
         │                          │
-        ├── one share refused ─────┴──► NOTIFYING: it was aborted
+        ├── one branch refused ────┴──► NOTIFYING: it was aborted
         └── given up ──► ABORTING: the anchor is requested to abort it ──► NOTIFYING: what the anchor decided
 
 An abort may be reported only once it is recorded in a log that every coordinator of this transaction has to query: the
@@ -41,8 +40,8 @@ _ABORTED = Status.ABORTED.value
 class Phase(Enum):
     """State of the two-phase commit; the module's docstring has the transitions."""
 
-    PREPARING = "participants validate their shares"
-    DECIDING = "the anchor validates its share and decides"
+    PREPARING = "participants validate their branches"
+    DECIDING = "the anchor validates its branch and decides"
     ABORTING = "the anchor is requested to abort it"
     NOTIFYING = "participants are notified of the decision"
     DONE = "all participants have the decision"
@@ -59,14 +58,14 @@ class LogRequest(NamedTuple):
 
 class Coordinator:
     def __init__(
-        self, transaction: TransactionId, anchor: PartitionId, shares: dict[PartitionId, PrepareRequest]
+        self, transaction: TransactionId, anchor: PartitionId, branches: dict[PartitionId, PrepareRequest]
     ) -> None:
-        """`shares` maps each partition to its share; the anchor's is among them."""
+        """`branches` maps each partition to its branch; the anchor's is among them."""
         self.id = transaction
         self.anchor = anchor
-        self._shares = shares
-        self.fingerprint = shares[anchor].fingerprint if shares else 0
-        self._participants = [partition_id for partition_id in shares if partition_id != anchor]
+        self._branches = branches
+        self.fingerprint = branches[anchor].fingerprint if branches else 0
+        self._participants = [partition_id for partition_id in branches if partition_id != anchor]
 
         self.phase = Phase.PREPARING
         self.committed = 0
@@ -80,25 +79,30 @@ class Coordinator:
     def of(cls, anchor: PartitionId, commit: CommitRequest) -> "Coordinator":
         """Raises MalformedFrame or InvalidRequest."""
         transaction = TransactionId(commit.client, commit.sequence)
-        check_size(len(commit.shares))
+        check_size(len(commit.branches))
 
-        shares: dict[PartitionId, PrepareRequest] = {}
-        for partition_id, data in commit.shares:
-            share = decode_any(data)
-            if not isinstance(share, PrepareRequest) or share.anchor or share.participants or partition_id in shares:
+        branches: dict[PartitionId, PrepareRequest] = {}
+        for partition_id, data in commit.branches:
+            branch = decode_any(data)
+            if (
+                not isinstance(branch, PrepareRequest)
+                or branch.anchor
+                or branch.participants
+                or partition_id in branches
+            ):
                 raise InvalidRequest(
-                    "a transaction has one share for each partition, and none of them names the anchor"
+                    "a transaction has one branch for each partition, and none of them names the anchor"
                 )
-            shares[partition_id] = replace(
-                share, client=commit.client, sequence=commit.sequence, answered_below=commit.answered_below
+            branches[partition_id] = replace(
+                branch, client=commit.client, sequence=commit.sequence, answered_below=commit.answered_below
             )
 
-        check_size(sum(share.operations for share in shares.values()))
-        if len(shares) < 2 or anchor not in shares:
-            raise InvalidRequest("a transaction over several partitions has shares of them, the anchor's first")
-        if len({share.fingerprint for share in shares.values()}) > 1:
-            raise InvalidRequest("the shares of a transaction have the same fingerprint")
-        return cls(transaction, anchor, shares)
+        check_size(sum(branch.operations for branch in branches.values()))
+        if len(branches) < 2 or anchor not in branches:
+            raise InvalidRequest("a transaction over several partitions has branches of them, the anchor's first")
+        if len({branch.fingerprint for branch in branches.values()}) > 1:
+            raise InvalidRequest("the branches of a transaction have the same fingerprint")
+        return cls(transaction, anchor, branches)
 
     @classmethod
     def resume(
@@ -120,13 +124,13 @@ class Coordinator:
         return self
 
     @property
-    def shares(self) -> dict[PartitionId, PrepareRequest]:
-        """The share of each partition, the anchor's first."""
-        return {self.anchor: self._shares[self.anchor]} | self._shares
+    def branches(self) -> dict[PartitionId, PrepareRequest]:
+        """The branch of each partition, the anchor's first."""
+        return {self.anchor: self._branches[self.anchor]} | self._branches
 
     @property
     def is_resumed(self) -> bool:
-        return not self._shares
+        return not self._branches
 
     @property
     def is_decided(self) -> bool:
@@ -135,7 +139,7 @@ class Coordinator:
     def begin(self) -> list[LogRequest]:
         """Return the requests that prepare all participants in parallel."""
         return [
-            LogRequest(partition_id, encode(replace(self._shares[partition_id], anchor=self.anchor)))
+            LogRequest(partition_id, encode(replace(self._branches[partition_id], anchor=self.anchor)))
             for partition_id in self._participants
         ]
 
@@ -172,18 +176,18 @@ class Coordinator:
 
         # The anchor gets the latest stamp of all participants, because that of the commit must be larger.
         self.phase = Phase.DECIDING
-        share = replace(self._shares[self.anchor], participants=self._participants, prepared_at=self._prepared_at)
-        return [LogRequest(self.anchor, encode(share))]
+        branch = replace(self._branches[self.anchor], participants=self._participants, prepared_at=self._prepared_at)
+        return [LogRequest(self.anchor, encode(branch))]
 
     def _refusal_with_key(self, partition_id: PartitionId, result: Result) -> Result:
         """Return a refusal with the key that caused it."""
-        share = self._shares.get(partition_id)
-        if share is None or result.status == _ABORTED:
+        branch = self._branches.get(partition_id)
+        if branch is None or result.status == _ABORTED:
             return Result(_ABORTED, 0, result.decided)
-        return replace(result, context=share.key_at(result.stamp))
+        return replace(result, context=branch.key_at(result.stamp))
 
     def give_up(self, error: KvError) -> list[LogRequest]:
-        """Abort because a share cannot be validated or the client's deadline has passed. Only the anchor can confirm
+        """Abort because a branch cannot be validated or the client's deadline has passed. Only the anchor can confirm
         the abort.
         """
         if self.phase not in (Phase.PREPARING, Phase.DECIDING):

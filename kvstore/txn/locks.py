@@ -18,8 +18,8 @@ A write that waits for such locks *reserves* its keys, or overlapping transactio
 has the age of the youngest transaction that has locked one of them, and younger ones wait for it. So still nothing
 waits for anything younger, and there is no cycle. A write that is sent again does not become younger.
 
-A *share* is the part of a transaction in one partition. A *stamp* is a timestamp of the hybrid clock. A transaction's
-*age* is the stamp at which it began, so the smallest is the oldest.
+A *stamp* is a timestamp of the hybrid clock. A transaction's *age* is the stamp at which it began, so the smallest is
+the oldest.
 """
 
 from bisect import bisect_left
@@ -50,7 +50,7 @@ class TransactionId(NamedTuple):
 
 
 class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
-    """A transaction's share of one partition: validated, not yet decided."""
+    """A transaction's branch in one partition: validated, not yet decided."""
 
     client: int
     sequence: int
@@ -97,7 +97,7 @@ class PreparedLocks:
             self._ranges.add(prepared.id, KeyRange(start, end))
 
     def remove(self, transaction: TransactionId) -> Prepared | None:
-        """Free the locks of a transaction and return its share; None if it held none here."""
+        """Free the locks of a transaction and return its branch; None if it held none here."""
         prepared = self.prepared.pop(transaction, None)
         if prepared is None:
             return None
@@ -145,12 +145,12 @@ class PreparedLocks:
         """Return whether one of the keys is locked against writes."""
         return any(map(self.blocks_write, keys))
 
-    def conflicts_with(self, share: PrepareRequest) -> bool:
-        """Return whether a prepared transaction conflicts with what this share reads or writes."""
+    def conflicts_with(self, branch: PrepareRequest) -> bool:
+        """Return whether a prepared transaction conflicts with what this branch reads or writes."""
         return (
-            any(check.key in self._written for check in share.checks)
-            or any(self.writes_in(each.start, each.end) for each in share.ranges)
-            or self.blocks_any_write(command.key for command in share.commands)
+            any(check.key in self._written for check in branch.checks)
+            or any(self.writes_in(each.start, each.end) for each in branch.ranges)
+            or self.blocks_any_write(command.key for command in branch.commands)
         )
 
 

@@ -6,9 +6,8 @@ what it has read (serializable), `snapshot` requires that its keys were not writ
 isolation). Locks taken while it ran only make it likely that these hold (Kung & Robinson, "On Optimistic Methods for
 Concurrency Control", 1981: validate, then write).
 
-A *share* is the part of a transaction in one partition. A *stamp* is a timestamp of the hybrid clock. Each version of a
-key has its own. A *prepared* transaction is validated, and holds its locks until another partition, its *anchor*, has
-decided it.
+A *stamp* is a timestamp of the hybrid clock. Each version of a key has its own. A *prepared* transaction is validated,
+and holds its locks until another partition, its *anchor*, has decided it.
 """
 
 from collections.abc import Iterable
@@ -21,8 +20,8 @@ from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import Check, PrepareRequest
 from kvstore.txn.locks import PreparedLocks
 
-SHARE_BYTES_MAX: Final = 2 * REQUEST_BYTES_MAX
-"""Limit of the bytes that the writes of one share may have together: small updates can produce large values, and the
+BRANCH_BYTES_MAX: Final = 2 * REQUEST_BYTES_MAX
+"""Limit of the bytes that the writes of one branch may have together: small updates can produce large values, and the
 decision is one log entry that contains all of them.
 """
 # Members of an enum are slow to look up.
@@ -59,43 +58,43 @@ class ValidationFailure(NamedTuple):
     place: int
 
 
-def find_conflict(share: PrepareRequest, prepared_locks: PreparedLocks, rows: Rows) -> ValidationFailure | None:
+def find_conflict(branch: PrepareRequest, prepared_locks: PreparedLocks, rows: Rows) -> ValidationFailure | None:
     """Return the first precondition that does not hold, or None."""
     has_prepared = bool(prepared_locks.prepared)
     place = 0
 
     # What was read must be unchanged. A prepared write counts as a change, because it may still be committed.
-    for check in share.checks:
+    for check in branch.checks:
         may_change = has_prepared and prepared_locks.writer_of(check.key) is not None
         if may_change or (rows.stamp_of(check.key) != check.stamp and not _is_untouched(check, rows)):
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
-    for each in share.ranges:
+    for each in branch.ranges:
         if prepared_locks.writes_in(each.start, each.end) or rows.digest(each.start, each.end) != each.digest:
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
 
     # A write conflicts with the lock of a prepared transaction, or at level `snapshot` with a later write.
-    if not has_prepared and not share.snapshot:
+    if not has_prepared and not branch.snapshot:
         return None
 
     # The checks have shown that these keys still have a version of the snapshot.
-    unchanged = {check.key for check in share.checks if 0 < check.stamp <= share.snapshot}
-    for command in share.commands:
+    unchanged = {check.key for check in branch.checks if 0 < check.stamp <= branch.snapshot}
+    for command in branch.commands:
         if has_prepared and prepared_locks.blocks_write(command.key):
             return ValidationFailure(Status.CONFLICT.value, place)
 
         # An update of a CRDT applies to any version.
-        needs_check = share.snapshot and command.kind != _UPDATE and command.key not in unchanged
-        if needs_check and rows.changed_after(command.key, share.snapshot):
+        needs_check = branch.snapshot and command.kind != _UPDATE and command.key not in unchanged
+        if needs_check and rows.changed_after(command.key, branch.snapshot):
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
     return None
 
 
-def has_expired(share: PrepareRequest, stamp: int) -> bool:
+def has_expired(branch: PrepareRequest, stamp: int) -> bool:
     """Return whether a leaderless value that the transaction has read has expired at this stamp of the log."""
-    return 0 < share.valid_until <= stamp >> COUNTER_BITS
+    return 0 < branch.valid_until <= stamp >> COUNTER_BITS
 
 
 def _is_untouched(check: Check, rows: Rows) -> bool:
@@ -104,19 +103,19 @@ def _is_untouched(check: Check, rows: Rows) -> bool:
 
 
 def writes_of(
-    share: PrepareRequest, rows: Rows, stamp: int, places: Iterable[int]
+    branch: PrepareRequest, rows: Rows, stamp: int, places: Iterable[int]
 ) -> list[Command] | ValidationFailure:
-    """Return the commands of a validated share as plain puts and deletes, or the command that is invalid.
+    """Return the commands of a validated branch as plain puts and deletes, or the command that is invalid.
 
     Deletes of absent keys and removals of absent elements write nothing. Each write's sequence is its place in the
-    share: its stamp is `stamp` plus that place.
+    branch: its stamp is `stamp` plus that place.
     """
-    reads = len(share.checks) + len(share.ranges)  # the place of a failure counts these first
+    reads = len(branch.checks) + len(branch.ranges)  # the place of a failure counts these first
     writes: list[Command] = []
     size = 0
 
     for place in places:
-        command = share.commands[place]
+        command = branch.commands[place]
         if command.kind == _UPDATE:
             updated = rows.write_for_update(command.key, command.value, stamp + place)
             if isinstance(updated, Refusal):
@@ -128,7 +127,7 @@ def writes_of(
             continue
 
         size += len(command.value)
-        if share.anchor and size > SHARE_BYTES_MAX:
+        if branch.anchor and size > BRANCH_BYTES_MAX:
             return ValidationFailure(Status.TOO_LARGE.value, reads + place)
         writes.append(Command(place, command.kind, command.key, command.value, 0, 0, b"", command.ttl_ms))
     return writes

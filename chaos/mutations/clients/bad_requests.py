@@ -28,7 +28,7 @@ RULES = (
     ),
     Rule(
         "open-transactions-keep-their-fingerprint",
-        "A share, a decision or a query does not count for an open transaction with another fingerprint.",
+        "A branch, a decision or a query does not count for an open transaction with another fingerprint.",
         replace_with(transactions, "fingerprints_differ", return_false),
     ),
     Rule(

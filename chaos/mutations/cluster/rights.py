@@ -27,8 +27,8 @@ def _with_rule(table: str, replaced: Function, rule: Function) -> Break:
     return Break([Patch(data_rules, table, patched)])
 
 
-def _first_share_only(self: DataRules, keyspace: str, commit: Any) -> None:
-    self.commit(keyspace, replace(commit, shares=commit.shares[:1]))
+def _first_branch_only(self: DataRules, keyspace: str, commit: Any) -> None:
+    self.commit(keyspace, replace(commit, branches=commit.branches[:1]))
 
 
 def _without_lock(self: DataRules, keyspace: str, request: Any) -> None:
@@ -45,9 +45,9 @@ def _start_only(require_range: Function) -> Function:
 
 RULES = (
     Rule(
-        "every-share-needs-rights",
-        "Each share of a transaction is checked against the keyspace of its own partition.",
-        _with_rule("BATCH_RULES", DataRules.commit, _first_share_only),
+        "every-branch-needs-rights",
+        "Each branch of a transaction is checked against the keyspace of its own partition.",
+        _with_rule("BATCH_RULES", DataRules.commit, _first_branch_only),
     ),
     Rule(
         "conditions-need-read",

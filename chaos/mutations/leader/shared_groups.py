@@ -10,7 +10,7 @@ from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.state import joint_transactions, shared_entry
-from kvstore.node.leader.state.joint_transactions import JointShare
+from kvstore.node.leader.state.joint_transactions import JointBranch
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_entry import SharedEntry
 from kvstore.node.leader.state.shared_state import SharedState
@@ -69,13 +69,13 @@ def _forget_received(keep_partitions: Callable[..., Any]) -> Callable[..., Any]:
     return lambda *args: dict(list(keep_partitions(*args).items())[1:])
 
 
-def _decide_again(shares: list[JointShare], decided: JointShare) -> list[Any]:
-    rest = [each for each in shares if not each.is_ahead and not each.state.is_redoing]
+def _decide_again(branches: list[JointBranch], decided: JointBranch) -> list[Any]:
+    rest = [each for each in branches if not each.is_ahead and not each.state.is_redoing]
     return joint_transactions.apply_together(rest) if rest else []
 
 
 def _decide_separately(apply_together: Callable[..., list[Any]]) -> Callable[..., list[Any]]:
-    return lambda shares: [answer for each in shares for answer in apply_together([each])]
+    return lambda branches: [answer for each in branches for answer in apply_together([each])]
 
 
 RULES = (
@@ -136,7 +136,7 @@ RULES = (
         wrap_with(ClientTable, "recorded", lambda recorded: lambda self, *args: recorded(self, *args[:2])),
     ),
     Rule(
-        "all-shares-or-none",
+        "all-branches-or-none",
         "A transaction over several partitions of a group is written in all of them or in none.",
         wrap_with(shared_entry, "apply_together", _decide_separately),
         mode="transactions",

@@ -32,15 +32,15 @@ Validation = Callable[..., Any]
 
 
 def _skip_read_check(fault_of: Validation) -> Validation:
-    return lambda share, holds, rows: fault_of(replace(share, checks=share.checks[1:]), holds, rows)
+    return lambda branch, holds, rows: fault_of(replace(branch, checks=branch.checks[1:]), holds, rows)
 
 
 def _skip_range_checks(fault_of: Validation) -> Validation:
-    return lambda share, holds, rows: fault_of(replace(share, ranges=[]), holds, rows)
+    return lambda branch, holds, rows: fault_of(replace(branch, ranges=[]), holds, rows)
 
 
 def _skip_snapshot_check(fault_of: Validation) -> Validation:
-    return lambda share, holds, rows: fault_of(replace(share, snapshot=0), holds, rows)
+    return lambda branch, holds, rows: fault_of(replace(branch, snapshot=0), holds, rows)
 
 
 def _lock_only_writes(add: Callable[..., None]) -> Callable[..., None]:
@@ -50,9 +50,9 @@ def _lock_only_writes(add: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _decide_before_anchor(on_share: Callable[..., list[LogRequest]]) -> Callable[..., list[LogRequest]]:
+def _decide_before_anchor(on_branch: Callable[..., list[LogRequest]]) -> Callable[..., list[LogRequest]]:
     def broken(self: Coordinator, partition_id: PartitionId, result: Result) -> list[LogRequest]:
-        requests = on_share(self, partition_id, result)
+        requests = on_branch(self, partition_id, result)
         return requests + self.notify(self._prepared_at + 1) if self.phase is Phase.DECIDING else requests
 
     return broken
@@ -107,8 +107,8 @@ def _drop_earlier_attempts(alone: Callable[..., TransactionEnd]) -> Callable[...
     return broken
 
 
-def _admit_everything(out: Any, shares: Any, partitions: Any) -> bool:
-    return all(number in partitions for number in shares)
+def _admit_everything(out: Any, branches: Any, partitions: Any) -> bool:
+    return all(number in partitions for number in branches)
 
 
 def _ignore_writes(self: LeaderPartition, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
@@ -173,7 +173,7 @@ RULES = (
     ),
     _rule(
         "prepared-on-disk",
-        "A prepared share survives a restart.",
+        "A prepared branch survives a restart.",
         replace_with(OpenTransactions, "put_frozen", do_nothing),
     ),
     _rule(

@@ -60,17 +60,17 @@ class IntentInvariants:
         """Check the intents of a commit whose answer says that they are published. Raises Violation."""
         match batch := decode_any(request.commands):
             case CommitRequest():
-                shares = {PartitionId(partition_id): decode_any(share) for partition_id, share in batch.shares}
+                branches = {PartitionId(partition_id): decode_any(branch) for partition_id, branch in batch.branches}
             case PrepareRequest():
-                shares = {request.group: batch}
+                branches = {request.group: batch}
             case _:
                 return
 
         (result,) = decode_results(answer.results)
-        for partition_id, share in shares.items():
-            assert isinstance(share, PrepareRequest), "the node has accepted the commit"
+        for partition_id, branch in branches.items():
+            assert isinstance(branch, PrepareRequest), "the node has accepted the commit"
             if result.context == PUBLISHED and partition_id in self.owners:
-                for command in share.commands:
+                for command in branch.commands:
                     self._check_published(partition_id, command.key, result.stamp)
 
     def check_read(self, request: ReadRequest, answer: Found) -> None:

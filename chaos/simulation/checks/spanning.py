@@ -64,12 +64,12 @@ def by_transaction(oracle: Oracle, request: WriteRequest, answer: Written) -> It
     """Yield a request and an answer for each transaction of a CommitBatch that has a result."""
     batch = decode_any(request.commands)
     assert isinstance(batch, CommitBatch), "the caller has checked that"
-    for shares, result in zip(batch.transactions, decode_commit_results(answer.results), strict=True):
+    for branches, result in zip(batch.transactions, decode_commit_results(answer.results), strict=True):
         if result is not None:
-            anchor, first = next(iter(shares.items()))
+            anchor, first = next(iter(branches.items()))
             log, index = oracle.partition(PartitionId(answer.receipt.group)).locate(answer.receipt.index)
             receipt = replace(answer.receipt, group=anchor, index=oracle.partition(anchor).position_of(log, index))
             commit = CommitRequest(
-                first.client, 0, first.sequence, [(each, encode(share)) for each, share in shares.items()]
+                first.client, 0, first.sequence, [(each, encode(branch)) for each, branch in branches.items()]
             )
             yield replace(request, group=anchor, commands=encode(commit)), Written(encode([result]), receipt)

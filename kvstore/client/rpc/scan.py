@@ -206,19 +206,19 @@ class ScanCursor:
         if not may_merge:
             return None
 
-        shares = self._shares()
-        if len(shares) == 1:
+        subscans = self._subscans()
+        if len(subscans) == 1:
             page = self._first_page_of(partition_ids)
             page.spans = True  # unlike `beside`, older nodes know it
             return await self._read_page(partition_ids[0], page)
 
         # A scan that continues sends these requests in addition, so it has to save more of them.
         is_short = 0 < self._range.limit <= MERGED_PAGE_ROWS
-        shares_max = len(partition_ids) - 1 if is_short else len(partition_ids) // 2
-        return await self._read_shares(shares) if len(shares) <= shares_max else None
+        subscans_max = len(partition_ids) - 1 if is_short else len(partition_ids) // 2
+        return await self._read_subscans(subscans) if len(subscans) <= subscans_max else None
 
-    def _shares(self) -> list[list[PartitionId]]:
-        """Divide the partitions into *shares*, whose rows one leader can merge."""
+    def _subscans(self) -> list[list[PartitionId]]:
+        """Divide the partitions into subscans, so that one leader can merge the rows of each."""
         by_raft_group: dict[PartitionId, list[PartitionId]] = {}
         targets = self.route.targets_for(may_span=True)
         for partition_id in self._partitions_in_range:
@@ -233,33 +233,33 @@ class ScanCursor:
     def _number_of(self, partition_id: PartitionId) -> int:
         return partition_id - self.route.partition_ids[0]  # the partitions of a keyspace have consecutive ids
 
-    async def _read_shares(self, shares: list[list[PartitionId]]) -> Page:
-        """Return the first rows of all partitions, with one request for each share."""
+    async def _read_subscans(self, subscans: list[list[PartitionId]]) -> Page:
+        """Return the first rows of all partitions, with one request for each subscan."""
         await self._runtime.direct_calls.move_to_loop()
-        calls = [self._call_for_share(share) for share in shares]
+        calls = [self._call_for_subscan(subscan) for subscan in subscans]
         pages = await self._send_all(calls)
 
-        # A leader that could not merge its share has returned the rows of the first partition.
+        # A leader that could not merge its subscan has returned the rows of the first partition.
         missing = [
             partition_id
-            for call, share in zip(calls, shares, strict=True)
+            for call, subscan in zip(calls, subscans, strict=True)
             if not call.is_merged
-            for partition_id in share[1:]
+            for partition_id in subscan[1:]
         ]
-        pages += await self._send_all([self._call_for_share([partition_id]) for partition_id in missing])
+        pages += await self._send_all([self._call_for_subscan([partition_id]) for partition_id in missing])
         return joined(pages)
 
-    def _call_for_share(self, share: list[PartitionId]) -> ScanPageCall:
-        page = self._first_page_of(share)
-        page.beside.extend(map(self._number_of, share[1:]))
-        return ScanPageCall(self.route, share[0], self._deadline(), page)
+    def _call_for_subscan(self, subscan: list[PartitionId]) -> ScanPageCall:
+        page = self._first_page_of(subscan)
+        page.beside.extend(map(self._number_of, subscan[1:]))
+        return ScanPageCall(self.route, subscan[0], self._deadline(), page)
 
-    def _first_page_of(self, share: list[PartitionId]) -> pb.Page:
+    def _first_page_of(self, subscan: list[PartitionId]) -> pb.Page:
         """Build the request for the part of the scan's first page that some of its partitions have."""
         what = self._range
         rows = min(what.limit or MERGED_PAGE_ROWS, MERGED_PAGE_ROWS)
         size = self._first_bytes if rows == what.limit else MERGED_PAGE_BYTES
-        parts = len(self._partitions_in_range) // len(share)
+        parts = len(self._partitions_in_range) // len(subscan)
 
         page = pb.Page(start=what.start, end=what.end, keys_only=what.keys_only, level=pb.READ_LEVEL_LINEARIZABLE)
         page.limit = page_limit(rows, parts, 0)

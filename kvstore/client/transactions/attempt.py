@@ -4,7 +4,6 @@
     snapshot    the stamp as of which all reads without a lock are served; the first of them determines it
     age         the stamp of the first response to any attempt; the older transaction wins a lock
     check       the stamp of a key that was read, which must be the same at the commit
-    share       the checks and commands of a commit for one partition
     intent      the write of a leaderless key, which is committed in a hidden keyspace with a leader (`leaderless.py`)
 
 A *direct* call runs on the calling thread of a synchronous client (`rpc/direct_calls.py`). It takes no locks.
@@ -62,7 +61,7 @@ from kvstore.core.ids import OperationId, PartitionId
 from kvstore.core.intents import PUBLISHED
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.ranges import KeyRange
-from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Shares
+from kvstore.core.transaction_messages import DURATION_MS_MAX, Branches, LockRequest, PrepareRequest
 from kvstore.v1 import kv_pb2 as pb
 
 DURATION_S_MAX: Final = DURATION_MS_MAX / 1000
@@ -587,53 +586,53 @@ class Attempt:
         self._finish()
 
     async def write_all(self, deadline: float) -> None:
-        """Send the shares of all partitions, and wait for the result."""
+        """Send the branches of all partitions, and wait for the result."""
         runtime = self.runtime
         ids = self.runtime.operation_ids
         size = self.read_write_set.size
         sequence = (self._operation or self._allocate_id()).first
         snapshot = 0 if self.is_serializable else self.as_of
-        shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
+        branches = self.read_write_set.branches(ids.client, ids.answered_below(), sequence, snapshot)
 
         # of reads that were cancelled
-        for partition_id in [partition_id for partition_id in self._locked if partition_id not in shares]:
+        for partition_id in [partition_id for partition_id in self._locked if partition_id not in branches]:
             release_locks(runtime, self._locked.pop(partition_id), partition_id, OperationId(ids.client, sequence))
 
         route, _ = next(iter(self.read_write_set.writes or self.read_write_set.checks))
         if runtime.direct_calls.is_current():
-            result = await self._commit_directly(route, shares, size, deadline)
+            result = await self._commit_directly(route, branches, size, deadline)
         else:
             await self.acquire_capacity(route, size, deadline)
-            self._commit = self._send_commit(route, shares, size, deadline)
+            self._commit = self._send_commit(route, branches, size, deadline)
             if self._locked:  # a cancellation must not reach the commit; `shield` would log its error in Python 3.14
                 await wait((self._commit,))
             result = await self._commit
 
         if result.status != _WRITTEN:
-            raise error_of_result(result, list(shares.values()))
+            raise error_of_result(result, list(branches.values()))
         self.committed = result.stamp
         self.is_published = result.context == PUBLISHED
 
-    def _commit_directly(self, route: Route, shares: Shares, size: int, deadline: float) -> Awaitable[Result]:
+    def _commit_directly(self, route: Route, branches: Branches, size: int, deadline: float) -> Awaitable[Result]:
         """Send the commit from the calling thread, in the form that `_send_commit` would choose."""
         acks = self._mode_of(route).acks
-        target = _batch_target(route, shares, size, acks)
+        target = _batch_target(route, branches, size, acks)
 
         request: RequestBatch
         if target is None:
-            request = commit_request(route, shares, deadline, acks)
+            request = commit_request(route, branches, deadline, acks)
         else:
-            request = Commits(self.runtime, route, target, deadline, acks).with_only(shares)
+            request = Commits(self.runtime, route, target, deadline, acks).with_only(branches)
         request.size = size
 
         self._commits_directly = True
         return self.runtime.direct_calls.call(request)
 
-    def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
+    def _send_commit(self, route: Route, branches: Branches, size: int, deadline: float) -> "Future[Result]":
         """Add the commit to the batch of its Raft group, or send it in a call of its own."""
         runtime = self.runtime
         acks = self._mode_of(route).acks
-        target = _batch_target(route, shares, size, acks)
+        target = _batch_target(route, branches, size, acks)
 
         if target is not None:
             batch: Commits | None = runtime.batchers.open_batches(Commits).get(target)
@@ -642,9 +641,9 @@ class Attempt:
                 batch = None
             if batch is None:
                 batch = Commits(runtime, route, target, deadline, acks).open()
-            return batch.add(shares, size, deadline)
+            return batch.add(branches, size, deadline)
 
-        request = commit_request(route, shares, deadline, acks)
+        request = commit_request(route, branches, deadline, acks)
         request.size = size
         future = request.create_future(runtime.loop)
         runtime.dispatcher.enqueue(request)
@@ -718,12 +717,12 @@ class Attempt:
             self._timer.cancel()
 
 
-def _batch_target(route: Route, shares: Shares, size: int, acks: int) -> PartitionId | None:
+def _batch_target(route: Route, branches: Branches, size: int, acks: int) -> PartitionId | None:
     """Return the target of the `Commits` that may carry a commit; None if it needs a call of its own."""
-    if next(iter(shares.values())).valid_until:  # a batch has only plain shares
+    if next(iter(branches.values())).valid_until:  # a batch has only plain branches
         return None
     is_alone = size >= CALL_BYTES_MAX or acks == _ALL or route.info.acks == Acks.ALL
-    return None if is_alone else route.common_target(shares)
+    return None if is_alone else route.common_target(branches)
 
 
 def snapshot_gone(key: bytes) -> TransactionConflict:
@@ -734,11 +733,11 @@ def snapshot_gone(key: bytes) -> TransactionConflict:
     )
 
 
-def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:
+def error_of_result(result: Result, branches: list[PrepareRequest]) -> KvError:
     """Return the error for a transaction that was refused."""
     key = result.context
-    if not key and len(shares) == 1 and result.status != Status.ABORTED:
-        key = shares[0].key_at(result.stamp)
+    if not key and len(branches) == 1 and result.status != Status.ABORTED:
+        key = branches[0].key_at(result.stamp)
 
     match result.status:
         case Status.WRONG_TYPE:
@@ -752,7 +751,7 @@ def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:
                 "the commit was aborted, by the locks of another transaction or by a fault; nothing was written"
             )
 
-    if not key and shares[0].valid_until:
+    if not key and branches[0].valid_until:
         return TransactionConflict("a value that the transaction has read has expired or changed; nothing was written")
     if not key:
         return TransactionConflict(

@@ -24,7 +24,7 @@ from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import (
     OPERATIONS_MAX,
     Check,
-    ExpiringShare,
+    ExpiringBranch,
     PrepareRequest,
     RangeCheck,
     digest_of,
@@ -192,32 +192,32 @@ class ReadWriteSet:
             return key[0], command, _NONE, 0
         return key[0], command, _STAMP if stamp else _ABSENT, stamp
 
-    def shares(
+    def branches(
         self, client: int, answered_below: int, sequence: int, snapshot: int
     ) -> dict[PartitionId, PrepareRequest]:
-        """Return the share of each partition. That of the first write comes first: it coordinates the commit."""
-        shares: dict[PartitionId, PrepareRequest] = {}
+        """Return the branch of each partition. That of the first write comes first: it coordinates the commit."""
+        branches: dict[PartitionId, PrepareRequest] = {}
 
         def add(partition_id: PartitionId) -> PrepareRequest:
-            share = PrepareRequest(client, answered_below, sequence, snapshot, [], [], [])
+            branch = PrepareRequest(client, answered_below, sequence, snapshot, [], [], [])
             if self.valid_until:
-                share = ExpiringShare(
+                branch = ExpiringBranch(
                     client, answered_below, sequence, snapshot, [], [], [], valid_until=self.valid_until
                 )
-            shares[partition_id] = share
-            return share
+            branches[partition_id] = branch
+            return branch
 
         for (route, key), command in self.writes.items():
             partition_id = route.partition_id_of(key)
-            (shares[partition_id] if partition_id in shares else add(partition_id)).commands.append(command)
+            (branches[partition_id] if partition_id in branches else add(partition_id)).commands.append(command)
         for (route, key), stamp in self.checks.items():
             partition_id = route.partition_id_of(key)
-            (shares[partition_id] if partition_id in shares else add(partition_id)).checks.append(
+            (branches[partition_id] if partition_id in branches else add(partition_id)).checks.append(
                 Check(key, stamp or self.absence_of(route, key))
             )
         for _, partition_id, what in self.ranges:
-            (shares[partition_id] if partition_id in shares else add(partition_id)).ranges.append(what)
-        return shares
+            (branches[partition_id] if partition_id in branches else add(partition_id)).ranges.append(what)
+        return branches
 
 
 def _encode_addition(amount: int, format_level: int) -> bytes:

@@ -24,8 +24,8 @@ from kvstore.core.transaction_messages import (
     OPERATIONS_MAX,
     Check,
     CommitRequest,
-    ExpiringShare,
-    FingerprintedShare,
+    ExpiringBranch,
+    FingerprintedBranch,
     PrepareRequest,
 )
 from kvstore.core.typed_values import escape_marked
@@ -111,13 +111,13 @@ class _Transaction:
         client, sequence = self.writer.operation_id(self.request.operation)
         self._check_size()
         leaderless = await self._read_leaderless()
-        shares = self._shares(client, sequence, leaderless)
+        branches = self._branches(client, sequence, leaderless)
 
-        anchor, first = shares[0]
+        anchor, first = branches[0]
         message: PrepareRequest | CommitRequest = first
-        if len(shares) > 1:
+        if len(branches) > 1:
             message = CommitRequest(
-                client, 0, sequence, [(partition_id, encode(share)) for partition_id, share in shares]
+                client, 0, sequence, [(partition_id, encode(branch)) for partition_id, branch in branches]
             )
 
         write = WriteRequest(anchor, encode(message))
@@ -145,7 +145,7 @@ class _Transaction:
         if size > OPERATIONS_MAX:
             raise TransactionTooLarge(f"{size} compares and writes: at most {OPERATIONS_MAX} are allowed")
 
-    def _shares(
+    def _branches(
         self, client: int, sequence: int, leaderless: LeaderlessKeys
     ) -> list[tuple[PartitionId, PrepareRequest]]:
         """Split the transaction by partition. The partition of the first write comes first and decides the outcome.
@@ -154,35 +154,35 @@ class _Transaction:
         """
         request = self.request
         keyspaces = {each.keyspace: self.call.versions_of(each.keyspace) for each in self._operations()}
-        shares: dict[PartitionId, PrepareRequest] = {}
+        branches: dict[PartitionId, PrepareRequest] = {}
 
         fingerprint = fingerprint_for(self.call, request)
-        new_share: Callable[..., PrepareRequest] = PrepareRequest
+        new_branch: Callable[..., PrepareRequest] = PrepareRequest
         if valid_until := leaderless.valid_until:
-            new_share = partial(ExpiringShare, fingerprint=fingerprint, valid_until=valid_until)
+            new_branch = partial(ExpiringBranch, fingerprint=fingerprint, valid_until=valid_until)
         elif fingerprint:
-            new_share = partial(FingerprintedShare, fingerprint=fingerprint)
+            new_branch = partial(FingerprintedBranch, fingerprint=fingerprint)
 
-        def share_of(keyspace: str, key: bytes) -> PrepareRequest:
+        def branch_of(keyspace: str, key: bytes) -> PrepareRequest:
             read = leaderless.reads.get((keyspace, key))
             partition_id = (keyspaces[keyspace] if read is None else read.intents).partition_id_of(key)
-            return shares.setdefault(partition_id, new_share(client, 0, sequence, 0, [], [], []))
+            return branches.setdefault(partition_id, new_branch(client, 0, sequence, 0, [], [], []))
 
         for put in request.puts:
             command = Command(0, int(Kind.PUT), put.key, escape_marked(put.value), ttl_ms=put.ttl_ms)
-            share_of(put.keyspace, put.key).commands.append(leaderless.command(put.keyspace, command))
+            branch_of(put.keyspace, put.key).commands.append(leaderless.command(put.keyspace, command))
         for delete in request.deletes:
             command = Command(0, int(Kind.DELETE), delete.key)
-            share_of(delete.keyspace, delete.key).commands.append(leaderless.command(delete.keyspace, command))
+            branch_of(delete.keyspace, delete.key).commands.append(leaderless.command(delete.keyspace, command))
 
         for keyspace, key in leaderless.reads:
-            share_of(keyspace, key).checks.append(leaderless.check(keyspace, key))
+            branch_of(keyspace, key).checks.append(leaderless.check(keyspace, key))
         for compare in request.compares:
             if (compare.keyspace, compare.key) in leaderless.reads:
                 continue
             stamp = keyspaces[compare.keyspace].write_condition(compare.key, if_version=compare.version).stamp
-            share_of(compare.keyspace, compare.key).checks.append(Check(compare.key, stamp))
-        return list(shares.items())
+            branch_of(compare.keyspace, compare.key).checks.append(Check(compare.key, stamp))
+        return list(branches.items())
 
     def _operations(self) -> list[pb.Compare | pb.TransactPut | pb.TransactDelete]:
         return [*self.request.puts, *self.request.deletes, *self.request.compares]

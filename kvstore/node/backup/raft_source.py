@@ -4,8 +4,7 @@ A backup copies pages of rows, and polls `log` for the writes since. The log is 
 which it may share with others. Writes that were cut from it may still be in the group's *archive*.
 
     position  the number of a log entry, as the partition counts them
-    share     the part of an entry for one partition: batches of commands, or steps of transactions
-    stamp     a timestamp of the hybrid clock; the commands of a share have consecutive ones
+    stamp     a timestamp of the hybrid clock; the commands of a subentry have consecutive ones
     stretch   as much of a log as is searched at a time; the reader yields a `StretchEnd` after each
 
 The log also has commands that were refused or were retries, which a restore must not apply. `ExecutedWrites` leaves
@@ -110,7 +109,9 @@ class RaftSource(Source):
 
 
 def _expiry_of(command: Command, stamp: int, wall: int) -> int:
-    """Return when the value expires. A TTL counts from `wall`, the time of the share; for an edit, from its stamp."""
+    """Return when the value expires. A TTL counts from `wall`, the time of the subentry; for an edit, from
+    its stamp.
+    """
     return command.expiry(stamp >> COUNTER_BITS if command.kind == Kind.EDIT else wall)
 
 
@@ -123,13 +124,13 @@ class ExecutedWrites(LogFeed):
 
     def in_entry(self, logged: LoggedWrites | Entry) -> list[LoggedWrite]:
         """Return the writes of an entry. Raises FeedCompacted if they are not known any more."""
-        position, _, shares = self._writes_in(logged)
+        position, _, subentries = self._writes_in(logged)
 
         writes = []
-        for share in shares:
-            stamp = share.first_stamp
-            wall = share.first_stamp >> COUNTER_BITS
-            for batch in map(decode_logged, share.batches):
+        for subentry in subentries:
+            stamp = subentry.first_stamp
+            wall = subentry.first_stamp >> COUNTER_BITS
+            for batch in map(decode_logged, subentry.batches):
                 for each, own_stamp, committed in self._executed(batch, stamp):
                     expires = _expiry_of(each, own_stamp, wall)
                     writes.append(LoggedWrite(each.key, position, own_stamp, committed, each.kind, each.value, expires))

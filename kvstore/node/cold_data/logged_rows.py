@@ -13,7 +13,7 @@ from kvstore.core.causality import Context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId
-from kvstore.core.log_entries import Share, shares_of
+from kvstore.core.log_entries import Subentry, subentries_of
 from kvstore.core.session_token import LOG
 from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_logged, keys_written
 from kvstore.node.cold_data.old_versions import OldVersions
@@ -126,17 +126,19 @@ class _LookUps(NamedTuple):
     """From this stamp on, the client table has the results of puts, so they need no rows."""
 
     def of_archived(self, key: bytes, row: bytes) -> Iterator[Span]:
-        return self._of_shares(feed_archive.decode_row(key, row).shares)
+        return self._of_subentries(feed_archive.decode_row(key, row).subentries)
 
     def of_entry(self, key: bytes, row: bytes) -> Iterator[Span]:
         if payload := entry_log.decode_row(key, row).payload:
-            _, shares = shares_of(payload, RaftGroupId(self.replica_set_id), lambda each: each == self.partition)
-            yield from self._of_shares(shares)
+            _, subentries = subentries_of(
+                payload, RaftGroupId(self.replica_set_id), lambda each: each == self.partition
+            )
+            yield from self._of_subentries(subentries)
 
-    def _of_shares(self, shares: list[Share]) -> Iterator[Span]:
+    def _of_subentries(self, subentries: list[Subentry]) -> Iterator[Span]:
         versions = OldVersions(self.data_id, 0, NEWER_VERSIONS_MAX)
-        for share in shares:
-            for batch in map(decode_logged, share.batches):
+        for subentry in subentries:
+            for batch in map(decode_logged, subentry.batches):
                 is_put = isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write
-                if not is_put or share.first_stamp < self.remembered_from:
+                if not is_put or subentry.first_stamp < self.remembered_from:
                     yield from map(versions.of_key, keys_written(batch))

@@ -82,9 +82,9 @@ class LaterRemovals:
         self._start = self._end = position
 
     def _add(self, logged: LoggedWrites) -> None:
-        for share in logged.shares:
-            stamp = share.first_stamp
-            for batch in map(decode_logged, share.batches):
+        for subentry in logged.subentries:
+            stamp = subentry.first_stamp
+            for batch in map(decode_logged, subentry.batches):
                 self._add_batch(batch, stamp)
                 stamp += len(batch)
                 self._commands_left -= len(batch)

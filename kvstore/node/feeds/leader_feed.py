@@ -1,8 +1,8 @@
 """The change feed of a partition in leader mode, from which its leader answers watches.
 
 The writes are in the log of the partition's Raft group, which it may share with others; older ones are in the feed
-archive. An entry's *share* is its part for one partition. Each command has its own *stamp*, a timestamp that is one
-more than that of the command before. A *position* is an entry, and how many commands of the next one were read.
+archive. Each command has its own *stamp*, a timestamp that is one more than that of the command before. A *position* is
+an entry, and how many commands of the next one were read.
 
 A log entry has the writes that clients requested. Whether they were executed is recorded in the client table
 (`kvstore/node/storage/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
@@ -169,7 +169,7 @@ class LogFeed:
         if isinstance(logged, LoggedWrites):
             return logged
         entry = self._reader.split(logged)
-        return LoggedWrites(self.position_of(logged), entry.first_stamp, entry.shares_of(self.partition.id))
+        return LoggedWrites(self.position_of(logged), entry.first_stamp, entry.subentries_of(self.partition.id))
 
     def _stretch_end(self, entry: Entry) -> ChangeBatch:
         stamp = self._reader.split(entry).first_stamp if entry.payload else 0
@@ -186,10 +186,10 @@ class LogFeed:
 
     def _read(self, logged: LoggedWrites) -> Iterator[CountedChanges]:
         first = logged.first_stamp
-        for share in logged.shares:
-            stamp = share.first_stamp
-            wall = wall_of(Stamp(share.first_stamp))
-            for encoded in share.batches:
+        for subentry in logged.subentries:
+            stamp = subentry.first_stamp
+            wall = wall_of(Stamp(subentry.first_stamp))
+            for encoded in subentry.batches:
                 for count, rows in self._rows_of_batch(decode_logged(encoded), logged.position, stamp, wall):
                     stamp += count
                     position = encode_context(log_position(logged.position - 1, stamp - first))
@@ -272,8 +272,8 @@ class LogFeed:
         for each in self.logged_after(position):
             yield self.position_of(each.entry) if isinstance(each, StretchEnd) else self._writes_in(each)
 
-    def _was_committed(self, share: PrepareRequest, stamp: int) -> bool:
-        answer = self._state.client_table.recorded(share.client, share.sequence)
+    def _was_committed(self, branch: PrepareRequest, stamp: int) -> bool:
+        answer = self._state.client_table.recorded(branch.client, branch.sequence)
         if self._may_be_forgotten(answer, stamp):
             raise FeedCompacted("it is not known any more whether a transaction was committed")
         return answer is not None and answer[STATUS] == _WRITTEN and answer[DECIDED] == stamp

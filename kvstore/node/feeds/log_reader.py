@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
-from kvstore.core.log_entries import Entry, SplitEntry
+from kvstore.core.log_entries import Entry, EntryByPartition
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.replication.raft.log import Log
 
@@ -54,7 +54,7 @@ class LogReader:
 
     def __init__(self, group: RaftGroupId) -> None:
         self._group = group
-        self._split: DecodedEntries[SplitEntry] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
+        self._split: DecodedEntries[EntryByPartition] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
         self._blocks: DecodedEntries[_Block] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
         self._loaded: DecodedEntries[Entry] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
         """Entries that the log no longer has in memory, and that were read from disk."""
@@ -64,11 +64,11 @@ class LogReader:
         self._has_lagging_request = False
         self._lagged_at = 0
 
-    def split(self, entry: Entry) -> SplitEntry:
+    def split(self, entry: Entry) -> EntryByPartition:
         """Split an entry of `entries_of` that has a payload. Raises VersionSkew."""
         if (known := self._split.get(entry.index)) is not None:
             return known
-        return self._split.put(entry.index, SplitEntry(entry.payload, self._group), _size_of(entry))
+        return self._split.put(entry.index, EntryByPartition(entry.payload, self._group), _size_of(entry))
 
     def entries_of(self, log: Log, partition: PartitionId, after: int, upto: int) -> Iterator[Entry | StretchEnd]:
         """Yield the entries with writes of a partition between two applied indexes, and the end of each stretch.

@@ -88,6 +88,6 @@ def _written_partitions(entries: Iterable[Entry]) -> set[PartitionId] | None:
         content = decode_entry(entry.payload)
         if content.changes:
             return None
-        for share in content.shares:
-            written.update(share.partitions)
+        for subentry in content.subentries:
+            written.update(subentry.partitions)
     return written

@@ -95,7 +95,7 @@ class Publisher:
         Raises MalformedFrame or InvalidRequest.
         """
         with before_any_change:
-            transactions = [self._intents_of(shares) for shares in _transactions_of(request)]
+            transactions = [self._intents_of(branches) for branches in _transactions_of(request)]
         if not any(transactions):
             return False
         answer_by = out.now.monotonic + timeout_ms // 2
@@ -120,16 +120,16 @@ class Publisher:
         self._requests.ask(out, request, on_committed, timeout_ms)
         return True
 
-    def _intents_of(self, shares: Mapping[PartitionId, PrepareRequest]) -> list[tuple[PartitionId, bytes]]:
+    def _intents_of(self, branches: Mapping[PartitionId, PrepareRequest]) -> list[tuple[PartitionId, bytes]]:
         """Return the partition and key of each intent that a transaction writes."""
-        places = {partition_id: self._replicas.metadata.keyspaces.place_of(partition_id) for partition_id in shares}
+        places = {partition_id: self._replicas.metadata.keyspaces.place_of(partition_id) for partition_id in branches}
         partition_ids = [
             partition_id
             for partition_id, place in places.items()
             if place is not None and is_intents(place.keyspace.name)
         ]
         return [
-            (partition_id, command.key) for partition_id in partition_ids for command in shares[partition_id].commands
+            (partition_id, command.key) for partition_id in partition_ids for command in branches[partition_id].commands
         ]
 
     def read(self, out: StepOutput, handle: int, request: ReadRequest, intents: Keyspace) -> None:
@@ -243,12 +243,12 @@ def check_in_time(request: WriteRequest, now: Instant, level: int) -> None:
 
 
 def _transactions_of(request: WriteRequest) -> list[Mapping[PartitionId, PrepareRequest]]:
-    """Return the shares of each transaction that the answer to this request decides."""
+    """Return the branches of each transaction that the answer to this request decides."""
     match batch := decode_any(request.commands):
         case CommitBatch():
-            return [dict(shares.items()) for shares in batch.transactions]
+            return [dict(branches.items()) for branches in batch.transactions]
         case CommitRequest():
-            return [Coordinator.of(request.group, batch).shares]
+            return [Coordinator.of(request.group, batch).branches]
         case PrepareRequest(is_single_partition=True):
             return [{request.group: batch}]
     return []

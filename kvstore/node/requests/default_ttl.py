@@ -1,7 +1,7 @@
 """Gives the puts of a request the default time to live (ttl) of their keyspace.
 
 `WriteIntake` does this on the node that accepts a write, before the write enters a log. So all replicas store the same
-expiry, even while the setting changes. A *share* is the part of a transaction for one partition.
+expiry, even while the setting changes.
 """
 
 from msgspec.structs import replace
@@ -14,7 +14,7 @@ from kvstore.node.requests.messages import WriteRequest
 def with_default_ttl(request: WriteRequest, ttl_ms: int) -> WriteRequest:
     """Return the request with a ttl for each put. Raises MalformedFrame or InvalidRequest.
 
-    A `CommitRequest` stays as it is, because its shares may belong to several keyspaces.
+    A `CommitRequest` stays as it is, because its branches may belong to several keyspaces.
     """
     batch = decode_any(request.commands)
     match batch:
@@ -24,16 +24,16 @@ def with_default_ttl(request: WriteRequest, ttl_ms: int) -> WriteRequest:
             check_sequence(batch.last if len(batch) else 0)
             batch = CommandBatch(batch.client, batch.answered_below, batch.atomic, _expiring(batch.commands, ttl_ms))
         case PrepareRequest():
-            batch = share_with_ttl(batch, ttl_ms)
+            batch = branch_with_ttl(batch, ttl_ms)
         case CommitBatch(transactions=transactions):
-            batch = CommitBatch([{n: share_with_ttl(s, ttl_ms) for n, s in each.items()} for each in transactions])
+            batch = CommitBatch([{n: branch_with_ttl(s, ttl_ms) for n, s in each.items()} for each in transactions])
         case _:
             return request
     return replace(request, commands=encode(batch))
 
 
-def share_with_ttl(share: PrepareRequest, ttl_ms: int) -> PrepareRequest:
-    return replace(share, commands=_expiring(share.commands, ttl_ms)) if ttl_ms else share
+def branch_with_ttl(branch: PrepareRequest, ttl_ms: int) -> PrepareRequest:
+    return replace(branch, commands=_expiring(branch.commands, ttl_ms)) if ttl_ms else branch
 
 
 def _expiring(commands: list[Command], ttl_ms: int) -> list[Command]:

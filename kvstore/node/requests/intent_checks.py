@@ -38,5 +38,7 @@ def frees_space(batch: PrepareRequest | CommitBatch, place: Place) -> bool:
 
 def _commands_of(batch: AnyBatch) -> list[Command]:
     if isinstance(batch, CommitBatch):
-        return [command for shares in batch.transactions for share in shares.values() for command in share.commands]
+        return [
+            command for branches in batch.transactions for branch in branches.values() for command in branch.commands
+        ]
     return batch.commands if isinstance(batch, PrepareRequest) else []

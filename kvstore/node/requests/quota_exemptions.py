@@ -62,10 +62,14 @@ class QuotaExemptions:
         self._weigh(out, parts, refusal, on_verdict)
 
     def weigh_commit(
-        self, out: StepOutput, shares: Mapping[PartitionId, PrepareRequest], refusal: StorageFull, on_verdict: OnVerdict
+        self,
+        out: StepOutput,
+        branches: Mapping[PartitionId, PrepareRequest],
+        refusal: StorageFull,
+        on_verdict: OnVerdict,
     ) -> None:
-        """Decide about a two-phase commit of which a quota has refused one share."""
-        self._weigh(out, [self._writes_in(refusal.quota_of, shares)], refusal, on_verdict)
+        """Decide about a two-phase commit of which a quota has refused one branch."""
+        self._weigh(out, [self._writes_in(refusal.quota_of, branches)], refusal, on_verdict)
 
     def _parts_of(self, request: WriteRequest, name: str) -> list[AtomicWrites]:
         """Return the writes of a request to the keyspace with this name; none if the request has only some of them."""
@@ -73,20 +77,20 @@ class QuotaExemptions:
         if isinstance(batch, PLAIN_BATCHES):
             return atomic_parts(batch)
         if isinstance(batch, CommitBatch):
-            return [self._writes_in(name, dict(shares.items())) for shares in batch.transactions]
+            return [self._writes_in(name, dict(branches.items())) for branches in batch.transactions]
         if isinstance(batch, CommitRequest):
-            return [self._writes_in(name, Coordinator.of(request.group, batch).shares)]
+            return [self._writes_in(name, Coordinator.of(request.group, batch).branches)]
         if isinstance(batch, PrepareRequest) and batch.is_single_partition:
             return [self._writes_in(name, {request.group: batch})]
         return []
 
-    def _writes_in(self, name: str, shares: Mapping[PartitionId, PrepareRequest]) -> AtomicWrites:
-        own = [share for partition_id, share in shares.items() if self._name_of(partition_id) == name]
-        commands = [command for share in own for command in share.commands]
-        checks = [check for share in own for check in share.checks]
+    def _writes_in(self, name: str, branches: Mapping[PartitionId, PrepareRequest]) -> AtomicWrites:
+        own = [branch for partition_id, branch in branches.items() if self._name_of(partition_id) == name]
+        commands = [command for branch in own for command in branch.commands]
+        checks = [check for branch in own for check in branch.checks]
 
-        # An older snapshot may have larger rows, so it counts only if every share is validated against it.
-        snapshots = {share.snapshot for share in own}
+        # An older snapshot may have larger rows, so it counts only if every branch is validated against it.
+        snapshots = {branch.snapshot for branch in own}
         snapshot = snapshots.pop() if len(snapshots) == 1 else 0
         return AtomicWrites(commands, checks, snapshot, is_transaction=True)
 

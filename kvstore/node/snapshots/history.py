@@ -19,7 +19,7 @@ import msgspec
 
 from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_partition
-from kvstore.core.log_entries import Entry, shares_of
+from kvstore.core.log_entries import Entry, subentries_of
 from kvstore.replication.raft.log import Log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
@@ -146,11 +146,13 @@ class HistoryReader:
         def is_wanted(partition: PartitionId) -> bool:
             return partition in self._unfinished and entry.index > self._spans[partition].after
 
-        first_stamp, shares = shares_of(entry.payload, self._group, is_wanted)
+        first_stamp, subentries = subentries_of(entry.payload, self._group, is_wanted)
         by_partition: dict[PartitionId, LoggedWrites] = {}
-        for share in shares:
-            position = entry.index + self._spans[share.partition].offset
-            by_partition.setdefault(share.partition, LoggedWrites(position, first_stamp, [])).shares.append(share)
+        for subentry in subentries:
+            position = entry.index + self._spans[subentry.partition].offset
+            by_partition.setdefault(subentry.partition, LoggedWrites(position, first_stamp, [])).subentries.append(
+                subentry
+            )
         found: list[Extension] = []
         for partition, writes in by_partition.items():
             if self._fits(partition, writes):
@@ -173,7 +175,7 @@ class HistoryReader:
 
     def _fits(self, partition: PartitionId, writes: LoggedWrites) -> bool:
         """Count the writes if the limits allow them."""
-        size = ROW_BYTES + sum(len(batch) for share in writes.shares for batch in share.batches)
+        size = ROW_BYTES + sum(len(batch) for subentry in writes.subentries for batch in subentry.batches)
         is_awaited = writes.position > self._watch_positions.get(partition, writes.position)
         if self._size_bytes + size > GROUP_BYTES_MAX:
             return False

@@ -14,7 +14,7 @@ from kvstore.node.causal.state import CausalState
 from kvstore.node.effects import LostKey
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.multileader.state import MultileaderState, open_log
-from kvstore.node.step_output import LostBranch, StepOutput
+from kvstore.node.step_output import LostSuffix, StepOutput
 from kvstore.node.storage.row_sizes import SLICE_BYTES, SLICE_ROWS
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.replication.multileader.conflict_policies import policy_of
@@ -26,7 +26,7 @@ from kvstore.storage.replica_metadata import ReplicaMetadata, kept_number
 def set_aside(out: StepOutput, parent: PartitionId, state: CausalState, successor: Keyspace) -> None:
     """Save all values of a parent, if it has any."""
     if any(_values_of(state)):
-        out.lost_branches += (LostBranch(parent, state.applied, {successor.first_partition: _values_of(state)}, "all"),)
+        out.lost_suffixes += (LostSuffix(parent, state.applied, {successor.first_partition: _values_of(state)}, "all"),)
 
 
 def set_aside_kept(
@@ -42,7 +42,7 @@ def set_aside_kept(
         state = MultileaderState(engine, kept.data_id, policy_of(successor.settings.conflicts))
         vector = open_log(engine, PartitionId(kept_number(parent)), Index(kept.log_start.index), state).step.vector
     except Corruption:
-        out.lost_branches += (LostBranch(parent, kept.log_start, {successor.first_partition: ()}, "none"),)
+        out.lost_suffixes += (LostSuffix(parent, kept.log_start, {successor.first_partition: ()}, "none"),)
         return
     if not any(descends(child.replica.vector, vector) for child in children):
         set_aside(out, parent, state, successor)

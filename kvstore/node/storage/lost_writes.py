@@ -1,8 +1,8 @@
 """Sets aside committed writes that the cluster has lost, and reports them until an operator acknowledges the loss.
 
 This can happen after a node ran on an older copy of its disk. A replica then finds that its leader contradicts entries
-which it knows to be committed. These are a lost *branch* of the log, and the node passes it to `record`. Its `extent`
-says which keys could be saved: those that the branch has written, all of the replica, or none.
+which it knows to be committed. The node passes this suffix of the log to `record`. Its `extent`
+says which keys could be saved: those that the suffix has written, all of the replica, or none.
 
 Each keyspace gets files of its own in the data directory. They are on disk before the replica asks for the snapshot
 that replaces its state, and stay until the operator deletes them. The reports are in one row:
@@ -21,7 +21,7 @@ from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.text_format import format_count
 from kvstore.node.effects import LostKey, SetAside
 from kvstore.node.requests.messages import AdminResult
-from kvstore.node.step_output import LostBranch, StepOutput
+from kvstore.node.step_output import LostSuffix, StepOutput
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.storage.engine import Reader
 from kvstore.storage.keys import LOSSES
@@ -61,14 +61,14 @@ class LostWrites:
         if (row := reader.get(LOSSES)) is not None:
             self.losses = msgspec.msgpack.decode(verified_body(row, "the row with the lost writes"), type=list[Loss])
 
-    def record(self, out: StepOutput, branch: LostBranch, keyspaces: KeyspaceTable) -> None:
-        """Set the keys of a branch aside. If it is found again after a crash, it gets the same files and reports."""
+    def record(self, out: StepOutput, suffix: LostSuffix, keyspaces: KeyspaceTable) -> None:
+        """Set the keys of a suffix aside. If it is found again after a crash, it gets the same files and reports."""
         by_keyspace: defaultdict[str, list[Iterable[LostKey]]] = defaultdict(list)
-        for partition, keys in branch.keys.items():
+        for partition, keys in suffix.keys.items():
             place = keyspaces.place_of(partition)
             by_keyspace[f"partition-{partition}" if place is None else place.keyspace.name].append(keys)
         for keyspace, parts in by_keyspace.items():
-            loss = _set_aside(out, branch, keyspace, chain.from_iterable(parts))
+            loss = _set_aside(out, suffix, keyspace, chain.from_iterable(parts))
             if loss not in self.losses:
                 self.losses.append(loss)
         if by_keyspace:
@@ -81,14 +81,14 @@ class LostWrites:
         out.reply_after_fsync(handle, AdminResult())
 
 
-def _set_aside(out: StepOutput, branch: LostBranch, keyspace: str, keys: Iterable[LostKey]) -> Loss:
-    stem = f"{FOLDER}/{keyspace}-{branch.replica_set_id}-{branch.end.term}-{branch.end.index}"
+def _set_aside(out: StepOutput, suffix: LostSuffix, keyspace: str, keys: Iterable[LostKey]) -> Loss:
+    stem = f"{FOLDER}/{keyspace}-{suffix.replica_set_id}-{suffix.end.term}-{suffix.end.index}"
     files: list[SetAside] = []
     count = None
 
-    if branch.extent == "all":
+    if suffix.extent == "all":
         files.append(SetAside(f"{stem}-all.jsonl", "", keys))
-    elif branch.extent == "written":
+    elif suffix.extent == "written":
         changed = list(keys)
         count = len(changed)
         if values := [each for each in changed if each.value is not None]:

@@ -1,7 +1,7 @@
 """A follower whose committed entries the leader's log contradicts.
 
 Raft rules this out as long as disks keep what they have acknowledged. But a node on an older copy of its disk and one
-that was down can elect a leader that lacks committed entries. The log then has two branches. The leader's branch
+that was down can elect a leader that lacks committed entries. The logs then diverge. The leader's log
 continues, and a follower with the other one
 
 1. reports the contradiction to its node, which sets the lost writes aside;
@@ -11,7 +11,7 @@ continues, and a follower with the other one
 
 Before that write its log stays on disk, so after a restart the follower finds the contradiction again.
 
-Both branches may have used the same terms, and then log matching (§5.3) takes different entries for equal. So followers
+Both logs may have used the same terms, and then log matching (§5.3) takes different entries for equal. So followers
 also compare payloads, and a probe has a checksum of the entry before it.
 
 Of compacted entries, a snapshot has the *landmarks*: the first entries of each term. A contradiction goes unnoticed if
@@ -54,13 +54,13 @@ def before_term_of(position: LogPosition) -> LogPosition:
 
 
 def check_append(replica: "RaftReplica", request: AppendRequest, out: Effects) -> None:
-    """Compare an append with the log. If the branches part before it, rejections first lead the leader there."""
+    """Compare an append with the log. If the logs diverge before it, rejections first lead the leader there."""
     log = replica.log
     previous = request.previous
     positions = [previous, *(LogPosition(entry.term, entry.index) for entry in request.entries)]
     leader_end = positions[-1]
 
-    # The branches part in the compacted entries, at or before the previous entry, or among the entries of the request.
+    # The logs diverge in the compacted entries, at or before the previous entry, or among the entries of the request.
     if any(_excludes(each, log.start) for each in positions):
         _begin(replica, None, leader_end, request.commit, out)
     elif has_other_content(log, previous, request.checksum):

@@ -7,10 +7,9 @@ here: the ring may have it by the next step.
 Whatever makes an answer depend on a stored value or version needs `read`, also in a write. A range must be allowed as a
 whole: nothing is silently left out.
 
-A *share* is the part of a transaction in one partition: its writes, and the checks of what it has read. A *stamp* is a
-hybrid timestamp, such as that of a snapshot. A node advances its clock to the stamp of a request, so one from the
-future is refused (`stamps.py`). A *watch group* is a consumer group of a watch. It keeps its state in the keyspace
-`WATCH_GROUPS`, under keys that begin with `KEYSPACE_ID/GROUP/`.
+A *stamp* is a hybrid timestamp, such as that of a snapshot. A node advances its clock to the stamp of a request, so one
+from the future is refused (`stamps.py`). A *watch group* is a consumer group of a watch. It keeps its state in the
+keyspace `WATCH_GROUPS`, under keys that begin with `KEYSPACE_ID/GROUP/`.
 """
 
 from collections.abc import Callable, Iterable
@@ -26,8 +25,8 @@ from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     CommitBatch,
     CommitRequest,
-    ExpiringShare,
-    FingerprintedShare,
+    ExpiringBranch,
+    FingerprintedBranch,
     PrepareRequest,
     Release,
     decode_any,
@@ -167,25 +166,25 @@ class DataRules:
         self.commands(keyspace, batch)
         self._keys(READ, keyspace, batch.checked_keys)
 
-    def share(self, keyspace: str, share: PrepareRequest) -> None:
-        self.commands(keyspace, share)
+    def branch(self, keyspace: str, branch: PrepareRequest) -> None:
+        self.commands(keyspace, branch)
         # With a snapshot, the result shows whether a written key has changed since then.
-        self._keys(READ, keyspace, share.keys if share.snapshot else [check.key for check in share.checks])
-        for each in share.ranges:
+        self._keys(READ, keyspace, branch.keys if branch.snapshot else [check.key for check in branch.checks])
+        for each in branch.ranges:
             self._caller.require_range(READ, keyspace, each.start, each.end)
-        self._stamp(latest_earlier_stamp(share))
+        self._stamp(latest_earlier_stamp(branch))
 
     def commit(self, keyspace: str, commit: CommitRequest) -> None:
-        for partition, data in commit.shares:
-            share = decode_any(data)
-            if not isinstance(share, PrepareRequest):
-                raise InvalidRequest("a transaction consists of shares, and contains no other batches")
-            self.share(self._keyspace_of(partition), share)
+        for partition, data in commit.branches:
+            branch = decode_any(data)
+            if not isinstance(branch, PrepareRequest):
+                raise InvalidRequest("a transaction consists of branches, and contains no other batches")
+            self.branch(self._keyspace_of(partition), branch)
 
     def commits(self, keyspace: str, batch: CommitBatch) -> None:
-        for shares in batch.transactions:
-            for partition, share in shares.items():
-                self.share(self._keyspace_of(partition), share)
+        for branches in batch.transactions:
+            for partition, branch in branches.items():
+                self.branch(self._keyspace_of(partition), branch)
 
 
 Rule = Callable[[DataRules, str, Any], None]
@@ -202,9 +201,9 @@ BATCH_RULES: Final[dict[type, Rule]] = {
     CommandBatch: DataRules.commands,
     FingerprintedBatch: DataRules.commands,
     CausalCommits: DataRules.causal_commits,
-    PrepareRequest: DataRules.share,
-    FingerprintedShare: DataRules.share,
-    ExpiringShare: DataRules.share,
+    PrepareRequest: DataRules.branch,
+    FingerprintedBranch: DataRules.branch,
+    ExpiringBranch: DataRules.branch,
     CommitRequest: DataRules.commit,
     CommitBatch: DataRules.commits,
     Release: DataRules.own_operation,

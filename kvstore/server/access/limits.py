@@ -77,10 +77,10 @@ def operations_of(request: DataRequest) -> int:
 def _writes_in(batch: object) -> int:
     """Releasing locks is free: other users may wait for them."""
     if isinstance(batch, CommitRequest):
-        shares = (decode_any(data) for _, data in batch.shares)
-        return sum(len(share) for share in shares if isinstance(share, PrepareRequest))
+        branches = (decode_any(data) for _, data in batch.branches)
+        return sum(len(branch) for branch in branches if isinstance(branch, PrepareRequest))
     if isinstance(batch, CommitBatch):
-        return sum(len(share) for shares in batch.transactions for share in shares.values())
+        return sum(len(branch) for branches in batch.transactions for branch in branches.values())
     return len(batch) if isinstance(batch, (*PLAIN_BATCHES, PrepareRequest)) else 0
 
 

@@ -85,9 +85,9 @@ def _encoded_with_ids(user: str, data: bytes) -> bytes:
 
 
 def _batch_with_ids(user: str, batch: Batch) -> Batch:
-    """The encoded shares of a CommitRequest stay as they are: the coordinator gives them the id of the request."""
+    """The encoded branches of a CommitRequest stay as they are: the coordinator gives them the id of the request."""
     if isinstance(batch, CommitBatch):
-        transactions = [{n: _batch_with_ids(user, share) for n, share in each.items()} for each in batch.transactions]
+        transactions = [{n: _batch_with_ids(user, branch) for n, branch in each.items()} for each in batch.transactions]
         return replace(batch, transactions=transactions)
     if isinstance(batch, DecisionForgotten | Publication):
         return batch  # it has no client

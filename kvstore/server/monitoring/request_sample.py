@@ -86,9 +86,9 @@ def _keys_of(request: DataRequest) -> Iterator[tuple[int, Sequence[bytes]]]:
 def _batches_of(request: WriteRequest) -> Sequence[tuple[int, object]]:
     batch = decode_any(request.commands)
     if isinstance(batch, CommitRequest):
-        return [(partition, decode_any(data)) for partition, data in batch.shares]
+        return [(partition, decode_any(data)) for partition, data in batch.branches]
     if isinstance(batch, CommitBatch):
-        return [share for shares in batch.transactions for share in shares.items()]
+        return [branch for branches in batch.transactions for branch in branches.items()]
     return [(request.group, batch)]
 
 

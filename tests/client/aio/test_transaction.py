@@ -102,12 +102,12 @@ def test_keyspaces_prefixes_and_codecs_in_one_transaction() -> None:
             assert await tx.get("17") is None
         assert await db.get("user:1") == b'{"name":"Ada"}' and await db.keyspace("orders").get("17") == b"tea"
         (end,) = cluster.ended
-        assert isinstance(end, CommitRequest) and len(end.shares) == len(dict(end.shares))
+        assert isinstance(end, CommitRequest) and len(end.branches) == len(dict(end.branches))
 
     run_scenario(scenario)
 
 
-def test_one_partition_is_one_share_and_nothing_is_sent_if_the_block_raises() -> None:
+def test_one_partition_is_one_branch_and_nothing_is_sent_if_the_block_raises() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         async with db.transaction() as tx:
             await tx.put("a", b"1")

@@ -106,8 +106,8 @@ def test_an_increment_splits_each_entry_about_once(tmp_path, stretch_bytes, monk
         db.backup(tmp_path)
         for step in range(200):
             db.put_many({f"key{rng.randrange(500)}": b"%d" % step for _ in range(rng.randint(1, 20))})
-        split, entries = log_reader.SplitEntry, []
-        monkeypatch.setattr(log_reader, "SplitEntry", lambda *arguments: entries.append(1) or split(*arguments))
+        split, entries = log_reader.EntryByPartition, []
+        monkeypatch.setattr(log_reader, "EntryByPartition", lambda *arguments: entries.append(1) or split(*arguments))
         info = db.backup(tmp_path, incremental=True)
         assert kinds(tmp_path, info) == {"log"} and 200 <= len(entries) <= 400
         assert restored(db, tmp_path) == dict(db.scan())

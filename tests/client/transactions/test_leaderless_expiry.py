@@ -101,7 +101,7 @@ def test_a_reader_waits_for_the_decision_of_a_transaction_that_has_read_the_expi
         await asyncio.sleep(0.25)
         commit = asyncio.ensure_future(seller.commit())
         await asyncio.sleep(0.15)
-        await reader.keyspace("sales").get("other")  # a first read of the intents would wait for any prepared share
+        await reader.keyspace("sales").get("other")  # a first read of the intents would wait for any prepared branch
         with pytest.raises(errors.DeadlineExceeded):
             await reader.get("hold", timeout=0.3)
         await asyncio.gather(commit, return_exceptions=True)

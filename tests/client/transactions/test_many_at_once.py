@@ -112,7 +112,7 @@ async def write_both(db, one, other, key):
 
 
 def test_a_burst_of_two_phase_commits_runs_a_few_at_a_time(cluster, monkeypatch):
-    monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.SHARES_AT_ONCE", 10)
+    monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.BRANCHES_AT_ONCE", 10)
     prepared, add = [], PreparedLocks.add
     monkeypatch.setattr(PreparedLocks, "add", lambda self, new: add(self, new) or prepared.append(len(self.prepared)))
 
@@ -128,7 +128,7 @@ def test_a_burst_of_two_phase_commits_runs_a_few_at_a_time(cluster, monkeypatch)
 
 @pytest.fixture
 def stuck_keys(monkeypatch):
-    """Shares with a key that begins with "stuck" get no answer."""
+    """Branches with a key that begins with "stuck" get no answer."""
     write = LeaderPartition.write
 
     def write_unless_stuck(self, out, handle, request, batch):
@@ -136,7 +136,7 @@ def stuck_keys(monkeypatch):
             write(self, out, handle, request, batch)
 
     monkeypatch.setattr(LeaderPartition, "write", write_unless_stuck)
-    monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.SHARES_AT_ONCE", 2)
+    monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.BRANCHES_AT_ONCE", 2)
 
 
 def begin_stuck(db, names, count):
@@ -236,7 +236,7 @@ def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_
     on_answer = Coordinator.on_answer
 
     def never_end_if_resumed(self, *arguments):  # so that retries meet these coordinators
-        return on_answer(self, *arguments) if self._shares else []
+        return on_answer(self, *arguments) if self._branches else []
 
     async def commit(db, number):
         await asyncio.sleep(number * 0.0005)

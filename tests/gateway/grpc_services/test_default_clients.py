@@ -119,7 +119,7 @@ async def test_a_large_transaction_is_delivered_in_marked_parts(kv: Any) -> None
     assert sorted(event.record.key for reply in replies for event in reply.events) == KEYS
     assert not replies[-1].more
     for reply in replies:
-        if reply.more:  # to go on after it is to begin with the same partition's share again
+        if reply.more:  # to go on after it is to begin with the same partition's branch again
             again = await events_of(kv.Watch(pb.WatchRequest(since=reply.cursor)), len(reply.events))
             assert reply.events[0].record.key in [event.record.key for each in again for event in each.events]
     assert sum(len(reply.events) for reply in await events_of(kv.Watch(one), len(KEYS))) == len(KEYS)

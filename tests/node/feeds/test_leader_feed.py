@@ -64,7 +64,7 @@ def reported(
     return [[(key, msgspec.msgpack.decode(row)[1]) for key, row in together.rows] for together in found]
 
 
-def share(anchor: int = 0, participants: tuple[int, ...] = ()) -> PrepareRequest:
+def branch(anchor: int = 0, participants: tuple[int, ...] = ()) -> PrepareRequest:
     return PrepareRequest(CLIENT, 0, 5, 0, [], [], PAIR, anchor, list(participants))
 
 
@@ -72,14 +72,14 @@ WHOLE: AdminResult = [[(b"a", FIRST), (b"b", FIRST + 1)]]
 
 
 @pytest.mark.parametrize("participants", [(), (4, 5)])
-def test_a_committed_share_is_delivered_whole(participants: tuple[int, ...]) -> None:
-    assert reported(share(participants=participants), answers={5: (0, FIRST)}) == WHOLE
-    assert reported(share(participants=participants), answers={5: (8, 0, FIRST)}) == [], "it was refused"
-    assert reported(share(participants=participants), answers={5: (0, FIRST - 9)}) == [], "a retry"
+def test_a_committed_branch_is_delivered_whole(participants: tuple[int, ...]) -> None:
+    assert reported(branch(participants=participants), answers={5: (0, FIRST)}) == WHOLE
+    assert reported(branch(participants=participants), answers={5: (8, 0, FIRST)}) == [], "it was refused"
+    assert reported(branch(participants=participants), answers={5: (0, FIRST - 9)}) == [], "a retry"
 
 
-def test_a_prepared_share_has_no_changes_until_its_decision() -> None:
-    assert reported(share(anchor=3), answers={5: (0, FIRST)}) == []
+def test_a_prepared_branch_has_no_changes_until_its_decision() -> None:
+    assert reported(branch(anchor=3), answers={5: (0, FIRST)}) == []
     assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST, b"b": FIRST + 1}) == WHOLE
     assert reported(Decision(CLIENT, 5, 0, PAIR)) == [], "it was aborted"
     assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST - 9, b"b": FIRST - 8}) == [], (
@@ -90,7 +90,7 @@ def test_a_prepared_share_has_no_changes_until_its_decision() -> None:
 @pytest.mark.detects("feeds-are-whole")
 def test_writes_after_a_transaction_keep_their_stamps() -> None:
     last = batch_of(CLIENT, 0, [Command(6, PUT, b"c", b"1")])
-    batches = (share(), DecisionQuery(CLIENT, 4), Decision(CLIENT, 3, 0), last)
+    batches = (branch(), DecisionQuery(CLIENT, 4), Decision(CLIENT, 3, 0), last)
     assert reported(*batches, answers={5: (8, 0, FIRST), 6: (0, FIRST + 4)}) == [[(b"c", FIRST + 4)]]
 
 
@@ -99,7 +99,7 @@ def test_a_write_that_a_prepared_transaction_delayed_is_delivered_when_it_is_app
     put = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")])
     assert reported(put, newest={b"a": FIRST + 9}) == [], "it has no answer yet"
     assert reported(put, answers={1: (0, FIRST + 9)}, newest={b"a": FIRST + 9}) == []
-    assert reported(share(), answers={5: (0, FIRST + 9)}) == []
+    assert reported(branch(), answers={5: (0, FIRST + 9)}) == []
 
 
 def test_rows_identify_plain_writes_whose_outcomes_have_expired() -> None:
@@ -119,7 +119,7 @@ def test_rows_identify_plain_writes_whose_outcomes_have_expired() -> None:
         (batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1", Condition.ABSENT.value)]), {}),
         (batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1", Condition.ABSENT.value)]), {b"a": FIRST + 5}),
         (CommandBatch(CLIENT, 0, True, [Command(1, PUT, b"a", b"1")]), {b"a": FIRST + 5}),
-        (share(), {b"a": FIRST + 5}),
+        (branch(), {b"a": FIRST + 5}),
     ],
 )
 def test_changes_that_cannot_be_reconstructed_are_reported(batch: LogBatch, newest: dict[bytes, int]) -> None:

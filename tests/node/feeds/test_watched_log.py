@@ -78,8 +78,10 @@ def test_a_write_visits_only_its_partition(expirations, monkeypatch):
 
 def test_a_batch_over_many_partitions_is_decoded_once_and_reaches_each(wide, monkeypatch):
     wide.put(b"other")
-    split, entries = log_reader.SplitEntry, []
-    monkeypatch.setattr(log_reader, "SplitEntry", lambda *arguments: entries.append(arguments) or split(*arguments))
+    split, entries = log_reader.EntryByPartition, []
+    monkeypatch.setattr(
+        log_reader, "EntryByPartition", lambda *arguments: entries.append(arguments) or split(*arguments)
+    )
     wide.put(*KEYS)
     groups = set(map(wide.partition_id_of, KEYS))
     assert wide.keys() == {group: [key for key in KEYS if wide.partition_id_of(key) == group] for group in groups}
@@ -112,8 +114,8 @@ def test_a_watch_that_lags_splits_each_entry_about_once(block_entries, expiratio
         wide.put(*(keys := rng.sample(KEYS, rng.randint(1, 20))))
         for key in keys:
             written[wide.partition_id_of(key)].append(key)
-    split, entries = log_reader.SplitEntry, []
-    monkeypatch.setattr(log_reader, "SplitEntry", lambda *arguments: entries.append(1) or split(*arguments))
+    split, entries = log_reader.EntryByPartition, []
+    monkeypatch.setattr(log_reader, "EntryByPartition", lambda *arguments: entries.append(1) or split(*arguments))
     while wide.positions:
         for partition_id, position in list(wide.positions.items()):
             answer = wide.cluster.answer(wide.leader, FeedRequest(partition_id, position, expirations=expirations))

@@ -17,7 +17,13 @@ from kvstore.core import edits
 from kvstore.core.commands import CommandBatch, FingerprintedBatch, encode
 from kvstore.core.errors import WrongType
 from kvstore.core.format_levels import CLIENT_LEVEL
-from kvstore.core.transaction_messages import CommitBatch, CommitRequest, FingerprintedShare, PrepareRequest, decode_any
+from kvstore.core.transaction_messages import (
+    CommitBatch,
+    CommitRequest,
+    FingerprintedBranch,
+    PrepareRequest,
+    decode_any,
+)
 from kvstore.core.vectors import Vector
 from kvstore.testing import SimCluster
 from kvstore.testing.sim_transport import SimSession
@@ -160,9 +166,9 @@ def with_fingerprint(batch):
         case CommandBatch(commands=[_]):
             return FingerprintedBatch(*astuple(batch), 5)
         case PrepareRequest():
-            return FingerprintedShare(*astuple(batch), 5)
-        case CommitRequest(shares=shares):
-            return replace(batch, shares=[(n, encode(with_fingerprint(decode_any(each)))) for n, each in shares])
+            return FingerprintedBranch(*astuple(batch), 5)
+        case CommitRequest(branches=branches):
+            return replace(batch, branches=[(n, encode(with_fingerprint(decode_any(each)))) for n, each in branches])
     return batch
 
 

@@ -7,7 +7,7 @@ import pytest
 from kvstore.core import format_levels
 from kvstore.core.commands import Command, FingerprintedBatch, Kind, encode
 from kvstore.core.crdt.updates import Type, Update, Verb
-from kvstore.core.transaction_messages import CommitRequest, FingerprintedShare
+from kvstore.core.transaction_messages import CommitRequest, FingerprintedBranch
 from kvstore.testing import SimCluster
 from tests.support.node.raw_writes import begin_write, restart_all, write
 from tests.support.seeds import heavy_after
@@ -83,8 +83,10 @@ def test_no_fingerprint_enters_a_log_below_its_level(monkeypatch):
 
 
 def commit_of(sequence, number, key, groups):
-    share = FingerprintedShare(CLIENT, 0, sequence, 0, [], [], [Command(0, Kind.PUT, key, b"1")], fingerprint=number)
-    return share if len(groups) == 1 else CommitRequest(CLIENT, 0, sequence, [(each, encode(share)) for each in groups])
+    branch = FingerprintedBranch(CLIENT, 0, sequence, 0, [], [], [Command(0, Kind.PUT, key, b"1")], fingerprint=number)
+    return (
+        branch if len(groups) == 1 else CommitRequest(CLIENT, 0, sequence, [(each, encode(branch)) for each in groups])
+    )
 
 
 @pytest.mark.detects("open-transactions-keep-their-fingerprint", "coordinators-keep-their-fingerprint")

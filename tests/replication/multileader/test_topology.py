@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.ids import NodeId
 from kvstore.placement.keyspaces import ALL_TO_ALL, RING, STAR, TOPOLOGIES
-from kvstore.replication.multileader.log_shipping import ShippingScope, current_hub, shares
+from kvstore.replication.multileader.log_shipping import ShippingScope, current_hub, scopes
 from kvstore.replication.multileader.messages import Commits
 from tests.support.multileader.cluster import MultileaderCluster
 
@@ -21,8 +21,8 @@ def arrivals(leaders: list[NodeId], away: set[NodeId], topology: str, hub: str, 
     found: Counter[NodeId] = Counter()
     has = [writer]
     for sender in has:
-        for peer, share in shares(sender, leaders, away, topology=topology, hub=hub).items():
-            if peer != writer and (share is ShippingScope.ALL or (share is ShippingScope.OWN and sender == writer)):
+        for peer, scope in scopes(sender, leaders, away, topology=topology, hub=hub).items():
+            if peer != writer and (scope is ShippingScope.ALL or (scope is ShippingScope.OWN and sender == writer)):
                 found[peer] += 1
                 if found[peer] == 1:
                     has.append(peer)
@@ -107,4 +107,4 @@ def test_a_leader_that_is_cut_off_from_some_others_gets_their_writes_later(topol
 
 
 def test_leaders_in_all_to_all_pass_nothing_on() -> None:
-    assert shares(N2, [N1, N2, N3], {N1}, topology=ALL_TO_ALL) == {N1: ShippingScope.OWN, N3: ShippingScope.OWN}
+    assert scopes(N2, [N1, N2, N3], {N1}, topology=ALL_TO_ALL) == {N1: ShippingScope.OWN, N3: ShippingScope.OWN}

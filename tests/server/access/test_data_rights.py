@@ -61,7 +61,7 @@ def put(key, sequence=1, **fields):
     return Command(sequence, Kind.PUT, key, b"written", **fields)
 
 
-def share(*commands, checks=(), ranges=(), snapshot=0):
+def branch(*commands, checks=(), ranges=(), snapshot=0):
     return PrepareRequest(CLIENT, 0, 1, snapshot, list(checks), list(ranges), list(commands))
 
 
@@ -224,18 +224,23 @@ async def test_the_keyspace_is_that_of_the_partition_and_a_shared_log_shows_noth
     assert b"salary" not in (await user.call(own, feed=pb.Feed(after=position))).feed.feed
 
 
-@pytest.mark.detects("every-share-needs-rights")
-async def test_every_share_of_a_transaction_is_checked(cluster):
+@pytest.mark.detects("every-branch-needs-rights")
+async def test_every_branch_of_a_transaction_is_checked(cluster):
     user = await add_user(cluster, *may("rw"))
     own, foreign = cluster.partition_id_of(MINE, "leader"), cluster.partition_id_of(THEIRS, SECRET)
-    hidden = [share(put(THEIRS)), share(checks=[Check(THEIRS, 1)]), share(ranges=[RangeCheck(b"", b"", b"")]), share()]
+    hidden = [
+        branch(put(THEIRS)),
+        branch(checks=[Check(THEIRS, 1)]),
+        branch(ranges=[RangeCheck(b"", b"", b"")]),
+        branch(),
+    ]
     for each in hidden:
-        shares = [(own, encode(share(put(MINE)))), (foreign, encode(each))]
-        assert is_denied(await user.write(own, CommitRequest(CLIENT, 0, 1, shares)))
-        assert is_denied(await user.write(own, CommitBatch([{own: share(put(MINE))}, {foreign: each}])))
-    nested = CommitRequest(CLIENT, 0, 1, [(foreign, encode(share(put(THEIRS))))])
-    shares = [(own, encode(share(put(MINE)))), (own + 1, encode(nested))]
-    assert error_of(await user.write(own, CommitRequest(CLIENT, 0, 1, shares))).definite
+        branches = [(own, encode(branch(put(MINE)))), (foreign, encode(each))]
+        assert is_denied(await user.write(own, CommitRequest(CLIENT, 0, 1, branches)))
+        assert is_denied(await user.write(own, CommitBatch([{own: branch(put(MINE))}, {foreign: each}])))
+    nested = CommitRequest(CLIENT, 0, 1, [(foreign, encode(branch(put(THEIRS))))])
+    branches = [(own, encode(branch(put(MINE)))), (own + 1, encode(nested))]
+    assert error_of(await user.write(own, CommitRequest(CLIENT, 0, 1, branches))).definite
     for decision in (Decision(CLIENT, 1, 1, [put(THEIRS)]), DecisionQuery(CLIENT, 1), DecisionForgotten([(CLIENT, 1)])):
         assert is_denied(await user.write(own, decision))
     assert await is_untouched(cluster) and await cluster.root.keyspace("leader").get(MINE) is None
@@ -251,8 +256,8 @@ async def test_a_write_whose_answer_depends_on_the_stored_value_needs_read(clust
     commands = [put(THEIRS, condition=Condition.ABSENT), Command(1, Kind.UPDATE, THEIRS, update)]
     commands += [Command(1, Kind.EDIT, THEIRS, encode(edits.Take()))]
     batches = [CommandBatch(CLIENT, 0, False, [command]) for command in commands]
-    batches += [share(checks=[Check(THEIRS, 1)]), share(put(THEIRS), snapshot=1)]
-    batches += [share(ranges=[RangeCheck(b"theirs:", b"theirs;", b"")])]
+    batches += [branch(checks=[Check(THEIRS, 1)]), branch(put(THEIRS), snapshot=1)]
+    batches += [branch(ranges=[RangeCheck(b"theirs:", b"theirs;", b"")])]
     for batch in batches:
         assert is_denied(await user.write(partition_id, batch))
     async with denied():
@@ -271,7 +276,7 @@ async def test_a_reader_can_neither_write_nor_lock(cluster):
     lock = encode(LockRequest(CLIENT, 1, 1, False, 1000, KeyRange(b"a", b"z")))
     assert is_denied(await user.call(partition_id, read=pb.Read(lock=lock)))
     deletion = CommandBatch(CLIENT, 0, True, [Command(1, Kind.DELETE, THEIRS)])
-    for batch in (PutBatch(CLIENT, 0, 1, [THEIRS], [b""]), deletion, share(put(THEIRS))):
+    for batch in (PutBatch(CLIENT, 0, 1, [THEIRS], [b""]), deletion, branch(put(THEIRS))):
         assert is_denied(await user.write(partition_id, batch))
 
 

@@ -44,9 +44,9 @@ async def test_a_user_gets_its_rate_and_is_told_when_to_come_back(monkeypatch):
 
 async def test_every_key_of_a_batch_or_a_transaction_counts():
     puts = PutBatch(1, 0, 1, [b"a", b"b", b"c"], [b""] * 3)
-    share = PrepareRequest(1, 0, 1, 0, [], [], puts.commands)
-    commit = CommitRequest(1, 0, 1, [(1, encode(share)), (2, encode(share))])
-    batches = (puts, share, commit, CommitBatch([{1: share}] * 3), Release(1, 1))
+    branch = PrepareRequest(1, 0, 1, 0, [], [], puts.commands)
+    commit = CommitRequest(1, 0, 1, [(1, encode(branch)), (2, encode(branch))])
+    batches = (puts, branch, commit, CommitBatch([{1: branch}] * 3), Release(1, 1))
     assert [limits.operations_of(WriteRequest(1, encode(batch))) for batch in batches] == [3, 3, 6, 9, 0]
     assert limits.operations_of(ReadRequest(1, [b"a", b"b"])) == 2
 

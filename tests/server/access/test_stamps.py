@@ -40,16 +40,16 @@ def test_no_request_with_a_future_stamp_shortens_a_ttl(cluster):
     db.put("lock", b"held", ttl=5)
     future, partition_id = stamp_at(node.now().wall + 9_000), node.node.ring.partition_of("default", b"k").id
     (other,), (causal,) = set(partition_ids_of(cluster)) - {partition_id}, partition_ids_of(cluster, "causal")
-    share = PrepareRequest(7, 0, 1, future, [], [], [Command(1, Kind.PUT, b"k", b"")])
-    prepared = msgspec.structs.replace(share, snapshot=0, prepared_at=future)
-    commit = CommitRequest(7, 0, 1, [(partition_id, encode(prepared)), (other, encode(share))])
+    branch = PrepareRequest(7, 0, 1, future, [], [], [Command(1, Kind.PUT, b"k", b"")])
+    prepared = msgspec.structs.replace(branch, snapshot=0, prepared_at=future)
+    commit = CommitRequest(7, 0, 1, [(partition_id, encode(prepared)), (other, encode(branch))])
     rows = encode([(b"k", encode_single(Sibling(9, 1, future, b"")))])
     requests = [
         ReadRequest(partition_id, [b"k"], SNAPSHOT, as_of=future),
         PageRequest(partition_id, b"", limit=1, level=SNAPSHOT, as_of=future),
         *(
             WriteRequest(partition_id, encode(batch))
-            for batch in (share, prepared, commit, CommitBatch([{partition_id: share}]))
+            for batch in (branch, prepared, commit, CommitBatch([{partition_id: branch}]))
         ),
     ]
     calls = [admin_pb2.BackupMarkRequest(group=each, closes=future) for each in (partition_id, causal)]

@@ -1,4 +1,4 @@
-"""A fake cluster with transactions: old versions of each partition, shares validated in turn, and locks.
+"""A fake cluster with transactions: old versions of each partition, branches validated in turn, and locks.
 
 No request waits for a lock: an older transaction takes it over, and a younger one is refused at once.
 """
@@ -108,23 +108,23 @@ class TransactionalCluster(FakeCluster):
         return reply
 
     def _end(self, partition: FakePartition, batch: PrepareRequest | CommitRequest) -> Result:
-        shares = [(partition, batch)] if isinstance(batch, PrepareRequest) else self._shares(batch)
-        for place, share in shares:
-            found = judged(place, share)
+        branches = [(partition, batch)] if isinstance(batch, PrepareRequest) else self._branches(batch)
+        for place, branch in branches:
+            found = judged(place, branch)
             if found is not None:
-                return Result(Status.CONFLICT, found) if len(shares) == 1 else Result(Status.CONFLICT, 0)
+                return Result(Status.CONFLICT, found) if len(branches) == 1 else Result(Status.CONFLICT, 0)
         self.now += 1
-        for place, share in shares:
-            for command in share.commands:
+        for place, branch in branches:
+            for command in branch.commands:
                 refusal = self._apply(place, command)
                 if refusal is not None:
                     return refusal
         return Result(Status.WRITTEN, self.now)
 
-    def _shares(self, commit: CommitRequest) -> list[tuple[FakePartition, PrepareRequest]]:
+    def _branches(self, commit: CommitRequest) -> list[tuple[FakePartition, PrepareRequest]]:
         return [
             (self.partitions[partition_id], msgspec.msgpack.decode(data, type=PrepareRequest))
-            for partition_id, data in commit.shares
+            for partition_id, data in commit.branches
         ]
 
     def _apply(self, partition: FakePartition, command: Command) -> Result | None:
@@ -143,17 +143,17 @@ class TransactionalCluster(FakeCluster):
         return None
 
 
-def judged(partition: FakePartition, share: PrepareRequest) -> int | None:
+def judged(partition: FakePartition, branch: PrepareRequest) -> int | None:
     """Return the position of the first check that fails; None if all hold."""
     stamps = {key: stamp for key, (stamp, _) in partition.rows.items()}
-    for place, check in enumerate(share.checks):
+    for place, check in enumerate(branch.checks):
         if stamps.get(check.key, 0) != check.stamp:
             return place
-    for place, what in enumerate(share.ranges, len(share.checks)):
+    for place, what in enumerate(branch.ranges, len(branch.checks)):
         rows = msgspec.msgpack.decode(page_of(partition, pb.Page(start=what.start, end=what.end)).rows)
         if digest_of((key, stamp) for key, stamp, _ in rows) != what.digest:
             return place
-    for place, command in enumerate(share.commands, len(share.checks) + len(share.ranges)):
-        if share.snapshot and stamps.get(command.key, 0) > share.snapshot:
+    for place, command in enumerate(branch.commands, len(branch.checks) + len(branch.ranges)):
+        if branch.snapshot and stamps.get(command.key, 0) > branch.snapshot:
             return place
     return None

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.commands import decode_payload
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
-from kvstore.core.log_entries import Entry, GroupEntry, PartitionSettings, Share, encode_entry
+from kvstore.core.log_entries import Entry, GroupEntry, PartitionSettings, Subentry, encode_entry
 from kvstore.core.transaction_messages import decode_logged
 from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.history import History
@@ -27,8 +27,8 @@ def as_group_entry(entry):
         return entry
     payload = decode_payload(entry.payload)
     next_stamp = payload.first_stamp + sum(len(decode_logged(batch)) for batch in payload.batches)
-    shares = [Share(PARTITION, payload.first_stamp, payload.batches)] if payload.batches else []
-    content = GroupEntry(payload.first_stamp, next_stamp, payload.closed_timestamp, shares)
+    subentries = [Subentry(PARTITION, payload.first_stamp, payload.batches)] if payload.batches else []
+    content = GroupEntry(payload.first_stamp, next_stamp, payload.closed_timestamp, subentries)
     return Entry(entry.term, entry.index, encode_entry(content))
 
 

@@ -28,7 +28,7 @@ import msgspec
 
 from kvstore.core.commands import Command, Kind, Status, decode_results, encode
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.core.log_entries import has_commands, shares_of
+from kvstore.core.log_entries import has_commands, subentries_of
 from kvstore.core.transaction_messages import (
     Check,
     CommitRequest,
@@ -205,7 +205,7 @@ class ScriptRunner(SteppedCluster):
             if group == METADATA_GROUP or (group, entry) in self._logged or not has_commands(entry.payload):
                 continue
             self._logged.add((group, entry))
-            _, parts = shares_of(entry.payload, group, self.partitions.__contains__)
+            _, parts = subentries_of(entry.payload, group, self.partitions.__contains__)
             batches = [self._batch(decode_any(batch)) for part in parts for batch in part.batches]
             if batches:
                 names = " and ".join(self.partitions[part.partition] for part in parts)

@@ -3,8 +3,7 @@
 It still stores and acknowledges entries meanwhile, so commits do not wait for its reads. A leader has loaded the rows
 before it proposed the writes (`cold_data/disk_waits.py`).
 
-A *share* is what an entry has for one partition, unless it has *runs*: partitions, each with its number of adjacent
-keys in the batch. A *data id* is the number under which the engine has the rows of a partition.
+A *data id* is the number under which the engine has the rows of a partition.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -23,10 +22,10 @@ PUT_BATCH_TAG: Final = b"\x01"
 """The second byte of an encoded `PutBatch`, which is applied without any read."""
 
 
-def rows_of_share(data_id: int, share: PrepareRequest) -> Iterator[Keys | Span]:
+def rows_of_branch(data_id: int, branch: PrepareRequest) -> Iterator[Keys | Span]:
     """Yield the rows by which a transaction is validated in one partition."""
-    yield Keys.under(value_prefix(data_id), share.keys)
-    for each in share.ranges:
+    yield Keys.under(value_prefix(data_id), branch.keys)
+    for each in branch.ranges:
         yield Span(*value_range(data_id, each.start, each.end), each.rows)
 
 
@@ -76,12 +75,12 @@ class ApplyWaits:
 
     def _rows_of(self, entries: list[Entry]) -> Iterator[Keys | Span]:
         contents = (decode_entry(entry.payload) for entry in entries if has_commands(entry.payload))
-        for share in (share for content in contents for share in content.shares):
-            for batch in (decode_logged(data) for data in share.batches if data[1:2] != PUT_BATCH_TAG):
-                if isinstance(batch, PrepareRequest) and (data_id := self._data_id_of(share.partition)) is not None:
-                    yield from rows_of_share(data_id, batch)
+        for subentry in (subentry for content in contents for subentry in content.subentries):
+            for batch in (decode_logged(data) for data in subentry.batches if data[1:2] != PUT_BATCH_TAG):
+                if isinstance(batch, PrepareRequest) and (data_id := self._data_id_of(subentry.partition)) is not None:
+                    yield from rows_of_branch(data_id, batch)
                 elif isinstance(batch, CommandBatch) and not batch.is_unconditional_write:
-                    yield from self._rows_of_runs(batch.keys, share.runs or [(share.partition, len(batch))])
+                    yield from self._rows_of_runs(batch.keys, subentry.runs or [(subentry.partition, len(batch))])
 
     def _rows_of_runs(self, keys: list[bytes], runs: Iterable[Run]) -> Iterator[Keys]:
         start = 0

@@ -1,8 +1,8 @@
 """Copies the past writes of partitions from a group's log to their *archives*, and reads them back for watches.
 
 That is done before the log is cut, and before a partition moves to another group. One step copies only a *piece*, so
-that it stays short. A *share* is what one entry has for one partition. A *position* is an index of the log plus the
-partition's offset, so that positions continue when it changes its group.
+that it stays short. A *position* is an index of the log plus the partition's offset, so that positions continue when it
+changes its group.
 """
 
 from collections.abc import Callable, Iterator
@@ -10,16 +10,16 @@ from functools import partial
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import Entry, shares_of
+from kvstore.core.log_entries import Entry, subentries_of
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.replication.raft.log import Log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import LoggedWrites
 
 ENTRIES_AT_ONCE = 256
-SHARES_AT_ONCE = 1_000
+SUBENTRIES_AT_ONCE = 1_000
 BYTES_AT_ONCE = 1 << 20
-"""Limits for the entries that one step archives, which takes some 10 ms. Each run of a batch becomes a share."""
+"""Limits for the entries that one step archives, which takes some 10 ms. Each run of a batch becomes a subentry."""
 
 
 def _next_entries(log: Log, after: Index, upto: Index) -> tuple[Entry, ...]:
@@ -43,23 +43,23 @@ def next_piece(
 
     found: dict[PartitionId, list[LoggedWrites]] = {}
     last = after
-    share_count = 0
+    subentry_count = 0
     for entry in _next_entries(group.raft.log, after, upto):
-        if share_count >= SHARES_AT_ONCE:
+        if subentry_count >= SUBENTRIES_AT_ONCE:
             break
         last = entry.index
         if not entry.payload:
             continue
-        first_stamp, shares = shares_of(entry.payload, group.id, partial(has_position, entry.index))
-        share_count += len(shares)
-        for share in shares:
-            position = position_of(share.partition, entry.index)
+        first_stamp, subentries = subentries_of(entry.payload, group.id, partial(has_position, entry.index))
+        subentry_count += len(subentries)
+        for subentry in subentries:
+            position = position_of(subentry.partition, entry.index)
             assert position is not None, "the others were left out"
-            writes = found.setdefault(share.partition, [])
+            writes = found.setdefault(subentry.partition, [])
             if writes and writes[-1].position == position:
-                writes[-1].shares.append(share)
+                writes[-1].subentries.append(subentry)
             else:
-                writes.append(LoggedWrites(position, first_stamp, [share]))
+                writes.append(LoggedWrites(position, first_stamp, [subentry]))
     return found, last
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from kvstore.core.commands import Kind
 from kvstore.core.ids import PartitionId, RaftGroupId
-from kvstore.core.log_entries import Entry, has_commands, shares_of
+from kvstore.core.log_entries import Entry, has_commands, subentries_of
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, PrepareRequest, decode_logged
 from kvstore.node.effects import LostKey
 from kvstore.node.leader.state.partition_state import PartitionState
@@ -25,10 +25,10 @@ def written_keys(
     """Return the keys that the last entries of a log have changed, by partition. Raises Corruption."""
     found: defaultdict[PartitionId, dict[bytes, LostKey]] = defaultdict(dict)
     for payload in filter(has_commands, (entry.payload for entry in entries)):
-        first_stamp, shares = shares_of(payload, group, states.__contains__)
-        for share in shares:
-            for key in _changed_keys(share.batches, first_stamp, states[share.partition]):
-                found[share.partition][key.key] = key
+        first_stamp, subentries = subentries_of(payload, group, states.__contains__)
+        for subentry in subentries:
+            for key in _changed_keys(subentry.batches, first_stamp, states[subentry.partition]):
+                found[subentry.partition][key.key] = key
     return {partition: keys.values() for partition, keys in found.items()}
 
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, KeyspaceId, PartitionId
 from kvstore.node.leader.group.archiving import next_piece
-from kvstore.node.leader.group.log_usage import LOG_SHARES_MAX, LogUsage
+from kvstore.node.leader.group.log_usage import LOG_FACTOR_MAX, LogUsage
 from kvstore.node.replicas.log_compaction import LogCompaction, LogLimits
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspaces import Keyspace
@@ -71,7 +71,7 @@ class SharedLogCompaction(LogCompaction):
     @property
     def _log_bytes_max(self) -> int:
         """The log is kept for change feeds and followers, so more partitions need more of it."""
-        return self.limits.bytes_max * max(1, min(len(self._rows), LOG_SHARES_MAX))
+        return self.limits.bytes_max * max(1, min(len(self._rows), LOG_FACTOR_MAX))
 
     def _needed_after(self) -> Index | None:
         """A snapshot of all partitions takes long, also for a voter."""
@@ -147,7 +147,7 @@ class SharedLogCompaction(LogCompaction):
     def _count_retained(self, keyspace: int) -> int:
         """All its partitions count if one has a retained feed, because `LogUsage` has the writes of all."""
         if self._find_keyspace(keyspace) is None:
-            return LOG_SHARES_MAX  # `_stored_of` would search all rows for each dropped keyspace
+            return LOG_FACTOR_MAX  # `_stored_of` would search all rows for each dropped keyspace
         if not self._retained:
             return 0
         stored = self._stored_of(keyspace)

@@ -49,7 +49,7 @@ from kvstore.node.snapshots.history import LogSpan
 from kvstore.node.snapshots.receiver import SnapshotReceiver
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
-from kvstore.node.step_output import LostBranch, StepOutput
+from kvstore.node.step_output import LostSuffix, StepOutput
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received
 from kvstore.replication.raft.messages import Message
@@ -384,12 +384,12 @@ class PartitionGroup(RaftGroup):
 
         states = {each: state for each in self._stored_partitions() if (state := self.state_of(each)) is not None}
         if self._state is None:
-            branch = LostBranch(self.id, end, dict.fromkeys(self._stored_partitions(), ()), "none")
+            suffix = LostSuffix(self.id, end, dict.fromkeys(self._stored_partitions(), ()), "none")
         elif lost is None:
-            branch = LostBranch(self.id, end, {each: all_keys(state) for each, state in states.items()}, "all")
+            suffix = LostSuffix(self.id, end, {each: all_keys(state) for each, state in states.items()}, "all")
         else:
-            branch = LostBranch(self.id, end, written_keys(self.id, lost, states), "written")
-        out.lost_branches += (branch,)
+            suffix = LostSuffix(self.id, end, written_keys(self.id, lost, states), "written")
+        out.lost_suffixes += (suffix,)
 
     def _on_configuration_changed(self, out: StepOutput) -> None:
         if self.is_single_replica != self.raft.is_only_voter:

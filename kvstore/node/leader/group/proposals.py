@@ -30,7 +30,7 @@ from kvstore.core.transaction_messages import (
     Decision,
     DecisionForgotten,
     DecisionQuery,
-    ExpiringShare,
+    ExpiringBranch,
     LogBatch,
     PrepareRequest,
     keys_written,
@@ -118,10 +118,10 @@ class ProposedEntry:
 def _awaited_keys(batch: LogBatch) -> list[bytes]:
     """Return the keys whose readers wait for a batch.
 
-    If a share to be prepared depends on a leaderless value with a ttl, these include the keys that it has read: a
+    If a branch to be prepared depends on a leaderless value with a ttl, these include the keys that it has read: a
     reader must not find that value expired while the transaction may still commit.
     """
-    return batch.keys if isinstance(batch, ExpiringShare) and batch.anchor else keys_written(batch)
+    return batch.keys if isinstance(batch, ExpiringBranch) and batch.anchor else keys_written(batch)
 
 
 class Proposals:
@@ -151,7 +151,7 @@ class Proposals:
 
     @property
     def is_preparing(self) -> bool:
-        """Whether an entry in progress prepares a share of a two-phase commit."""
+        """Whether an entry in progress prepares a branch of a two-phase commit."""
         return any(
             write.joint is None and isinstance(write.batch, PrepareRequest) and not write.batch.is_single_partition
             for proposed in self.entries.values()

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import Entry, GroupEntry, PartitionChange, Seal, Share, encode_entry
+from kvstore.core.log_entries import Entry, GroupEntry, PartitionChange, Seal, Subentry, encode_entry
 from kvstore.node.leader.group.apply_waits import ApplyWaits
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
@@ -174,24 +174,25 @@ class SharedGroup(PartitionGroup):
         self, first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
     ) -> bytes:
         """Return the entry of a group that carries many partitions."""
-        shares: list[Share] = []
+        subentries: list[Subentry] = []
         stamp: int = first_stamp
         joints = 0
 
-        # Transactions and spanning batches get shares of their own. Adjacent plain batches of one partition share one.
+        # Transactions and spanning batches get subentries of their own. Adjacent plain batches of one partition share
+        # one.
         for write in writes:
             if write.joint is not None:
-                joints += bool(write.handle)  # only the first share of a transaction has a handle
-                shares.append(Share(write.partition.id, stamp, [write.data], joints))
+                joints += bool(write.handle)  # only the first branch of a transaction has a handle
+                subentries.append(Subentry(write.partition.id, stamp, [write.data], joints))
             elif write.runs:
-                shares.append(Share(write.partition.id, stamp, [write.data], 0, write.runs))
-            elif shares and shares[-1].partition == write.partition.id and not shares[-1].runs:
-                shares[-1].batches.append(write.data)
+                subentries.append(Subentry(write.partition.id, stamp, [write.data], 0, write.runs))
+            elif subentries and subentries[-1].partition == write.partition.id and not subentries[-1].runs:
+                subentries[-1].batches.append(write.data)
             else:
-                shares.append(Share(write.partition.id, stamp, [write.data]))
+                subentries.append(Subentry(write.partition.id, stamp, [write.data]))
             stamp += write.stamps
 
-        return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
+        return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, subentries, list(changes)))
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         # Committed entries that have waited for their rows may be ready by now.

@@ -1,11 +1,10 @@
 """Decides at a partition's leader which writes may enter the log, and which wait for the locks of transactions.
 
-`LeaderPartition` asks for each write. A *share* is the part of a transaction in one partition. A transaction is
-*wounded* if an older one has taken one of its locks.
+`LeaderPartition` asks for each write. A transaction is *wounded* if an older one has taken one of its locks.
 
 Transactions lock keys in two ways (`txn/locks.py`): in the leader's memory while they run, and in the log once they are
 prepared. Plain writes, and transactions with only this partition, wait for either; nothing can wait for them in the
-meantime. A share of a larger transaction must not wait, for then two could wait for each other: it is refused if
+meantime. A branch of a larger transaction must not wait, for then two could wait for each other: it is refused if
 another transaction has locked what it writes. (What is prepared refuses it, too, when the log validates it.)
 """
 
@@ -32,21 +31,21 @@ class Admission:
         self.committed = self.refused = 0
         """Transactions that the partition's log decided, and those that it refused."""
 
-    def admit(self, share: PrepareRequest) -> None:
-        """Admit the share of a transaction to the log. Raises TransactionConflict if it lost a lock, or would have
+    def admit(self, branch: PrepareRequest) -> None:
+        """Admit the branch of a transaction to the log. Raises TransactionConflict if it lost a lock, or would have
         to wait.
         """
         self.is_transactional = True
         if not self.locks.affects_commits:
             return  # the usual case: no transaction has taken a lock
-        me = _id_of(share)
-        if self.locks.is_wounded(me) or (not share.is_single_partition and self.is_locked_by_others(share)):
+        me = _id_of(branch)
+        if self.locks.is_wounded(me) or (not branch.is_single_partition and self.is_locked_by_others(branch)):
             raise TransactionConflict(KEY_IS_LOCKED)
         self.locks.commit(me)
 
-    def is_locked_by_others(self, share: PrepareRequest) -> bool:
-        """Return whether a running transaction has locked a key that this share writes."""
-        return bool(self.locks.owners) and self.locks.blocks_write(keys_written(share), _id_of(share))
+    def is_locked_by_others(self, branch: PrepareRequest) -> bool:
+        """Return whether a running transaction has locked a key that this branch writes."""
+        return bool(self.locks.owners) and self.locks.blocks_write(keys_written(branch), _id_of(branch))
 
     def must_wait(self, batch: LogBatch, holds: PreparedLocks) -> bool:
         """Return whether a batch has to wait until a transaction releases its keys."""
@@ -58,15 +57,15 @@ class Admission:
             return False  # other nodes wait for it
         return holds.conflicts_with(batch) or self.is_locked_by_others(batch)
 
-    def on_validated(self, share: PrepareRequest, answers: Answers, now: Millis, *, is_counted: bool = True) -> None:
-        """Release the locks of a validated share: its transaction is finished here, or prepared in the log."""
-        if self.locks.owners and self.locks.has(_id_of(share)):
-            self.locks.end(_id_of(share), now)
+    def on_validated(self, branch: PrepareRequest, answers: Answers, now: Millis, *, is_counted: bool = True) -> None:
+        """Release the locks of a validated branch: its transaction is finished here, or prepared in the log."""
+        if self.locks.owners and self.locks.has(_id_of(branch)):
+            self.locks.end(_id_of(branch), now)
         if not is_counted:
             return
         happened = next(iter(answers))[STATUS] == Status.WRITTEN
-        # A share that names an anchor was only prepared here. The anchor's partition decides it, and counts it.
-        self.committed += happened and not share.anchor
+        # A branch that names an anchor was only prepared here. The anchor's partition decides it, and counts it.
+        self.committed += happened and not branch.anchor
         self.refused += not happened
 
     def drop_locks(self) -> None:
@@ -74,5 +73,5 @@ class Admission:
         self.locks = LockTable()
 
 
-def _id_of(share: PrepareRequest) -> TransactionId:
-    return TransactionId(share.client, share.sequence)
+def _id_of(branch: PrepareRequest) -> TransactionId:
+    return TransactionId(branch.client, branch.sequence)

@@ -4,10 +4,9 @@ The node's request router calls `write`, and `read` of the base class. Writes ar
 them for its next log entry; it also answers them. Requests are *blocked* while transactions have locked their keys, and
 try again after each applied entry.
 
-A *handle* identifies a request until it is answered through `out`, the output of the node's present step. A *share* is
-the part of a transaction in one partition. The *anchor* is the partition whose log decides the transaction. A
-*spanning* write also has keys of other partitions of the group. A *divisible* one may be refused with a list of its
-locked keys, so that the client sends the others again.
+A *handle* identifies a request until it is answered through `out`, the output of the node's present step. The *anchor*
+is the partition whose log decides the transaction. A *spanning* write also has keys of other partitions of the group. A
+*divisible* one may be refused with a list of its locked keys, so that the client sends the others again.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -283,12 +282,12 @@ class LeaderPartition(LeaderPartitionReads):
             self.admission.admit(batch)
         self._clock.observe(before)
 
-    def abort(self, out: StepOutput, handle: int, share: PrepareRequest, acks: int = Acks.MAJORITY) -> None:
+    def abort(self, out: StepOutput, handle: int, branch: PrepareRequest, acks: int = Acks.MAJORITY) -> None:
         """Refuse a commit because of locks. This partition is its anchor.
 
         The log answers, because another copy of the request may have committed, or may still arrive.
         """
-        query = DecisionQuery(share.client, share.sequence, share.fingerprint)
+        query = DecisionQuery(branch.client, branch.sequence, branch.fingerprint)
         self.write(out, handle, WriteRequest(self.id, encode(query), acks), query)
 
     @property
@@ -388,9 +387,9 @@ class LeaderPartition(LeaderPartitionReads):
         passed = (write.batch for write in self._collected_writes if not write.runs)  # spanning ones are checked later
         return bool(self._collected_writes) and any(not keys.isdisjoint(keys_written(batch)) for batch in passed)
 
-    def on_validated(self, out: StepOutput, share: PrepareRequest, answers: Answers) -> None:
-        """Handle that the log has validated a share of a transaction."""
-        self.admission.on_validated(share, answers, out.now.monotonic)
+    def on_validated(self, out: StepOutput, branch: PrepareRequest, answers: Answers) -> None:
+        """Handle that the log has validated a branch of a transaction."""
+        self.admission.on_validated(branch, answers, out.now.monotonic)
 
     # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
 

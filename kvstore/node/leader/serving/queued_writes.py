@@ -35,7 +35,7 @@ class QueuedWrite(NamedTuple):
     """Number of stamps that the batch takes."""
     acks: int
     joint: "JointCommit | None" = None
-    """The transaction of which this is one share."""
+    """The transaction of which this is one branch."""
     runs: tuple[Run, ...] = ()
     """The partitions of a batch that spans several (`spanning.py`)."""
     is_divisible: bool = False

@@ -38,7 +38,7 @@ _NOT_KEPT: Final = edits.encode_reply(
 def check_edits(batch: AnyBatch, level: int) -> None:
     """Check the commands of a batch that need `Feature.EDITS`. Raises NotYetAvailable or InvalidRequest."""
     if not isinstance(batch, CommandBatch | PrepareRequest):
-        return  # a batch of commits needs that level itself, and the shares of a commit arrive as PrepareRequests
+        return  # a batch of commits needs that level itself, and the branches of a commit arrive as PrepareRequests
 
     commands = [command for command in batch.commands if command.kind >= _EDIT]
     if commands and not Feature.EDITS.is_at(level):

@@ -12,7 +12,7 @@ kind with 64 puts of 100 bytes. Applying is only a part of what a write costs.
 
 The state machine tries these first. They take only *new* puts without a ttl: their sequence numbers exceed all
 that the partition knows of the client, so they are no retries. A *stamp* is a timestamp of the hybrid clock; each write
-of a partition has its own. A *share* is the part of a transaction in one partition.
+of a partition has its own.
 
 After a crash, a partition is *ahead* if its rows have the entry already, and *redoing* if an interrupted flush may have
 written a part of it. A *position* is an index of the log plus the partition's `offset`.
@@ -102,29 +102,29 @@ def as_puts(state: PartitionState, client: int, commands: list[Command]) -> PutB
     return PutBatch(client, 0, first, [*values], [*values.values()])
 
 
-def has_valid_puts(state: PartitionState, share: PrepareRequest) -> bool:
-    """Return whether a share is the usual one: new, with plain puts, and with checks of single keys that hold.
+def has_valid_puts(state: PartitionState, branch: PrepareRequest) -> bool:
+    """Return whether a branch is the usual one: new, with plain puts, and with checks of single keys that hold.
 
     The state must be neither ahead nor redoing, and have no prepared transactions.
     """
-    if share.snapshot or share.ranges or share.fingerprint or share.valid_until:
+    if branch.snapshot or branch.ranges or branch.fingerprint or branch.valid_until:
         return False
-    if share.sequence <= state.client_table.window(share.client).sequence_max:
+    if branch.sequence <= state.client_table.window(branch.client).sequence_max:
         return False
-    for command in share.commands:
+    for command in branch.commands:
         if command.kind != _PUT or command.ttl_ms:
             return False
-    for check in share.checks:  # noqa: SIM110  # a generator costs more than the check
+    for check in branch.checks:  # noqa: SIM110  # a generator costs more than the check
         if state.rows.lasting_stamp(check.key) != check.stamp:
             return False
     return True
 
 
-def commit_puts(state: PartitionState, share: PrepareRequest, stamp: int, committed: int) -> Answer:
-    """Do what `apply_together` does for one share, if all shares of the transaction are usual ones."""
+def commit_puts(state: PartitionState, branch: PrepareRequest, stamp: int, committed: int) -> Answer:
+    """Do what `apply_together` does for one branch, if all branches of the transaction are usual ones."""
     answer = (_WRITTEN, committed, stamp)
-    for command in share.commands:
+    for command in branch.commands:
         state.rows.put(command, stamp, committed)
         stamp += 1
-    state.client_table.window(share.client).record_answer(share.sequence, answer)
+    state.client_table.window(branch.client).record_answer(branch.sequence, answer)
     return answer

@@ -1,7 +1,7 @@
 """Applies a *joint* transaction: one whose partitions are all in one group, so that a single entry decides it.
 
-`SharedEntry` calls `apply_together` on every replica. A *share* is the part of a transaction in one partition. A
-*stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
+`SharedEntry` calls `apply_together` on every replica. A *stamp* is a timestamp of the hybrid clock; each write of a
+partition has its own.
 
 Partitions are flushed one after the other. So when a restart applies the entry again, each is in one of three
 conditions: *ahead* (its rows have the entry), *redoing* (they have its answer and perhaps some of its writes), or
@@ -19,7 +19,7 @@ from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.transactions import (
     earlier_answer,
     missing_writes,
-    record_share,
+    record_branch,
     validated_writes,
     write_commands,
 )
@@ -31,86 +31,86 @@ _WRITTEN = Status.WRITTEN.value
 _ABORTED = Status.ABORTED.value
 
 
-class JointShare(msgspec.Struct, frozen=True, gc=False):
-    """The share of one partition. Its writes get stamps from `stamp` on."""
+class JointBranch(msgspec.Struct, frozen=True, gc=False):
+    """The branch of one partition. Its writes get stamps from `stamp` on."""
 
     state: PartitionState
-    share: PrepareRequest
+    branch: PrepareRequest
     stamp: int
     is_ahead: bool
     """Whether the rows contain this entry already, because the partition was flushed before a crash."""
 
 
-def apply_together(shares: list[JointShare]) -> list[Answer | None]:
-    """Validate all shares of a transaction, and write all of them or none. Return an answer for each.
+def apply_together(branches: list[JointBranch]) -> list[Answer | None]:
+    """Validate all branches of a transaction, and write all of them or none. Return an answer for each.
 
-    None: the transaction has to wait for a prepared one. All writes take effect at the stamp of the first share. Every
+    None: the transaction has to wait for a prepared one. All writes take effect at the stamp of the first branch. Every
     partition records the outcome. So when an entry is applied again and one of them was flushed before the crash, its
     record decides for those that were not.
     """
     is_new = True
     redone = None
-    for each in shares:
+    for each in branches:
         state = each.state
         if not each.is_ahead:
             state.rows.log_time = each.stamp >> COUNTER_BITS  # type: ignore[assignment]  # a call of Millis costs more
         if each.is_ahead or state.is_redoing:
             redone = redone or each
-        is_new = is_new and redone is None and state.takes_at_once(each.share)
+        is_new = is_new and redone is None and state.takes_at_once(each.branch)
 
     if redone is not None:
-        return _redo_together(shares, redone)
-    earlier = None if is_new else _without_validation(shares)
+        return _redo_together(branches, redone)
+    earlier = None if is_new else _without_validation(branches)
     if earlier is not None:
         return earlier
 
-    writes = [validated_writes(each.state, each.share, each.stamp) for each in shares]
-    committed = 0 if ValidationFailure in map(type, writes) else shares[0].stamp
-    return list(map(_finish_share, shares, writes, repeat(committed)))
+    writes = [validated_writes(each.state, each.branch, each.stamp) for each in branches]
+    committed = 0 if ValidationFailure in map(type, writes) else branches[0].stamp
+    return list(map(_finish_branch, branches, writes, repeat(committed)))
 
 
-def _without_validation(shares: list[JointShare]) -> list[Answer | None] | None:
+def _without_validation(branches: list[JointBranch]) -> list[Answer | None] | None:
     """Return the answers if the transaction was decided before, or has to wait; None if it is validated now."""
-    transaction = TransactionId(shares[0].share.client, shares[0].share.sequence)
-    locks = [(each.state.open.locks, each.share) for each in shares]
+    transaction = TransactionId(branches[0].branch.client, branches[0].branch.sequence)
+    locks = [(each.state.open.locks, each.branch) for each in branches]
     if any(transaction in held.prepared for held, _ in locks):
-        return [None] * len(shares)
-    known = [earlier_answer(each.state, each.share, each.stamp) for each in shares]
+        return [None] * len(branches)
+    known = [earlier_answer(each.state, each.branch, each.stamp) for each in branches]
     earlier = next((answer for answer in known if answer is not None), None)
     if earlier is not None:
         return [earlier if answer is None else answer for answer in known]
-    if any(held and held.conflicts_with(share) for held, share in locks):
-        return [None] * len(shares)
+    if any(held and held.conflicts_with(branch) for held, branch in locks):
+        return [None] * len(branches)
     return None
 
 
-def _finish_share(each: JointShare, writes: list[Command] | ValidationFailure, committed: int) -> Answer:
-    """Write a share if the transaction is committed, and record the outcome."""
+def _finish_branch(each: JointBranch, writes: list[Command] | ValidationFailure, committed: int) -> Answer:
+    """Write a branch if the transaction is committed, and record the outcome."""
     if isinstance(writes, ValidationFailure):
         answer: Answer = (writes.status, writes.place, each.stamp)
     elif committed:
-        for command in writes:  # the `sequence` of a validated write is its place in the share
+        for command in writes:  # the `sequence` of a validated write is its place in the branch
             each.state.rows.put(command, each.stamp + command.sequence, committed)
         answer = (_WRITTEN, committed, each.stamp)
     else:
         answer = (_ABORTED, 0, each.stamp)
-    record_share(each.state, each.share, answer)
+    record_branch(each.state, each.branch, answer)
     return answer
 
 
-def _redo_together(shares: list[JointShare], decided: JointShare) -> list[Answer | None]:
+def _redo_together(branches: list[JointBranch], decided: JointBranch) -> list[Answer | None]:
     """Repeat what the entry did when it was first applied, as recorded by a partition whose rows have it."""
-    answer = decided.state.client_table.recorded(decided.share.client, decided.share.sequence, decided.stamp)
+    answer = decided.state.client_table.recorded(decided.branch.client, decided.branch.sequence, decided.stamp)
     if answer is None or answer[DECIDED] != decided.stamp:
-        return [None] * len(shares)  # it had to wait, or was decided before
+        return [None] * len(branches)  # it had to wait, or was decided before
 
     # A partition without a trace of the entry applies it with that outcome. A redoing one adds the missing writes.
-    committed = shares[0].stamp if answer[STATUS] == _WRITTEN else 0
-    for each in shares:
+    committed = branches[0].stamp if answer[STATUS] == _WRITTEN else 0
+    for each in branches:
         if each.is_ahead:
             continue
         if not each.state.is_redoing:
-            _finish_share(each, validated_writes(each.state, each.share, each.stamp), committed)
+            _finish_branch(each, validated_writes(each.state, each.branch, each.stamp), committed)
         elif committed:
-            write_commands(each.state, missing_writes(each.state, each.share, each.stamp), each.stamp, committed)
-    return [None] * len(shares)
+            write_commands(each.state, missing_writes(each.state, each.branch, each.stamp), each.stamp, committed)
+    return [None] * len(branches)

@@ -1,11 +1,11 @@
 """Applies one committed log entry to the partitions of a group. `SharedState.apply` creates an object for each.
 
-An entry has *changes*, which open, drop, alter or hand over partitions, and then *shares* with writes. A share is one
-of these:
+An entry has *changes*, which open, drop, alter or hand over partitions, and then subentries with writes. A subentry is
+one of these:
 
     plain       batches of one partition
     with runs   one batch for several partitions; each *run* is a partition and its number of adjacent commands
-    joint       a partition's part of a transaction; adjacent shares with the same number commit together
+    joint       a branch of a transaction; adjacent subentries with the same number commit together
 
 Each takes a shortcut of `fast_paths.py` if one fits, and otherwise the general way. A *stamp* is a timestamp of the
 hybrid clock; each write of a partition has its own. After a restart a partition may have applied the entry already; it
@@ -30,14 +30,14 @@ from kvstore.core.log_entries import (
     RetainFeeds,
     Run,
     SealPartition,
-    Share,
+    Subentry,
     UnsealPartition,
 )
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.leader.rows.memtable import size_of
 from kvstore.node.leader.state.apply_batches import apply_batches
 from kvstore.node.leader.state.fast_paths import apply_new_puts, as_puts, commit_puts, has_valid_puts
-from kvstore.node.leader.state.joint_transactions import JointShare, apply_together
+from kvstore.node.leader.state.joint_transactions import JointBranch, apply_together
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import Answer, Answers
 
@@ -95,35 +95,35 @@ class SharedEntry:
                 closed_timestamp = max(shared.closed_timestamp, entry.closed_timestamp)
                 partitions.adopt(change, position, entry.next_stamp, closed_timestamp)
 
-    def apply_shares(self, shares: list[Share], batches: Sequence[LogBatch] | None) -> list[Answers | None]:
+    def apply_subentries(self, subentries: list[Subentry], batches: Sequence[LogBatch] | None) -> list[Answers | None]:
         """Return the answers by batch. `batches` are the decoded ones, if known."""
-        known = iter(batches or [decode_logged(data) for share in shares for data in share.batches])
-        for is_joint, same in groupby(shares, key=lambda share: share.joint > 0):
+        known = iter(batches or [decode_logged(data) for subentry in subentries for data in subentry.batches])
+        for is_joint, same in groupby(subentries, key=lambda subentry: subentry.joint > 0):
             if is_joint:
                 self._apply_joints(list(same), known)
             else:
-                for share in same:
-                    self._apply_share(share, list(islice(known, len(share.batches))))
+                for subentry in same:
+                    self._apply_subentry(subentry, list(islice(known, len(subentry.batches))))
         return self._answers
 
-    def _apply_share(self, share: Share, batches: list[LogBatch]) -> None:
-        self._count(share)
-        if not share.runs and not (len(batches) == 1 and isinstance(batches[0], PutBatch)):
-            self._answers += self._apply_batches(share.partition, share.first_stamp, batches)
+    def _apply_subentry(self, subentry: Subentry, batches: list[LogBatch]) -> None:
+        self._count(subentry)
+        if not subentry.runs and not (len(batches) == 1 and isinstance(batches[0], PutBatch)):
+            self._answers += self._apply_batches(subentry.partition, subentry.first_stamp, batches)
             return
 
         batch = batches[0]
         assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
-        runs = share.runs or [(share.partition, len(batch))]
+        runs = subentry.runs or [(subentry.partition, len(batch))]
         shared = self._shared
         # Scattered puts that are certainly written get their answer now, and reach their partitions later.
-        if share.runs and type(batch) is PutBatch and shared.can_buffer(batch, runs):
-            shared.partitions.buffer.add(self._index, share.first_stamp, batch, runs)
+        if subentry.runs and type(batch) is PutBatch and shared.can_buffer(batch, runs):
+            shared.partitions.buffer.add(self._index, subentry.first_stamp, batch, runs)
             shared.dirty_rows += len(batch)
             shared.dirty_bytes += size_of(batch.keys, batch.values)
-            self._answers.append(StampRun(share.first_stamp, len(batch)))
+            self._answers.append(StampRun(subentry.first_stamp, len(batch)))
         else:
-            self._answers.append(self._apply_runs(share.first_stamp, batch, runs))
+            self._answers.append(self._apply_runs(subentry.first_stamp, batch, runs))
 
     def _apply_runs(self, stamp: int, batch: WriteBatch, runs: Iterable[Run]) -> Answers | None:
         """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
@@ -177,30 +177,30 @@ class SharedEntry:
         self._on_changed(partition, state, rows_before, bytes_before)
         return answers
 
-    def _apply_joints(self, shares: list[Share], known: Iterator[LogBatch]) -> None:
-        """Apply transactions, each with all its shares or none."""
+    def _apply_joints(self, subentries: list[Subentry], known: Iterator[LogBatch]) -> None:
+        """Apply transactions, each with all its subentries or none."""
         index = self._index
-        states = {each: self._shared.to_change(each) for each in {share.partition: None for share in shares}}
+        states = {each: self._shared.to_change(each) for each in {subentry.partition: None for subentry in subentries}}
         behind = {each: state for each, state in states.items() if state is not None and not state.has_applied(index)}
         sizes = [(len(state.rows.dirty.keys), state.rows.dirty.size_bytes) for state in behind.values()]
         for state in behind.values():
-            state.begin_entry(index, shares[0].first_stamp)
+            state.begin_entry(index, subentries[0].first_stamp)
 
         # The shortcut needs partitions without prepared transactions, and without a flush to redo.
         unlocked = {each: state for each, state in behind.items() if not state.is_redoing and not state.open.locks}
-        for _, same in groupby(shares, key=_JOINT_OF):
+        for _, same in groupby(subentries, key=_JOINT_OF):
             own = []
             is_fast = self._shared.partitions.uses_fast_paths
-            for share in same:
-                self._count(share)
+            for subentry in same:
+                self._count(subentry)
                 batch = next(known)
-                partition = share.partition
+                partition = subentry.partition
                 assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
-                own.append((partition, batch, share.first_stamp))
+                own.append((partition, batch, subentry.first_stamp))
                 is_fast = is_fast and partition in unlocked and has_valid_puts(unlocked[partition], batch)
 
             if is_fast:
-                _, _, committed = own[0]  # all shares take effect at the stamp of the first
+                _, _, committed = own[0]  # all branches take effect at the stamp of the first
                 for partition, batch, stamp in own:
                     self._answers.append([commit_puts(unlocked[partition], batch, stamp, committed)])
             else:
@@ -217,26 +217,26 @@ class SharedEntry:
         self._shared.dirty_bytes += table.size_bytes - bytes_before
         self.touched[partition] = self._shared.partitions.dirty[partition] = state
 
-    def _count(self, share: Share) -> None:
-        """Count a share for its keyspace."""
-        row = self._shared.partitions.rows.get(share.partition)
+    def _count(self, subentry: Subentry) -> None:
+        """Count a subentry for its keyspace."""
+        row = self._shared.partitions.rows.get(subentry.partition)
         if row is not None:
             logged = self._shared.logged[row.settings.keyspace]
-            logged.shares += len(share.runs) or 1
-            for data in share.batches:
+            logged.subentries += len(subentry.runs) or 1
+            for data in subentry.batches:
                 logged.size_bytes += len(data)
 
 
 def _apply_joint(
-    shares: list[tuple[PartitionId, PrepareRequest, int]],
+    branches: list[tuple[PartitionId, PrepareRequest, int]],
     states: Mapping[PartitionId, PartitionState | None],
     behind: Container[PartitionId],
 ) -> list[Answers | None]:
-    """Apply the shares of any transaction, each with its stamp. Partitions that are not `behind` have the entry."""
+    """Apply the branches of any transaction, each with its stamp. Partitions that are not `behind` have the entry."""
     parts = []
-    for partition, share, stamp in shares:
+    for partition, branch, stamp in branches:
         state = states[partition]
         if state is None:  # the group was never sent the partition, because it was dropped before
-            return [None] * len(shares)
-        parts.append(JointShare(state, share, stamp, partition not in behind))
+            return [None] * len(branches)
+        parts.append(JointBranch(state, branch, stamp, partition not in behind))
     return [None if answer is None else [answer] for answer in apply_together(parts)]

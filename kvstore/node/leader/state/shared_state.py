@@ -44,7 +44,7 @@ SPARSE_ROWS_MAX = 32
 class LoggedSize:
     """What one keyspace has added to the log."""
 
-    shares: int = 0
+    subentries: int = 0
     size_bytes: int = 0
 
 
@@ -79,7 +79,7 @@ class SharedState:
         self.log_time = wall_of(Stamp(self.stamp))
 
         self.logged: defaultdict[int, LoggedSize] = defaultdict(LoggedSize)
-        """Shares and bytes that were applied for each keyspace, since the caller last cleared this."""
+        """Subentries and bytes that were applied for each keyspace, since the caller last cleared this."""
         self.damage: Corruption | None = None
         """Why the state of a partition could not be opened. The caller has to handle it at the end of the step."""
         self.dirty_rows = 0
@@ -183,7 +183,7 @@ class SharedState:
             application = SharedEntry(self, entry.index)
             for change in content.changes:
                 application.apply_change(position, content, change)
-            answers = application.apply_shares(content.shares, batches)
+            answers = application.apply_subentries(content.subentries, batches)
             self.stamp = content.next_stamp
             self.log_time = Millis(content.next_stamp >> COUNTER_BITS)
             self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)

@@ -1,22 +1,21 @@
 """Applies the log entries of transactions to the state of one partition.
 
-A *share* is the part of a transaction in one partition. The *anchor* is the partition whose log decides the
-transaction. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. On every replica,
-`apply_batches.py` calls the function for each kind of entry:
+The *anchor* is the partition whose log decides the transaction. A *stamp* is a timestamp of the hybrid clock; each
+write of a partition has its own. On every replica, `apply_batches.py` calls the function for each kind of entry:
 
-    PrepareRequest     validate a share; write it in a single partition or at the anchor, elsewhere lock its keys
-    Decision           write or discard the prepared share, and unlock its keys
+    PrepareRequest     validate a branch; write it in a single partition or at the anchor, elsewhere lock its keys
+    Decision           write or discard the prepared branch, and unlock its keys
     DecisionQuery      answer with the anchor's decision; a transaction without one is aborted permanently
     DecisionForgotten  delete decisions that every participant has
 
-`share.anchor` is set only if *another* partition decides. The anchor's own share has `participants` instead, and that
+`branch.anchor` is set only if *another* partition decides. The anchor's own branch has `participants` instead, and that
 of a single partition has neither. Each function gets the first `stamp` of its batch. A validated write has its place in
-the share as its `sequence`, and is stored at `stamp + sequence`.
+the branch as its `sequence`, and is stored at `stamp + sequence`.
 
-Answers are recorded in the client table, like those of all writes. So a share that is logged twice, because its answer
+Answers are recorded in the client table, like those of all writes. So a branch that is logged twice, because its answer
 was lost, gets the first answer and is not validated again. An answer ends with the stamp at which it was decided:
 
-    (WRITTEN, stamp)             the share was written or prepared
+    (WRITTEN, stamp)             the branch was written or prepared
     (WRITTEN, committed, stamp)  the transaction took effect at the stamp `committed`, in all its partitions
     (ABORTED, 0, stamp)          it was aborted
     (REUSED, 0, stamp)           its id belongs to an operation with another fingerprint; this is not recorded
@@ -41,24 +40,24 @@ _ABORTED = Status.ABORTED.value
 _REUSED = Status.REUSED.value
 
 
-def apply_prepare(state: PartitionState, share: PrepareRequest, stamp: int) -> Answer | None:
-    """Validate and write or prepare a share. None: it has to wait for a prepared transaction.
+def apply_prepare(state: PartitionState, branch: PrepareRequest, stamp: int) -> Answer | None:
+    """Validate and write or prepare a branch. None: it has to wait for a prepared transaction.
 
     Only transactions of a single partition wait.
     """
     locks = state.open.locks
-    prepared = locks.prepared.get(TransactionId(share.client, share.sequence))
+    prepared = locks.prepared.get(TransactionId(branch.client, branch.sequence))
     if prepared is not None:  # even if an interrupted flush has recorded a later answer
-        if fingerprints_differ(prepared.fingerprint, share.fingerprint):
+        if fingerprints_differ(prepared.fingerprint, branch.fingerprint):
             return (_REUSED, 0, stamp)
         return (_WRITTEN, prepared.stamp)
-    known = earlier_answer(state, share, stamp)
+    known = earlier_answer(state, branch, stamp)
     if known is not None:
         return known
-    if share.is_single_partition and locks and locks.conflicts_with(share):
+    if branch.is_single_partition and locks and locks.conflicts_with(branch):
         return None
-    answer = _validate_and_accept(state, share, stamp)
-    record_share(state, share, answer)
+    answer = _validate_and_accept(state, branch, stamp)
+    record_branch(state, branch, answer)
     return answer
 
 
@@ -70,45 +69,47 @@ def earlier_answer(state: PartitionState, request: PrepareRequest | DecisionQuer
     return known
 
 
-def record_share(state: PartitionState, share: PrepareRequest, answer: Answer) -> None:
-    """Record the answer to a share that was validated."""
-    state.client_table.window(share.client).record_answer(share.sequence, answer)
-    if share.fingerprint:
-        state.client_table.record_fingerprint(share.client, share.sequence, share.fingerprint, answer[DECIDED])
+def record_branch(state: PartitionState, branch: PrepareRequest, answer: Answer) -> None:
+    """Record the answer to a branch that was validated."""
+    state.client_table.window(branch.client).record_answer(branch.sequence, answer)
+    if branch.fingerprint:
+        state.client_table.record_fingerprint(branch.client, branch.sequence, branch.fingerprint, answer[DECIDED])
 
 
-def validated_writes(state: PartitionState, share: PrepareRequest, stamp: int) -> list[Command] | ValidationFailure:
-    """Return what a share writes, or why it is refused."""
+def validated_writes(state: PartitionState, branch: PrepareRequest, stamp: int) -> list[Command] | ValidationFailure:
+    """Return what a branch writes, or why it is refused."""
     # The transaction may have read a value of a leaderless keyspace, which has expired since.
-    if has_expired(share, stamp):
-        return ValidationFailure(Status.CONFLICT.value, share.operations)  # a place that names no key
-    failure = find_conflict(share, state.open.locks, state.rows)
+    if has_expired(branch, stamp):
+        return ValidationFailure(Status.CONFLICT.value, branch.operations)  # a place that names no key
+    failure = find_conflict(branch, state.open.locks, state.rows)
     if failure is not None:
         return failure
-    return writes_of(share, state.rows, stamp, range(len(share.commands)))
+    return writes_of(branch, state.rows, stamp, range(len(branch.commands)))
 
 
-def _validate_and_accept(state: PartitionState, share: PrepareRequest, stamp: int) -> Answer:
-    writes = validated_writes(state, share, stamp)
+def _validate_and_accept(state: PartitionState, branch: PrepareRequest, stamp: int) -> Answer:
+    writes = validated_writes(state, branch, stamp)
     if isinstance(writes, ValidationFailure):
         return (writes.status, writes.place, stamp)
-    _accept(state, share, writes, stamp)
+    _accept(state, branch, writes, stamp)
     return (_WRITTEN, stamp)
 
 
-def _accept(state: PartitionState, share: PrepareRequest, writes: list[Command], stamp: int) -> None:
-    """Lock the keys of a valid share if another partition decides. Otherwise commit it."""
-    transaction = TransactionId(share.client, share.sequence)
-    if share.anchor:
+def _accept(state: PartitionState, branch: PrepareRequest, writes: list[Command], stamp: int) -> None:
+    """Lock the keys of a valid branch if another partition decides. Otherwise commit it."""
+    transaction = TransactionId(branch.client, branch.sequence)
+    if branch.anchor:
         changed = {command.key for command in writes}
-        reads = [key for key in share.keys if key not in changed]  # a delete of a missing key depends on that, too
-        ranges = [(each.start, each.end) for each in share.ranges]
-        held = Prepared(*transaction, share.anchor, stamp, reads, ranges, writes, share.fingerprint, share.valid_until)
+        reads = [key for key in branch.keys if key not in changed]  # a delete of a missing key depends on that, too
+        ranges = [(each.start, each.end) for each in branch.ranges]
+        held = Prepared(
+            *transaction, branch.anchor, stamp, reads, ranges, writes, branch.fingerprint, branch.valid_until
+        )
         state.open.locks.add(held)
         return
     write_commands(state, writes, stamp, stamp)
-    if share.participants:  # this is the anchor, which keeps the decision until they all have it
-        state.open.decided[transaction] = Decided(*transaction, stamp, share.participants, share.fingerprint)
+    if branch.participants:  # this is the anchor, which keeps the decision until they all have it
+        state.open.decided[transaction] = Decided(*transaction, stamp, branch.participants, branch.fingerprint)
 
 
 def write_commands(state: PartitionState, writes: list[Command], stamp: int, committed: int) -> None:
@@ -116,29 +117,29 @@ def write_commands(state: PartitionState, writes: list[Command], stamp: int, com
         state.rows.put(command, stamp + command.sequence, committed)
 
 
-def redo_prepare(state: PartitionState, share: PrepareRequest, stamp: int) -> Answer | None:
+def redo_prepare(state: PartitionState, branch: PrepareRequest, stamp: int) -> Answer | None:
     """Repeat what `apply_prepare` did when it was first applied, as far as the rows do not have it."""
-    answer = state.client_table.recorded(share.client, share.sequence, stamp)
-    if answer == (_WRITTEN, stamp) or _was_aborted_later(state, share, answer, stamp):
-        _accept(state, share, missing_writes(state, share, stamp), stamp)
+    answer = state.client_table.recorded(branch.client, branch.sequence, stamp)
+    if answer == (_WRITTEN, stamp) or _was_aborted_later(state, branch, answer, stamp):
+        _accept(state, branch, missing_writes(state, branch, stamp), stamp)
     return answer
 
 
-def missing_writes(state: PartitionState, share: PrepareRequest, stamp: int) -> list[Command]:
-    """Return the writes of an accepted share that the rows do not have yet."""
-    keys = [command.key for command in share.commands]
+def missing_writes(state: PartitionState, branch: PrepareRequest, stamp: int) -> list[Command]:
+    """Return the writes of an accepted branch that the rows do not have yet."""
+    keys = [command.key for command in branch.commands]
     missing = [place for place, key in enumerate(keys) if state.rows.row_stamp(key) < stamp + place]
-    made = [writes_of(share, state.rows, stamp, [place]) for place in missing]
+    made = [writes_of(branch, state.rows, stamp, [place]) for place in missing]
     # A ValidationFailure is an update of a key that was deleted since, and left no row: that deletion is redone, too.
     return [write for writes in made if not isinstance(writes, ValidationFailure) for write in writes]
 
 
-def _was_aborted_later(state: PartitionState, share: PrepareRequest, answer: Answer | None, stamp: int) -> bool:
-    """Return whether the share has to be prepared again, although a later abort has replaced its recorded answer."""
-    if not share.anchor or answer is None:
+def _was_aborted_later(state: PartitionState, branch: PrepareRequest, answer: Answer | None, stamp: int) -> bool:
+    """Return whether the branch has to be prepared again, although a later abort has replaced its recorded answer."""
+    if not branch.anchor or answer is None:
         return False
     is_aborted_later = answer[STATUS] == _ABORTED and answer[DECIDED] > stamp
-    return is_aborted_later and TransactionId(share.client, share.sequence) not in state.open.locks.prepared
+    return is_aborted_later and TransactionId(branch.client, branch.sequence) not in state.open.locks.prepared
 
 
 def apply_decision(state: PartitionState, decision: Decision, stamp: int) -> Answer:
@@ -154,7 +155,7 @@ def apply_decision(state: PartitionState, decision: Decision, stamp: int) -> Ans
         if not state.is_redoing and (
             prepared is not None or state.client_table.known_answer(*transaction, stamp) is None
         ):
-            # This refuses a share that was sent before the decision and is logged after it.
+            # This refuses a branch that was sent before the decision and is logged after it.
             state.client_table.window(transaction.client).record_answer(transaction.sequence, answer)
         return answer
 

@@ -25,5 +25,5 @@ def check_drop_fence(batch: TransactionBatch, keyspace: Keyspace, applied_revisi
             raise NotReady("the leader does not have the latest settings of the keyspace yet")
 
 
-def _has_other_keyspaces(share: PrepareRequest, keyspace: Keyspace) -> bool:
-    return not all(keyspace.first_partition <= each <= keyspace.partitions[-1].id for each in share.participants)
+def _has_other_keyspaces(branch: PrepareRequest, keyspace: Keyspace) -> bool:
+    return not all(keyspace.first_partition <= each <= keyspace.partitions[-1].id for each in branch.participants)

@@ -1,12 +1,12 @@
 """Admits and answers *joint* commits: transactions whose partitions are in one group, and need only one entry.
 
 The request router creates a `JointCommit` at the leader, and adds it to the group's queue. `Proposals` takes it from
-there, and reports the answers of the log. A *share* is the part of a transaction in one partition. A *handle*
-identifies a request until it is answered through `out`, the output of the node's present step.
+there, and reports the answers of the log. A *handle* identifies a request until it is answered through `out`, the
+output of the node's present step.
 
 A request has one transaction (`CommitRequest`), which waits for locked keys, or many (`CommitBatch`). These
 never wait, because each would delay the results of all. One that has to wait, or that cannot be admitted, gets no
-result, and its client sends it again alone. The log has the same shares in both cases.
+result, and its client sends it again alone. The log has the same branches in both cases.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -16,7 +16,7 @@ from typing import Self
 from kvstore.core.commands import Result, Status, encode
 from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.transaction_messages import Shares
+from kvstore.core.transaction_messages import Branches
 from kvstore.node.leader.group.apply_budget import Turn, beyond_budget, range_rows
 from kvstore.node.leader.serving.admission import KEY_IS_LOCKED
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -37,32 +37,38 @@ class JointCommit:
     """The transactions of one request, until it is answered. The client sent it to the partition `addressed`."""
 
     def __init__(
-        self, handle: int, addressed: LeaderPartition, partitions: Partitions, admitted: list[Shares], *, may_wait: bool
+        self,
+        handle: int,
+        addressed: LeaderPartition,
+        partitions: Partitions,
+        admitted: list[Branches],
+        *,
+        may_wait: bool,
     ) -> None:
-        """`admitted` has the transactions in the order of the request; those without shares get no result."""
+        """`admitted` has the transactions in the order of the request; those without branches get no result."""
         self.handle = handle
         self._addressed = addressed
         self._by_number = partitions
         self._transactions = admitted
         self._may_wait = may_wait
         self.partitions = [partitions[partition_id] for partition_id in dict.fromkeys(chain.from_iterable(admitted))]
-        all_shares = [share for shares in admitted for share in shares.values()]
-        self._encoded = list(map(encode, all_shares))
+        all_branches = [branch for branches in admitted for branch in branches.values()]
+        self._encoded = list(map(encode, all_branches))
         self.size_bytes = sum(map(len, self._encoded))
-        self.stamps = sum(map(len, all_shares))
-        rows = range_rows(all_shares)
-        self.turn = Turn(all_shares[0].client, lambda: rows) if rows else None
+        self.stamps = sum(map(len, all_branches))
+        rows = range_rows(all_branches)
+        self.turn = Turn(all_branches[0].client, lambda: rows) if rows else None
         self._answers: list[Answer | None] = []
 
     @classmethod
-    def of_one(cls, out: StepOutput, handle: int, shares: Shares, partitions: Partitions) -> Self:
+    def of_one(cls, out: StepOutput, handle: int, branches: Branches, partitions: Partitions) -> Self:
         """Admit a checked transaction. If it is refused, it loses its locks. Raises the errors of `_admit`."""
         try:
-            _admit(out, shares, partitions)
+            _admit(out, branches, partitions)
         except KvError:
-            _release(out, shares, partitions)
+            _release(out, branches, partitions)
             raise
-        return cls(handle, partitions[next(iter(shares))], partitions, [shares], may_wait=True)
+        return cls(handle, partitions[next(iter(branches))], partitions, [branches], may_wait=True)
 
     @classmethod
     def of_many(
@@ -70,7 +76,7 @@ class JointCommit:
         out: StepOutput,
         handle: int,
         addressed: LeaderPartition,
-        transactions: list[Shares],
+        transactions: list[Branches],
         partitions: Partitions,
     ) -> Self:
         """Admit those of the checked transactions that have only these partitions and need not wait."""
@@ -78,13 +84,13 @@ class JointCommit:
             # From now on these partitions answer no write with `acks=leader` before it is applied.
             each.admission.is_transactional = True
         if range_rows(chain.from_iterable(map(dict.values, transactions))):
-            late = beyond_budget([range_rows(shares.values()) for shares in transactions])
-            transactions = [{} if at in late else shares for at, shares in enumerate(transactions)]
-        admitted = [shares if _try_to_admit(out, shares, partitions) else {} for shares in transactions]
+            late = beyond_budget([range_rows(branches.values()) for branches in transactions])
+            transactions = [{} if at in late else branches for at, branches in enumerate(transactions)]
+        admitted = [branches if _try_to_admit(out, branches, partitions) else {} for branches in transactions]
         return cls(handle, addressed, partitions, admitted, may_wait=False)
 
     def writes(self) -> list[QueuedWrite]:
-        """Return a write for each share. The first of each transaction has the handle.
+        """Return a write for each branch. The first of each transaction has the handle.
 
         They refer to this object. If it kept them, their values would stay in memory until a garbage collection.
         """
@@ -93,10 +99,10 @@ class JointCommit:
         encoded = iter(self._encoded)
         return [
             QueuedWrite(
-                partitions[partition_id], 0 if place else handle, next(encoded), share, len(share), _MAJORITY, self
+                partitions[partition_id], 0 if place else handle, next(encoded), branch, len(branch), _MAJORITY, self
             )
-            for shares in self._transactions
-            for place, (partition_id, share) in enumerate(shares.items())
+            for branches in self._transactions
+            for place, (partition_id, branch) in enumerate(branches.items())
         ]
 
     def must_wait(self) -> bool:
@@ -105,9 +111,10 @@ class JointCommit:
 
     def is_locked_by_others(self) -> bool:
         """Return whether a running transaction has locked a key that it writes, since it was admitted alone."""
-        shares = self._transactions[0] if self._may_wait else {}
+        branches = self._transactions[0] if self._may_wait else {}
         return any(
-            self._by_number[partition_id].admission.is_locked_by_others(share) for partition_id, share in shares.items()
+            self._by_number[partition_id].admission.is_locked_by_others(branch)
+            for partition_id, branch in branches.items()
         )
 
     def refuse_as_locked(self, out: StepOutput) -> None:
@@ -116,7 +123,7 @@ class JointCommit:
         _release(out, self._transactions[0], self._by_number)
 
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
-        """Handle the answer to the next share. Return False after the last one if the commit must be repeated."""
+        """Handle the answer to the next branch. Return False after the last one if the commit must be repeated."""
         self._answers.append(results[0] if isinstance(results, list) else None)
         if len(self._answers) < len(self._encoded):
             return True
@@ -130,24 +137,24 @@ class JointCommit:
         """Answer the request with the results of the entry at this index; 0: no transaction was admitted."""
         results = []
         end = 0
-        for shares in self._transactions:
+        for branches in self._transactions:
             start = end
-            end = end + len(shares)
-            results.append(self._finish(out, shares, self._answers[start:end]))
+            end = end + len(branches)
+            results.append(self._finish(out, branches, self._answers[start:end]))
         receipt = (self.partitions[0] if self.partitions else self._addressed).receipt(index)
         out.reply(self.handle, Written(encode(results), receipt))
 
-    def _finish(self, out: StepOutput, shares: Shares, answers: list[Answer | None]) -> Result | None:
+    def _finish(self, out: StepOutput, branches: Branches, answers: list[Answer | None]) -> Result | None:
         """Release the locks of a transaction that was decided, and return its result."""
         result = None
         is_first = True
-        for (partition_id, share), answer in zip(shares.items(), answers, strict=True):
+        for (partition_id, branch), answer in zip(branches.items(), answers, strict=True):
             if answer is None:
                 return None
 
             admission = self._by_number[partition_id].admission
             if is_first or admission.locks.owners:
-                admission.on_validated(share, [answer], out.now.monotonic, is_counted=is_first)
+                admission.on_validated(branch, [answer], out.now.monotonic, is_counted=is_first)
 
             # Any refusal replaces a success. The partition that refused the transaction names the key, so its answer
             # also replaces that of the others, which have only that it was aborted.
@@ -155,13 +162,13 @@ class JointCommit:
             if status == _WRITTEN:
                 result = result or Result(status, answer[STAMP])
             elif result is None or result.status == _WRITTEN or (result.status == _ABORTED and status != _ABORTED):
-                key = b"" if status == _ABORTED else share.key_at(answer[STAMP])
+                key = b"" if status == _ABORTED else branch.key_at(answer[STAMP])
                 result = Result(status, answer[STAMP], answer[DECIDED], key)
             is_first = False
         return result
 
 
-def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
+def _admit(out: StepOutput, branches: Branches, partitions: Partitions) -> None:
     """Check a transaction before it waits for its entry.
 
     As with two-phase commit, it is refused if a running transaction has locked a key that it writes: that one may need
@@ -169,38 +176,38 @@ def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
 
     Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
     """
-    for partition_id, share in shares.items():
+    for partition_id, branch in branches.items():
         # first: the log would abort a commit that it has forgotten
-        partitions[partition_id].admit_transaction(out, share)
-        if partitions[partition_id].admission.is_locked_by_others(share):
+        partitions[partition_id].admit_transaction(out, branch)
+        if partitions[partition_id].admission.is_locked_by_others(branch):
             raise TransactionConflict(KEY_IS_LOCKED)
 
 
-def _release(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
-    for partition_id, share in shares.items():
-        partitions[partition_id].release(out, TransactionId(share.client, share.sequence))
+def _release(out: StepOutput, branches: Branches, partitions: Partitions) -> None:
+    for partition_id, branch in branches.items():
+        partitions[partition_id].release(out, TransactionId(branch.client, branch.sequence))
 
 
-def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bool:
+def _try_to_admit(out: StepOutput, branches: Branches, partitions: Partitions) -> bool:
     """Admit a transaction of a batch, unless it would wait or get an error. Return whether it was admitted."""
-    if not shares.keys() <= partitions.keys() or _must_wait(shares, partitions):
+    if not branches.keys() <= partitions.keys() or _must_wait(branches, partitions):
         return False
 
     try:
-        for partition_id, share in shares.items():
+        for partition_id, branch in branches.items():
             state = partitions[partition_id].state
             if state is None:
                 return False
             if partitions[partition_id].raft_group.is_single_replica:
-                check_rows(state, share)
-        _admit(out, shares, partitions)
+                check_rows(state, branch)
+        _admit(out, branches, partitions)
     except KvError:
         return False
     return True
 
 
-def _must_wait(shares: Shares, partitions: Partitions) -> bool:
-    return any(partitions[partition_id].must_wait(share) for partition_id, share in shares.items())
+def _must_wait(branches: Branches, partitions: Partitions) -> bool:
+    return any(partitions[partition_id].must_wait(branch) for partition_id, branch in branches.items())
 
 
 class JointCommitQueue:

@@ -1,9 +1,8 @@
 """Runs the two-phase commits of this node, and finishes those that other nodes have left open.
 
-A *share* is the part of a transaction in one partition. The *anchor* is the partition whose log decides the
-transaction. The other *participants* first prepare their shares, and later get the decision. The request router calls
-`begin`; the node calls `step` and `on_heartbeat`. A *handle* identifies a request until it is answered through `out`,
-the output of the node's present step.
+The *anchor* is the partition whose log decides the transaction. The other *participants* first prepare their branches,
+and later get the decision. The request router calls `begin`; the node calls `step` and `on_heartbeat`. A *handle*
+identifies a request until it is answered through `out`, the output of the node's present step.
 
 The leader of the anchor's group coordinates (`txn/coordinator.py`). It sends its requests to the participants' logs
 like a client, but from inside this node. They reach the leader of their partition, here or on another node, and are
@@ -14,14 +13,14 @@ transactions that should be finished by now: a participant queries the anchor an
 the anchor sends the decision to the participants again. So a transaction locks its keys for a second and an election,
 at most, as long as a majority of the anchor's replicas is up.
 
-A burst of commits waits before its first phase (`SHARES_AT_ONCE`). Otherwise all would be prepared first, none would be
-decided within that second, and the participants would abort them.
+A burst of commits waits before its first phase (`BRANCHES_AT_ONCE`). Otherwise all would be prepared first, none would
+be decided within that second, and the participants would abort them.
 
 If a keyspace is dropped, its partitions need no decisions any more, and transactions that they had to decide are
 aborted. A drop therefore waits for their earlier decisions (`server/admin/drop_keyspace.py`).
 
-If a keyspace's quota refuses a share, the whole transaction is *weighed*. If it adds no more to that keyspace than it
-removes, the share is sent again with an exemption. A *fingerprint* is a hash of a transaction's content, which tells a
+If a keyspace's quota refuses a branch, the whole transaction is *weighed*. If it adds no more to that keyspace than it
+removes, the branch is sent again with an exemption. A *fingerprint* is a hash of a transaction's content, which tells a
 retry from another transaction with the same id. The *ring* is this node's copy of the cluster's metadata.
 """
 
@@ -64,8 +63,8 @@ REQUEST_TIMEOUT_MS: Final = 5_000
 RETRY_DELAY_MS: Final = 20
 FORGOTTEN_PER_ENTRY: Final = 64
 """Number of finished transactions that one entry lets the anchor delete. At a heartbeat there may be fewer."""
-SHARES_AT_ONCE = 256
-"""Another transaction begins while the running ones have fewer shares."""
+BRANCHES_AT_ONCE = 256
+"""Another transaction begins while the running ones have fewer branches."""
 COUNTED_MS: Final = 100
 """How long they count at most: one that waits for a distant group, or for one without a leader, causes no work."""
 
@@ -100,14 +99,14 @@ class InternalRequest(NamedTuple):
     until: Millis
     on_altered: Callable[[StepOutput], None] | None = None
     weigh: Callable[[StepOutput, StorageFull, OnVerdict], None] | None = None
-    """For a share: decides whether its transaction passes the quota that has refused it."""
+    """For a branch: decides whether its transaction passes the quota that has refused it."""
 
 
 class Load(NamedTuple):
-    """What a running transaction counts for `SHARES_AT_ONCE`, and until when."""
+    """What a running transaction counts for `BRANCHES_AT_ONCE`, and until when."""
 
     until: Millis
-    shares: int
+    branches: int
 
 
 class Retry(NamedTuple):
@@ -124,7 +123,7 @@ class TransactionCoordinators:
         self._running: dict[TransactionId, RunningTransaction] = {}
         self._queued: OrderedDict[TransactionId, RunningTransaction] = OrderedDict()
         self._counted: OrderedDict[TransactionId, Load] = OrderedDict()
-        self._counted_shares = 0
+        self._counted_branches = 0
         self._requests: dict[int, OnAnswer] = {}
         self._retries: list[Retry] = []
         self._answers: list[tuple[OnAnswer, Answer]] = []
@@ -187,7 +186,7 @@ class TransactionCoordinators:
         now = out.now.monotonic
         while self._counted and next(iter(self._counted.values())).until <= now:
             self._stop_counting(next(iter(self._counted)))
-        while self._queued and self._counted_shares < SHARES_AT_ONCE:
+        while self._queued and self._counted_branches < BRANCHES_AT_ONCE:
             _, queued = self._queued.popitem(last=False)
             if queued.deadline > now or queued.has_locks:
                 self._start(out, queued)
@@ -199,14 +198,14 @@ class TransactionCoordinators:
             self._check_progress(out, coordinator.id)
             return
         self._running[coordinator.id] = new
-        shares = len(coordinator.shares)
-        self._counted[coordinator.id] = Load(Millis(out.now.monotonic + COUNTED_MS), shares)
-        self._counted_shares += shares
+        branches = len(coordinator.branches)
+        self._counted[coordinator.id] = Load(Millis(out.now.monotonic + COUNTED_MS), branches)
+        self._counted_branches += branches
         self._send_requests(out, coordinator, coordinator.begin())
 
     def _stop_counting(self, transaction: TransactionId) -> None:
         if (load := self._counted.pop(transaction, None)) is not None:
-            self._counted_shares -= load.shares
+            self._counted_branches -= load.branches
 
     def _send_requests(self, out: StepOutput, coordinator: Coordinator, requests: list[LogRequest]) -> None:
         phase = coordinator.phase
@@ -218,7 +217,7 @@ class TransactionCoordinators:
             if running is None or running.weigh_commit is None:
                 on_verdict(out, refusal)
             else:
-                running.weigh_commit(out, coordinator.shares, refusal, on_verdict)
+                running.weigh_commit(out, coordinator.branches, refusal, on_verdict)
 
         for partition, batch in requests:
 

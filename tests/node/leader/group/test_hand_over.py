@@ -370,8 +370,8 @@ def test_the_archive_skips_the_entries_after_the_last_write_of_its_partition(mon
     for _ in range(50):
         write(cluster, cluster.put(other, b"other"))
     cluster.run(500)
-    shares_of, read = archiving.shares_of, []
-    monkeypatch.setattr(archiving, "shares_of", lambda *arguments: read.append(1) or shares_of(*arguments))
+    subentries_of, read = archiving.subentries_of, []
+    monkeypatch.setattr(archiving, "subentries_of", lambda *arguments: read.append(1) or subentries_of(*arguments))
     hand_over(cluster)
     assert len(read) < 30 and changes(cluster, position)[0] == [b"mine"]
 

@@ -81,8 +81,8 @@ def test_one_entry_has_what_all_partitions_get_in_a_step(cluster: SteppedCluster
     cluster.run(200)
     assert all(isinstance(cluster.answers[handle], Written) for handle in handles)
     entries = group.raft.log.between(last, group.raft.last.index)
-    shares = [share for entry in entries if entry.payload for share in decode_entry(entry.payload).shares]
-    assert len({share.partition for share in shares}) == 8 and len(entries) < len(KEYS)
+    subentries = [subentry for entry in entries if entry.payload for subentry in decode_entry(entry.payload).subentries]
+    assert len({subentry.partition for subentry in subentries}) == 8 and len(entries) < len(KEYS)
     assert [read(cluster, leader, key) for key in KEYS] == [b"v"] * len(KEYS)
 
 

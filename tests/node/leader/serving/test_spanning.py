@@ -132,12 +132,12 @@ def test_a_watch_gets_the_writes_of_its_partition(cluster, entries_after):
 
 
 def test_one_step_archives_a_limited_number_of_runs(cluster, monkeypatch):
-    monkeypatch.setattr(archiving, "SHARES_AT_ONCE", 30)
+    monkeypatch.setattr(archiving, "SUBENTRIES_AT_ONCE", 30)
     partition_id, next_piece, pieces = cluster.partition_id_of(cluster.other_key), log_retention.next_piece, []
 
     def counted(*arguments):
         found, last = next_piece(*arguments)
-        pieces.append(sum(len(each.shares) for writes in found.values() for each in writes))
+        pieces.append(sum(len(each.subentries) for writes in found.values() for each in writes))
         return found, last
 
     monkeypatch.setattr(log_retention, "next_piece", counted)
@@ -361,7 +361,7 @@ def commit_batch(cluster, *transactions, acks=0):
     )
 
 
-def shares_for(cluster, sequence, *keys, snapshot=0, **fields):
+def branches_for(cluster, sequence, *keys, snapshot=0, **fields):
     return {
         cluster.partition_id_of(key): PrepareRequest(
             77, 0, sequence, snapshot, [], [], [Command(0, Kind.PUT, key, b"tx")], **fields
@@ -377,9 +377,9 @@ def test_a_batch_of_commits_leaves_those_undecided_that_cannot_be_logged_at_once
     free = next(key for key in KEYS[1:] if key != cluster.other_key)
     answer = commit_batch(
         cluster,
-        shares_for(cluster, 1, cluster.other_key, KEYS[0]),
-        shares_for(cluster, 2, free),
-        shares_for(cluster, 3, cluster.other_key, snapshot=STAMP_MAX),
+        branches_for(cluster, 1, cluster.other_key, KEYS[0]),
+        branches_for(cluster, 2, free),
+        branches_for(cluster, 3, cluster.other_key, snapshot=STAMP_MAX),
         {12_345: PrepareRequest(77, 0, 4, 0, [], [], [])},
     )
     assert [each and each.status for each in decode_commit_results(answer.results)] == [
@@ -388,20 +388,20 @@ def test_a_batch_of_commits_leaves_those_undecided_that_cannot_be_logged_at_once
         None,
         None,
     ]
-    assert decode_commit_results(commit_batch(cluster, shares_for(cluster, 5, KEYS[0])).results) == [None]
+    assert decode_commit_results(commit_batch(cluster, branches_for(cluster, 5, KEYS[0])).results) == [None]
     assert [key for key, value in zip(KEYS, each_value(cluster, cluster.leader), strict=True) if value] == [free]
 
 
 def test_an_invalid_batch_of_commits_is_refused_whole(cluster):
-    good, (one, other) = shares_for(cluster, 1, KEYS[0]), (KEYS[0], cluster.other_key)
+    good, (one, other) = branches_for(cluster, 1, KEYS[0]), (KEYS[0], cluster.other_key)
     for code, bad in [
         ("InvalidRequest", {}),
-        ("InvalidRequest", shares_for(cluster, -1, one)),
-        ("InvalidRequest", shares_for(cluster, 2, one) | shares_for(cluster, 3, other)),
-        ("InvalidRequest", shares_for(cluster, 2, one, anchor=9)),
-        ("InvalidRequest", shares_for(cluster, 2, one, participants=[9])),
-        ("InvalidRequest", shares_for(cluster, 2, one, prepared_at=9)),
-        ("EmptyKey", shares_for(cluster, 2, b"")),
+        ("InvalidRequest", branches_for(cluster, -1, one)),
+        ("InvalidRequest", branches_for(cluster, 2, one) | branches_for(cluster, 3, other)),
+        ("InvalidRequest", branches_for(cluster, 2, one, anchor=9)),
+        ("InvalidRequest", branches_for(cluster, 2, one, participants=[9])),
+        ("InvalidRequest", branches_for(cluster, 2, one, prepared_at=9)),
+        ("EmptyKey", branches_for(cluster, 2, b"")),
         ("WrongPartition", {cluster.partition_id_of(other): good[cluster.partition_id_of(one)]}),
     ]:
         assert commit_batch(cluster, good, bad).code == code, bad
@@ -426,8 +426,12 @@ def test_the_log_has_the_writes_of_a_repeated_decision_once(cluster, in_one_step
     cluster.run(20)
     cluster.cut = set()
     cluster.run(250)
-    shares = [share for entry in raft.log.between(before, raft.commit) for share in decode_entry(entry.payload).shares]
-    assert [len(decode_logged(data).commands) for share in shares for data in share.batches] == [1, 0]
+    subentries = [
+        subentry
+        for entry in raft.log.between(before, raft.commit)
+        for subentry in decode_entry(entry.payload).subentries
+    ]
+    assert [len(decode_logged(data).commands) for subentry in subentries for data in subentry.batches] == [1, 0]
     assert {cluster.handles - 1, cluster.handles} <= cluster.answers.keys()
 
 

@@ -13,7 +13,7 @@ from kvstore.core.log_entries import (
     GroupEntry,
     OpenPartitions,
     PartitionSettings,
-    Share,
+    Subentry,
     encode_entry,
 )
 from tests.support.node.shared_replica import KEYS, SECOND, Replica
@@ -37,10 +37,10 @@ class History:
         key, value = rng.choice(KEYS), rng.choice((None, b"%d" % len(self.entries)))
         self.values = self.values | {key: value}
         command = Command(len(self.entries), Kind.DELETE if value is None else Kind.PUT, key, value or b"")
-        self._add([Share(1, self.stamp, [encode(batch_of(7, 0, [command]))])], [])
+        self._add([Subentry(1, self.stamp, [encode(batch_of(7, 0, [command]))])], [])
 
-    def _add(self, shares, changes):
-        payload = encode_entry(GroupEntry(self.stamp, self.stamp + 1, 0, shares, changes))
+    def _add(self, subentries, changes):
+        payload = encode_entry(GroupEntry(self.stamp, self.stamp + 1, 0, subentries, changes))
         self.entries.append(Entry(Term(1), Index(len(self.entries) + 1), payload))
         self.past.append((self.stamp, self.values))
         self.stamp += 1

@@ -30,7 +30,7 @@ from kvstore.core.log_entries import (
     PartitionSettings,
     Run,
     SealPartition,
-    Share,
+    Subentry,
     decode_entry,
     encode_entry,
     parts_of,
@@ -60,7 +60,7 @@ class Log:
         self.answers: list[list[list[tuple[int, int, int]]]] = []
         self.models: dict[int, PartitionModel] = {}
         self.opened = self.sequence = 0
-        self.transactions: list[list[Share]] = []
+        self.transactions: list[list[Subentry]] = []
         self.spanning: list[tuple[PutBatch, tuple[Run, ...]]] = []
         self.stamp = 1000 * SECOND
 
@@ -69,28 +69,28 @@ class Log:
         self.stamp += rng.choice((1, 1, SECOND, self.pause_max))
         changes = self._changes()
         share = rng.choice((0.1, 0.6))
-        first, shares, answers = self.stamp, list[Share](), list[list[tuple[int, int, int]]]()
+        first, subentries, answers = self.stamp, list[Subentry](), list[list[tuple[int, int, int]]]()
         for partition in [each for each in self.models if rng.random() < share]:
             batches = [encode(batch_of(7, 0, self._commands(partition), atomic=rng.random() < 0.3)) for _ in range(2)]
             model = self.models[partition]
-            shares.append(Share(partition, self.stamp, batches))
+            subentries.append(Subentry(partition, self.stamp, batches))
             answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.stamp, batches))))
             self.stamp = model.stamp
         for _ in range(rng.choice((0, 1, 3))):
-            shares.append(self._spanning_puts())
-            answers.append(self._apply_runs(shares[-1]))
+            subentries.append(self._spanning_puts())
+            answers.append(self._apply_runs(subentries[-1]))
         if len(self.models) > 1 and rng.random() < 0.5:
             transaction = self._transaction()
-            shares += transaction
+            subentries += transaction
             answers += self._apply_together(transaction)
             self.transactions.append(transaction)
         for model in self.models.values():
             model.stamp, model.time = self.stamp, self.stamp >> COUNTER_BITS
-        payload = encode_entry(GroupEntry(first, self.stamp, 0, shares, changes))
+        payload = encode_entry(GroupEntry(first, self.stamp, 0, subentries, changes))
         self.entries.append(Entry(Term(1), Index(len(self.entries) + 1), payload))
         self.answers.append(answers)
 
-    def _spanning_puts(self) -> Share:
+    def _spanning_puts(self) -> Subentry:
         """Puts for several partitions: new ones, those of an earlier batch, or with the numbers of other operations."""
         rng = self.rng
         known = [each for each in self.spanning[-5:] if all(partition in self.models for partition, _ in each[1])]
@@ -103,22 +103,22 @@ class Log:
             self.sequence += len(keys)
             batch = PutBatch(rng.choice((7, 8)), 0, first, keys, [b"%d" % rng.getrandbits(30) for _ in keys])
             self.spanning.append((batch, runs))
-        return Share(runs[0][0], self.stamp, [encode(batch)], 0, runs)
+        return Subentry(runs[0][0], self.stamp, [encode(batch)], 0, runs)
 
-    def _apply_runs(self, share: Share) -> list[tuple[int, int, int]]:
+    def _apply_runs(self, subentry: Subentry) -> list[tuple[int, int, int]]:
         answers = []
-        for partition, part in parts_of(decode_batch(share.batches[0]), share.runs):
+        for partition, part in parts_of(decode_batch(subentry.batches[0]), subentry.runs):
             model = self.models[partition]
             answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.stamp, [encode(part)]))))[0]
             self.stamp = model.stamp
         return answers
 
-    def _transaction(self) -> list[Share]:
-        """Shares of two partitions, or those of an earlier transaction again."""
+    def _transaction(self) -> list[Subentry]:
+        """Subentries of two partitions, or those of an earlier transaction again."""
         rng = self.rng
-        known = [each for each in self.transactions[-5:] if all(share.partition in self.models for share in each)]
+        known = [each for each in self.transactions[-5:] if all(subentry.partition in self.models for subentry in each)]
         if known and rng.random() < 0.2:
-            batches = [(share.partition, share.batches[0]) for share in rng.choice(known)]
+            batches = [(subentry.partition, subentry.batches[0]) for subentry in rng.choice(known)]
         else:
             self.sequence += 1
             batches = []
@@ -128,24 +128,24 @@ class Log:
                 checks = [Check(key, 0 if seen is None else seen[0])]
                 commands = [Command(0, Kind.PUT, rng.choice(KEYS), b"%d" % self.sequence)]
                 batches.append((partition, encode(PrepareRequest(7, 0, self.sequence, 0, checks, [], commands))))
-        return [Share(partition, self.stamp + place, [data], 1) for place, (partition, data) in enumerate(batches)]
+        return [Subentry(partition, self.stamp + place, [data], 1) for place, (partition, data) in enumerate(batches)]
 
-    def _apply_together(self, shares: list[Share]) -> list[list[tuple[int, int, int]]]:
-        """All shares hold and are written, or none is."""
+    def _apply_together(self, subentries: list[Subentry]) -> list[list[tuple[int, int, int]]]:
+        """All subentries hold and are written, or none is."""
         parts = []
-        for share in shares:
-            request, model = decode_logged(share.batches[0]), self.models[share.partition]
+        for subentry in subentries:
+            request, model = decode_logged(subentry.batches[0]), self.models[subentry.partition]
             assert isinstance(request, PrepareRequest)
-            model.time = share.first_stamp >> COUNTER_BITS
+            model.time = subentry.first_stamp >> COUNTER_BITS
             current = model.read(request.checks[0].key)
             parts.append((model, request, (0 if current is None else current[0]) == request.checks[0].stamp))
         operation = (7, parts[0][1].sequence)
-        self.stamp += len(shares)
+        self.stamp += len(subentries)
         if any(operation in model.outcomes for model, _, _ in parts):
             return [[model.outcomes[operation]] for model, _, _ in parts]
-        committed = shares[0].first_stamp if all(holds for _, _, holds in parts) else 0
-        for share, (model, request, holds) in zip(shares, parts, strict=True):
-            stamp = share.first_stamp
+        committed = subentries[0].first_stamp if all(holds for _, _, holds in parts) else 0
+        for subentry, (model, request, holds) in zip(subentries, parts, strict=True):
+            stamp = subentry.first_stamp
             refusal = (Status.ABORTED.value if holds else Status.CONFLICT.value, 0, stamp)
             model.outcomes[operation] = (Status.WRITTEN.value, committed, stamp) if committed else refusal
             if committed:
@@ -185,7 +185,7 @@ class Log:
     "partitions-ahead-skip",
     "opened-by-the-log",
     "joint-outcome-is-recorded",
-    "all-shares-or-none",
+    "all-branches-or-none",
     "group-row-last",
     "idle-partitions-advance",
 )
@@ -264,7 +264,11 @@ def test_the_row_of_a_group_has_the_time_of_its_index() -> None:
     put = encode(batch_of(7, 0, [Command(1, Kind.PUT, b"a", b"v")]))
     entries = [
         GroupEntry(
-            first, first + 1, 0, [Share(1, first, [put])], [OpenPartitions(1, 1, PartitionSettings(1, 3, 600, 1 << 20))]
+            first,
+            first + 1,
+            0,
+            [Subentry(1, first, [put])],
+            [OpenPartitions(1, 1, PartitionSettings(1, 3, 600, 1 << 20))],
         ),
         GroupEntry(later, later, 0, []),
     ]
@@ -286,7 +290,7 @@ def test_the_rows_stop_growing_under_a_steady_load_on_the_same_keys(clients: int
     for minute in range(1, 61):
         stamp, keys = minute * 60 * SECOND, [b"%d" % key for key in range(puts)]
         batches = [encode(PutBatch(client + 1, 0, minute * puts, keys, keys)) for client in range(clients)]
-        entry = GroupEntry(stamp, stamp + clients * puts, 0, [Share(1, stamp, batches)])
+        entry = GroupEntry(stamp, stamp + clients * puts, 0, [Subentry(1, stamp, batches)])
         replica.apply(Entry(Term(1), Index(minute + 1), encode_entry(entry)))
         while replica.state.needs_flush or replica.state.is_flushing:
             replica.continue_flush(PIECE_ROWS_MAX)
@@ -300,9 +304,9 @@ def _two_partitions() -> Replica:
     return replica
 
 
-def _apply(replica: Replica, *shares: Share, changes: Sequence[PartitionChange] = ()) -> list[object]:
+def _apply(replica: Replica, *subentries: Subentry, changes: Sequence[PartitionChange] = ()) -> list[object]:
     index = replica.state.applied.index + 1
-    stamped = [replace(share, first_stamp=index * SECOND + 10 * place) for place, share in enumerate(shares)]
+    stamped = [replace(subentry, first_stamp=index * SECOND + 10 * place) for place, subentry in enumerate(subentries)]
     entry = GroupEntry(index * SECOND, index * SECOND + 100, 0, stamped, list(changes))
     return replica.apply(Entry(Term(1), Index(index), encode_entry(entry)))
 
@@ -311,9 +315,9 @@ def _puts(first: int) -> tuple[PutBatch, tuple[Run, ...]]:
     return PutBatch(7, 0, first, [b"a", b"b"], [b"%d" % first] * 2), ((PartitionId(1), 1), (PartitionId(2), 1))
 
 
-def _share_of_puts(first: int) -> Share:
+def _subentry_of_puts(first: int) -> Subentry:
     batch, runs = _puts(first)
-    return Share(PartitionId(1), 0, [encode(batch)], 0, runs)
+    return Subentry(PartitionId(1), 0, [encode(batch)], 0, runs)
 
 
 def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
@@ -323,7 +327,7 @@ def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
     replica = _two_partitions()
     shared, in_table = replica.state, []
     for first in range(1, 10, 2):
-        _apply(replica, _share_of_puts(first))
+        _apply(replica, _subentry_of_puts(first))
         in_table.append(len(shared.partitions.states[PartitionId(1)].rows.dirty))
     assert in_table == [0, 0, 0, 3, 3] and shared.unflushed_rows(PartitionId(1)) == 5
     _apply(replica)
@@ -335,16 +339,16 @@ def test_nothing_stays_in_memory_for_clients_that_have_left() -> None:
     replica = _two_partitions()
     for client in range(100, 110):
         batch, runs = _puts(1)
-        _apply(replica, Share(PartitionId(1), 0, [encode(replace(batch, client=client))], 0, runs))
+        _apply(replica, Subentry(PartitionId(1), 0, [encode(replace(batch, client=client))], 0, runs))
     replica.flush()
-    _apply(replica, _share_of_puts(1))
+    _apply(replica, _subentry_of_puts(1))
     replica.flush()
     partitions = replica.state.partitions
     assert [list(state.client_table._windows) for state in partitions.states.values()] == [[7], [7]]
     assert not partitions.buffer.clients_of
     batch, runs = _puts(1)
     first = replica.state.partition(PartitionId(1)).outcome(100, 1)
-    (retried,) = _apply(replica, Share(PartitionId(1), 0, [encode(replace(batch, client=100))], 0, runs))
+    (retried,) = _apply(replica, Subentry(PartitionId(1), 0, [encode(replace(batch, client=100))], 0, runs))
     assert retried[0] == whole(first) and replica.state.dirty_rows == 0
 
 
@@ -354,9 +358,9 @@ def _many_partitions(count: int) -> Replica:
     return replica
 
 
-def _put_of(partition: int, sequence: int, key: bytes = b"k", ttl_ms: int = 0) -> Share:
+def _put_of(partition: int, sequence: int, key: bytes = b"k", ttl_ms: int = 0) -> Subentry:
     command = Command(sequence, Kind.PUT, key, b"v", ttl_ms=ttl_ms)
-    return Share(PartitionId(partition), 0, [encode(batch_of(7, 0, [command]))])
+    return Subentry(PartitionId(partition), 0, [encode(batch_of(7, 0, [command]))])
 
 
 def test_an_expiry_does_not_visit_the_partitions_whose_values_expire_later(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -394,7 +398,7 @@ def test_a_full_disk_frees_the_history_of_many_partitions_a_few_at_a_time(monkey
     monkeypatch.setattr(group_reclaimer, "RECLAIMED_AT_ONCE_IF_FULL", 4)
     replica, keys = _many_partitions(20), [b"%d" % each for each in range(5 * COLLECTED_ROWS_MIN)]
     for first in (1, 1 + len(keys)):
-        _apply(replica, Share(PartitionId(1), 0, [encode(PutBatch(8, 0, first, keys, keys))]))
+        _apply(replica, Subentry(PartitionId(1), 0, [encode(PutBatch(8, 0, first, keys, keys))]))
         _apply(replica, *(_put_of(each, first) for each in range(2, 21)))
     replica.flush()
     left = []
@@ -414,7 +418,7 @@ def test_a_partition_keeps_its_turn_on_a_full_disk_while_it_frees_deleted_values
     replica, keys = _many_partitions(20), [b"%d" % each for each in range(4 * COLLECTED_ROWS_MIN)]
     deletes = [Command(number, Kind.DELETE, key) for number, key in enumerate(keys, 1)]
     for batch in (PutBatch(8, 0, 1, keys, [bytes(1_000)] * len(keys)), batch_of(9, 0, deletes)):
-        _apply(replica, Share(PartitionId(1), 0, [encode(batch)]))
+        _apply(replica, Subentry(PartitionId(1), 0, [encode(batch)]))
         replica.flush()
     for _ in range(4):
         batch = DiskBatch()
@@ -427,7 +431,7 @@ def test_a_partition_keeps_its_turn_on_a_full_disk_while_it_frees_deleted_values
 def test_puts_are_not_buffered_for_a_partition_that_is_sealed_or_dropped() -> None:
     for change in (SealPartition(PartitionId(2), 1), DropPartitions(2, 1)):
         replica = _two_partitions()
-        _apply(replica, _share_of_puts(1))
+        _apply(replica, _subentry_of_puts(1))
         assert replica.state.can_buffer(*_puts(3))
         _apply(replica, changes=[change])
         assert not replica.state.can_buffer(*_puts(3))
@@ -435,9 +439,9 @@ def test_puts_are_not_buffered_for_a_partition_that_is_sealed_or_dropped() -> No
 
 def test_puts_are_not_buffered_for_a_partition_whose_flush_has_to_be_redone() -> None:
     replica = _two_partitions()
-    _apply(replica, _share_of_puts(1))
+    _apply(replica, _subentry_of_puts(1))
     replica.flush()
-    many = Share(PartitionId(1), 0, [encode(PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3))])
+    many = Subentry(PartitionId(1), 0, [encode(PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3))])
     _apply(replica, many)
     while not load_meta(replica.engine, replica.state.partition(PartitionId(1)).data_id).redo_until:
         replica.continue_flush(1)
@@ -453,9 +457,9 @@ def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash
     prepare = PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT, b"a", b"x")], anchor=5)
     others = PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3)
     entries = [
-        [_share_of_puts(1)],
-        [Share(PartitionId(1), 0, [encode(prepare)]), _share_of_puts(3)],
-        [Share(PartitionId(1), 0, [encode(Decision(9, 1, 0)), encode(others)])],
+        [_subentry_of_puts(1)],
+        [Subentry(PartitionId(1), 0, [encode(prepare)]), _subentry_of_puts(3)],
+        [Subentry(PartitionId(1), 0, [encode(Decision(9, 1, 0)), encode(others)])],
     ]
     replica = _two_partitions()
     _apply(replica, *entries[0])
@@ -465,8 +469,8 @@ def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash
     for _ in range(steps):
         replica.continue_flush(1)
     replica.open()
-    for shares in entries[replica.state.applied.index - 1 :]:
-        _apply(replica, *shares)
+    for subentries in entries[replica.state.applied.index - 1 :]:
+        _apply(replica, *subentries)
     assert replica.state.partition(PartitionId(1)).rows.read(b"a") == (2 * SECOND, b"1")
 
 
@@ -474,7 +478,7 @@ def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest
     from kvstore.core.commands import decode_payload
     from kvstore.core.errors import VersionSkew
 
-    entry = GroupEntry(5, 6, 0, [Share(3, 5, [b"batch"])], [OpenPartitions(3, 1, PartitionSettings(1, 0, 0, 10))])
+    entry = GroupEntry(5, 6, 0, [Subentry(3, 5, [b"batch"])], [OpenPartitions(3, 1, PartitionSettings(1, 0, 0, 10))])
     payload = encode_entry(entry)
     assert decode_entry(payload) == entry
     with pytest.raises(VersionSkew):
@@ -495,12 +499,17 @@ def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the
         replica.state.partition(PartitionId(1))
     put = encode(batch_of(7, 0, [Command(1, Kind.PUT, b"a", b"1")]))
     commit = encode(PrepareRequest(7, 0, 2, SECOND, [], [], [Command(0, Kind.PUT, b"b", b"2")]))
-    shares = [Share(PartitionId(1), 2 * SECOND, [put]), Share(PartitionId(1), 2 * SECOND + 1, [commit], joint)]
-    answers = replica.apply(Entry(Term(1), Index(2), encode_entry(GroupEntry(2 * SECOND, 2 * SECOND + 2, 0, shares))))
+    subentries = [
+        Subentry(PartitionId(1), 2 * SECOND, [put]),
+        Subentry(PartitionId(1), 2 * SECOND + 1, [commit], joint),
+    ]
+    answers = replica.apply(
+        Entry(Term(1), Index(2), encode_entry(GroupEntry(2 * SECOND, 2 * SECOND + 2, 0, subentries)))
+    )
     assert [status for ((status, *_),) in answers] == [Status.WRITTEN] * 2
 
 
-def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -> tuple[list[Share], int]:
+def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -> tuple[list[Subentry], int]:
     """Return conditional puts that span two partitions, or transactions in them; and the stamp after them."""
 
     def seen(partition: int, key: bytes) -> int:
@@ -514,13 +523,13 @@ def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -
     if rng.random() < 0.5:
         keys = enumerate(zip((1, 1, 2), rng.choices(KEYS, k=3), strict=True))
         commands = [command(sequence + i, key, rng.choice(list(Condition)), seen(each, key)) for i, (each, key) in keys]
-        return [Share(PartitionId(1), stamp, [encode(batch_of(7, 0, commands))], 0, ((1, 2), (2, 1)))], stamp + 3
-    shares = []
+        return [Subentry(PartitionId(1), stamp, [encode(batch_of(7, 0, commands))], 0, ((1, 2), (2, 1)))], stamp + 3
+    subentries = []
     for place, (joint, each) in enumerate([(1, 1), (1, 2), (2, 2), (2, 1)]):
         checks = [Check(key, seen(each, key)) for key in rng.sample(KEYS, rng.randint(0, 1))]
         request = PrepareRequest(7, 0, sequence + joint, 0, checks, [], [command(0, rng.choice(KEYS))])
-        shares.append(Share(PartitionId(each), stamp + place, [encode(request)], joint))
-    return shares, stamp + 4
+        subentries.append(Subentry(PartitionId(each), stamp + place, [encode(request)], joint))
+    return subentries, stamp + 4
 
 
 @pytest.mark.detects("checks-at-the-entrys-time")
@@ -532,8 +541,8 @@ def test_the_short_paths_for_conditions_and_checks_have_the_results_of_the_gener
         replica.apply(Entry(Term(1), Index(1), encode_entry(opening)))
     for index in range(2, 600):
         first = stamp + rng.choice((1, SECOND))
-        shares, stamp = _random_writes(rng, short.state, 3 * index - rng.choice((0, 0, 0, 0, 4)), first)
-        entry = Entry(Term(1), Index(index), encode_entry(GroupEntry(first, stamp, 0, shares)))
+        subentries, stamp = _random_writes(rng, short.state, 3 * index - rng.choice((0, 0, 0, 0, 4)), first)
+        entry = Entry(Term(1), Index(index), encode_entry(GroupEntry(first, stamp, 0, subentries)))
         expected = general.apply(entry)
         assert short.apply(entry) == expected
         for partition, key in product(map(PartitionId, (1, 2)), KEYS):

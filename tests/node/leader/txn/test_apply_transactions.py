@@ -94,9 +94,9 @@ class RandomLog:
             return DecisionQuery(client, self.sequences[client])
         if what < 0.75:
             return batch_of(client, 0, [self._command(rng.choice(KEYS), self._number(client)) for _ in range(2)])
-        return self._share(client)
+        return self._branch(client)
 
-    def _share(self, client: int) -> PrepareRequest:
+    def _branch(self, client: int) -> PrepareRequest:
         rng, state = self.rng, self.first.state
         checks = [Check(key, state.rows.stamp_of(key)) for key in rng.sample(KEYS, rng.randint(0, 2))]
         ranges = [RangeCheck(b"a", b"c", state.rows.digest(b"a", b"c"))] if rng.random() < 0.2 else []
@@ -180,7 +180,7 @@ def test_an_update_is_redone_whose_value_was_deleted_since() -> None:
 
 
 def test_small_updates_that_make_too_much_for_one_entry_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(validation, "SHARE_BYTES_MAX", 100)
+    monkeypatch.setattr(validation, "BRANCH_BYTES_MAX", 100)
     replica = Replica((1, 0))
     commands = [Command(0, Kind.UPDATE, key, UPDATES[2]) for key in KEYS]
     over, alone = PrepareRequest(1, 0, 1, 0, [], [], commands, ANCHOR), PrepareRequest(1, 0, 2, 0, [], [], commands)

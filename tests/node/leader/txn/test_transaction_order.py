@@ -90,9 +90,9 @@ class Message(NamedTuple):
 
     @property
     def transaction(self) -> TransactionId:
-        share = decode_logged(self.request.batch)
-        assert isinstance(share, PrepareRequest)
-        return _id(share)
+        branch = decode_logged(self.request.batch)
+        assert isinstance(branch, PrepareRequest)
+        return _id(branch)
 
 
 class TransactionMachine(RuleBasedStateMachine):
@@ -123,11 +123,11 @@ class TransactionMachine(RuleBasedStateMachine):
         }
         self.wanted[me] = ClientTransaction({place: value for place, (_, value) in reads.items()}, range_of, writes)
         groups = sorted({group for group, _ in places} | ({range_of} if range_of else set()))
-        shares = {group: self._share(me, group, {p: stamp for p, (stamp, _) in reads.items()}) for group in groups}
-        if len(shares) == 1:
-            self.messages.append(Message(LogRequest(groups[0], encode(shares[groups[0]])), None, None))
+        branches = {group: self._branch(me, group, {p: stamp for p, (stamp, _) in reads.items()}) for group in groups}
+        if len(branches) == 1:
+            self.messages.append(Message(LogRequest(groups[0], encode(branches[groups[0]])), None, None))
             return
-        parts = [(group, encode(share)) for group, share in shares.items()]
+        parts = [(group, encode(branch)) for group, branch in branches.items()]
         self.asked.append((groups[0], CommitRequest(me.client, 0, me.sequence, parts)))
         self.ask_again(-1)
 
@@ -138,7 +138,7 @@ class TransactionMachine(RuleBasedStateMachine):
             coordinator = Coordinator.of(*self.asked[which % len(self.asked)])
             self._send(coordinator, coordinator.begin())
 
-    def _share(self, me: TransactionId, partition_id: int, stamps: dict[Place, int]) -> PrepareRequest:
+    def _branch(self, me: TransactionId, partition_id: int, stamps: dict[Place, int]) -> PrepareRequest:
         wanted, ranges = self.wanted[me], []
         if wanted.range_of == partition_id:
             rows = [

@@ -73,7 +73,7 @@ class Bank:
         (row,) = msgspec.msgpack.decode(answer.versions)
         return (*(row or (0, None))[:2], answer.receipt.stamp)
 
-    def share(self, checks: dict[bytes, int], writes: dict[bytes, bytes | None], snapshot: int = 0) -> PrepareRequest:
+    def branch(self, checks: dict[bytes, int], writes: dict[bytes, bytes | None], snapshot: int = 0) -> PrepareRequest:
         self.sequence += 1
         commands = [
             Command(0, int(Kind.PUT if value is not None else Kind.DELETE), key, value or b"")
@@ -83,21 +83,21 @@ class Bank:
             CLIENT, 0, self.sequence, snapshot, [Check(*check) for check in checks.items()], [], commands
         )
 
-    def commit(self, *shares: PrepareRequest, node: NodeId | None = None) -> Result:
-        """As a client would: one share goes to its partition, several to the first."""
-        return self.result(self.cluster.answer(node or self.cluster.names[0], self.request(*shares)))
+    def commit(self, *branches: PrepareRequest, node: NodeId | None = None) -> Result:
+        """As a client would: one branch goes to its partition, several to the first."""
+        return self.result(self.cluster.answer(node or self.cluster.names[0], self.request(*branches)))
 
-    def request(self, *shares: PrepareRequest) -> WriteRequest:
-        partition_ids = [self.cluster.partition_id_of(share.keys[0]) for share in shares]
-        if len(shares) == 1:
-            return WriteRequest(partition_ids[0], encode(shares[0]))
-        parts = [(int(group), encode(share)) for group, share in zip(partition_ids, shares, strict=True)]
-        return WriteRequest(partition_ids[0], encode(CommitRequest(CLIENT, 0, shares[0].sequence, parts)))
+    def request(self, *branches: PrepareRequest) -> WriteRequest:
+        partition_ids = [self.cluster.partition_id_of(branch.keys[0]) for branch in branches]
+        if len(branches) == 1:
+            return WriteRequest(partition_ids[0], encode(branches[0]))
+        parts = [(int(group), encode(branch)) for group, branch in zip(partition_ids, branches, strict=True)]
+        return WriteRequest(partition_ids[0], encode(CommitRequest(CLIENT, 0, branches[0].sequence, parts)))
 
-    def send_share(self, share: PrepareRequest) -> None:
+    def send_branch(self, branch: PrepareRequest) -> None:
         """As another node would."""
-        cluster, request = self.cluster, self.request(share)
-        leader = cluster.leader_of(share.keys[0])
+        cluster, request = self.cluster, self.request(branch)
+        leader = cluster.leader_of(branch.keys[0])
         peer = next(name for name in cluster.names if name != leader)
         message = Forward(1 << 40, 5_000, request)
         cluster.step(leader, [FrameArrived(peer, cluster.incarnations[peer], [(NODE_LEVEL, message)])])
@@ -122,8 +122,8 @@ class Bank:
 @pytest.fixture
 def bank(cluster: SteppedCluster) -> Iterator[Bank]:
     bank = Bank(cluster)
-    assert bank.commit(bank.share({}, {bank.a: b"100"})).status == Status.WRITTEN
-    assert bank.commit(bank.share({}, {bank.b: b"100"})).status == Status.WRITTEN
+    assert bank.commit(bank.branch({}, {bank.a: b"100"})).status == Status.WRITTEN
+    assert bank.commit(bank.branch({}, {bank.b: b"100"})).status == Status.WRITTEN
     yield bank
     cluster.run(DECISION_TIMEOUT_MS + 3_000)
     assert bank.open() == [], "transactions are over some time"
@@ -133,11 +133,11 @@ def bank(cluster: SteppedCluster) -> Iterator[Bank]:
 def test_a_transfer_happens_in_both_partitions_or_in_none(bank: Bank) -> None:
     a, _, as_of = bank.read(bank.a)
     b, _, _ = bank.read(bank.b, as_of)
-    debit, credit = bank.share({bank.a: a}, {bank.a: b"70"}), bank.share({bank.b: b}, {bank.b: b"130"})
+    debit, credit = bank.branch({bank.a: a}, {bank.a: b"70"}), bank.branch({bank.b: b}, {bank.b: b"130"})
     first = bank.commit(debit, credit)
     assert first.status == Status.WRITTEN and bank.commit(debit, credit) == first
     assert (bank.read(bank.a)[1], bank.read(bank.b)[1]) == (b"70", b"130")
-    debit, credit = bank.share({bank.a: a}, {bank.a: b"0"}), bank.share({bank.b: b}, {bank.b: b"200"})
+    debit, credit = bank.branch({bank.a: a}, {bank.a: b"0"}), bank.branch({bank.b: b}, {bank.b: b"200"})
     refused = bank.commit(debit, credit)
     assert (refused.status, refused.context) == (Status.CONFLICT, bank.b), "the participant is judged first"
     assert (bank.read(bank.a)[1], bank.read(bank.b)[1]) == (b"70", b"130")
@@ -146,7 +146,7 @@ def test_a_transfer_happens_in_both_partitions_or_in_none(bank: Bank) -> None:
 @pytest.mark.detects("one-instant-for-all")
 def test_a_snapshot_shows_all_of_a_transaction_or_nothing_of_it(bank: Bank) -> None:
     before = bank.read(bank.a)[2]
-    result = bank.commit(bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"}))
+    result = bank.commit(bank.branch({}, {bank.a: b"1"}), bank.branch({}, {bank.b: b"2"}))
     for as_of, seen in ((before, (b"100", b"100")), (result.stamp - 1, (b"100", b"100")), (result.stamp, (b"1", b"2"))):
         assert (bank.read(bank.a, as_of)[1], bank.read(bank.b, as_of)[1]) == seen
 
@@ -159,7 +159,7 @@ def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_
     cluster, ahead = bank.cluster, bank.read(bank.a)[2] + (3_000 << COUNTER_BITS)
     partition_id = cluster.partition_id_of(bank.b)
     near = next(key for i in range(1_000) if cluster.partition_id_of(key := b"near %d" % i) == partition_id)
-    credit, debit = bank.share({}, {bank.b: b"2"}), bank.share({}, {bank.a: b"1"}, ahead)
+    credit, debit = bank.branch({}, {bank.b: b"2"}), bank.branch({}, {bank.a: b"1"}, ahead)
     coordinator, other = cluster.leader_of(bank.a), cluster.leader_of(bank.b)
     reported = cluster.request(coordinator, bank.request(debit, credit))
     while reported not in cluster.answers:
@@ -177,15 +177,15 @@ def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_
 @pytest.mark.detects("decided-after-prepared")
 def test_a_transaction_is_later_than_the_writes_of_a_participant_whose_clock_is_ahead(bank: Bank) -> None:
     ahead = bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
-    earlier = bank.commit(bank.share({}, {bank.b: b"1"}, snapshot=ahead))
-    later = bank.commit(bank.share({}, {bank.a: b"2"}), bank.share({}, {bank.b: b"2"}))
+    earlier = bank.commit(bank.branch({}, {bank.b: b"1"}, snapshot=ahead))
+    later = bank.commit(bank.branch({}, {bank.a: b"2"}), bank.branch({}, {bank.b: b"2"}))
     assert later.status == Status.WRITTEN and later.stamp > earlier.stamp
 
 
 def test_a_new_leader_shows_what_one_whose_clock_was_ahead_has_written(bank: Bank) -> None:
     cluster, before = bank.cluster, bank.cluster.leader_of(bank.a)
     ahead = bank.read(bank.a)[2] + (8_000 << COUNTER_BITS)
-    assert bank.commit(bank.share({}, {bank.a: b"1"}, snapshot=ahead)).stamp > ahead
+    assert bank.commit(bank.branch({}, {bank.a: b"1"}, snapshot=ahead)).stamp > ahead
     cluster.answer(before, TransferRequest(cluster.partition_id_of(bank.a), ""))
     cluster.run(3_000)
     assert cluster.leader_of(bank.a) != before
@@ -194,11 +194,11 @@ def test_a_new_leader_shows_what_one_whose_clock_was_ahead_has_written(bank: Ban
 
 def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
     cluster, partition_id = bank.cluster, PartitionId(bank.cluster.partition_id_of(bank.a))
-    share = replace(bank.share({}, {bank.a: b"1"}), anchor=cluster.partition_id_of(bank.b))
-    bank.send_share(share)
+    branch = replace(bank.branch({}, {bank.a: b"1"}), anchor=cluster.partition_id_of(bank.b))
+    bank.send_branch(branch)
     outcomes = []
     for _ in range(2):
-        answer = cluster.answer(cluster.names[0], OutcomeRequest(partition_id, CLIENT, share.sequence))
+        answer = cluster.answer(cluster.names[0], OutcomeRequest(partition_id, CLIENT, branch.sequence))
         assert isinstance(answer, OutcomeFound), answer
         outcomes.append(msgspec.msgpack.decode(answer.outcome))
         cluster.run(DECISION_TIMEOUT_MS + 3_000)
@@ -207,7 +207,7 @@ def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
 
 def test_stamps_ahead_of_the_clock_cause_no_longer_waits(bank: Bank) -> None:
     cluster, ahead = bank.cluster, bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
-    bank.send_share(replace(bank.share({}, {bank.b: b"2"}, ahead), anchor=cluster.partition_id_of(bank.a)))
+    bank.send_branch(replace(bank.branch({}, {bank.b: b"2"}, ahead), anchor=cluster.partition_id_of(bank.a)))
     assert bank.open()
     cluster.run(2 * DECISION_TIMEOUT_MS)
     assert bank.open() == []
@@ -217,8 +217,8 @@ def test_a_retry_gets_the_decision_at_once_while_participants_are_still_being_no
     cluster: SteppedCluster,
 ) -> None:
     bank, unknown_client = Bank(cluster), 1 << 40
-    debit, credit = bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})
-    bank.send_share(replace(debit, participants=[unknown_client]))  # decided, and its coordinator is gone
+    debit, credit = bank.branch({}, {bank.a: b"1"}), bank.branch({}, {bank.b: b"2"})
+    bank.send_branch(replace(debit, participants=[unknown_client]))  # decided, and its coordinator is gone
     cluster.run(DECISION_TIMEOUT_MS + 500)
     assert bank.open()
     answer = cluster.answer(cluster.leader_of(bank.a), bank.request(debit, credit), ms=100)
@@ -231,8 +231,8 @@ def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_anc
     assert not isinstance(cluster.answer(node, CreateKeyspaceRequest(Settings("brief", partitions=1))), Failure)
     cluster.run(1_000)
     other = cluster.partition_id_of(b"x", "brief")
-    share = bank.share({}, {bank.a: b"1"})
-    bank.send_share(replace(share, anchor=other) if is_anchor else replace(share, participants=[other]))
+    branch = bank.branch({}, {bank.a: b"1"})
+    bank.send_branch(replace(branch, anchor=other) if is_anchor else replace(branch, participants=[other]))
     assert bank.open()
     assert not isinstance(cluster.answer(node, DropKeyspaceRequest("brief")), Failure)
     cluster.run(DECISION_TIMEOUT_MS + 3_000)
@@ -247,7 +247,7 @@ def test_a_range_that_changed_is_a_conflict(bank: Bank) -> None:
     assert isinstance(page, PageFound)
     rows = [(key, stamp) for key, stamp, _ in msgspec.msgpack.decode(page.rows)]
     seen = RangeCheck(b"", b"", digest_of(rows))
-    first, second = bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.a: b"2"})
+    first, second = bank.branch({}, {bank.a: b"1"}), bank.branch({}, {bank.a: b"2"})
     assert bank.commit(msgspec.structs.replace(first, ranges=[seen])).status == Status.WRITTEN
     assert bank.commit(msgspec.structs.replace(second, ranges=[seen])).status == Status.CONFLICT
 
@@ -255,19 +255,19 @@ def test_a_range_that_changed_is_a_conflict(bank: Bank) -> None:
 @pytest.mark.detects("first-committer-wins")
 def test_the_first_committer_wins_where_only_the_snapshot_counts(bank: Bank) -> None:
     as_of = bank.read(bank.a)[2]
-    assert bank.commit(bank.share({}, {bank.a: b"1"}, as_of)).status == Status.WRITTEN
-    assert bank.commit(bank.share({}, {bank.a: b"2"}, as_of)).status == Status.CONFLICT
-    assert bank.commit(bank.share({bank.a: 5}, {}, 0)).status == Status.CONFLICT
+    assert bank.commit(bank.branch({}, {bank.a: b"1"}, as_of)).status == Status.WRITTEN
+    assert bank.commit(bank.branch({}, {bank.a: b"2"}, as_of)).status == Status.CONFLICT
+    assert bank.commit(bank.branch({bank.a: 5}, {}, 0)).status == Status.CONFLICT
 
 
 def test_what_was_locked_late_may_have_changed_since_the_snapshot(bank: Bank) -> None:
     """To have seen the newest value is not enough: something else was read before it."""
     as_of = bank.read(bank.a)[2]
-    assert bank.commit(bank.share({}, {bank.a: b"1"})).status == Status.WRITTEN
+    assert bank.commit(bank.branch({}, {bank.a: b"1"})).status == Status.WRITTEN
     newest = bank.read(bank.a)[0]
-    assert bank.commit(bank.share({bank.a: newest}, {bank.a: b"2"}, as_of)).status == Status.CONFLICT
-    assert bank.commit(bank.share({}, {bank.a: None})).status == Status.WRITTEN
-    assert bank.commit(bank.share({bank.a: 0}, {bank.a: b"2"}, as_of)).status == Status.CONFLICT
+    assert bank.commit(bank.branch({bank.a: newest}, {bank.a: b"2"}, as_of)).status == Status.CONFLICT
+    assert bank.commit(bank.branch({}, {bank.a: None})).status == Status.WRITTEN
+    assert bank.commit(bank.branch({bank.a: 0}, {bank.a: b"2"}, as_of)).status == Status.CONFLICT
 
 
 def test_an_older_transaction_takes_a_lock_from_a_younger_one(bank: Bank) -> None:
@@ -373,18 +373,18 @@ def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanw
 @pytest.mark.detects("reads-are-held")
 def test_a_key_that_a_prepared_transaction_has_read_is_not_written(bank: Bank) -> None:
     cluster = bank.cluster
-    bank.send_share(replace(bank.share({bank.a: bank.read(bank.a)[0]}, {}), anchor=cluster.partition_id_of(bank.b)))
+    bank.send_branch(replace(bank.branch({bank.a: bank.read(bank.a)[0]}, {}), anchor=cluster.partition_id_of(bank.b)))
     handle = cluster.request(cluster.leader_of(bank.a), cluster.put(bank.a, b"1"))
     cluster.run(100)
     assert handle not in cluster.answers
 
 
 @pytest.mark.detects("inquiries-decide")
-def test_the_anchor_refuses_a_share_after_it_has_told_a_participant_to_abort(bank: Bank) -> None:
-    late = bank.share({}, {bank.a: b"1"})
+def test_the_anchor_refuses_a_branch_after_it_has_told_a_participant_to_abort(bank: Bank) -> None:
+    late = bank.branch({}, {bank.a: b"1"})
     prepared = replace(
-        bank.share({}, {bank.b: b"2"}), sequence=late.sequence, anchor=bank.cluster.partition_id_of(bank.a)
+        bank.branch({}, {bank.b: b"2"}), sequence=late.sequence, anchor=bank.cluster.partition_id_of(bank.a)
     )
-    bank.send_share(prepared)
+    bank.send_branch(prepared)
     bank.cluster.run(DECISION_TIMEOUT_MS + 1_000)
     assert bank.commit(late).status == Status.ABORTED
