@@ -28,9 +28,9 @@ Rules that are guarded twice are not in the list, because breaking only one guar
   commit by counting. The guard is kept for what receipts say about the disk, and tested by
   `tests/replication/raft/test_log.py`.
 * A participant records that a transaction was aborted (`node/leader/state/transactions.py`). A branch that arrives
-  later would be prepared again, but its coordinator must query the log that refused the transaction, the anchor's or
-  another, before it can commit. The guard is kept because other transactions would wait until the participant has
-  queried it.
+  later would be prepared again, but its coordinator must query the log that refused the transaction, the primary
+  partition's or another, before it can commit. The guard is kept because other transactions would wait until the
+  participant has queried it.
 * Frames of an earlier incarnation are ignored (`Liveness.is_stale`). The argument in `raft/recovery.py` does not need
   this, since leaders ignore replies to messages sent before they learned of the loss.
 """

@@ -1,7 +1,7 @@
 """Scenarios for transactions: nodes fail between the first prepare and the end, or the leader's clock is behind.
 
-Until the anchor partition has decided, a transaction exists only in the logs of its participants and in the memory of
-its coordinator, which is the leader of the anchor partition. Each scenario waits for a prepare and injects its fault
+Until the primary partition has decided, a transaction exists only in the logs of its participants and in the memory of
+its coordinator, which is the leader of the primary partition. Each scenario waits for a prepare and injects its fault
 then or shortly afterwards. Over many runs every step of a commit is interrupted.
 """
 
@@ -13,13 +13,13 @@ from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults import LeaderTransfer
 
 
-def anchor_of(context: ScenarioContext, event: StepEvent) -> PartitionId | None:
-    """Return the anchor partition of the transaction that was just prepared; None if the transaction is over."""
+def primary_of(context: ScenarioContext, event: StepEvent) -> PartitionId | None:
+    """Return the primary partition of the transaction that was just prepared; None if the transaction is over."""
     node = context.cluster.machines[event.node].node
     partitions = node.replicas.leader_partitions() if node is not None else ()
     states = [partition.state for partition in partitions if partition.raft_group.id == event.replica_set_id]
     prepared = [branch for state in states if state is not None for branch in state.open.locks.prepared.values()]
-    return prepared[-1].anchor if prepared else None
+    return prepared[-1].primary if prepared else None
 
 
 def until_prepared(context: ScenarioContext) -> Trigger:
@@ -33,12 +33,12 @@ def after_some_messages(context: ScenarioContext) -> Trigger:
 
 
 def failed_coordinators(context: ScenarioContext) -> ScenarioSteps:
-    """The coordinator fails, or all nodes do; it sometimes returns when another node leads the anchor partition."""
+    """The coordinator fails, or all nodes do; it sometimes returns when another node leads the primary partition."""
     rng = context.rng
     for _ in range(rng.randint(1, 4)):
         event = yield until_prepared(context)
-        anchor = anchor_of(context, event) if event is not None else None
-        coordinator = context.cluster.leader_of(anchor) if anchor is not None else None
+        primary = primary_of(context, event) if event is not None else None
+        coordinator = context.cluster.leader_of(primary) if primary is not None else None
         if coordinator is None:
             continue
         yield after_some_messages(context)
@@ -49,15 +49,15 @@ def failed_coordinators(context: ScenarioContext) -> ScenarioSteps:
 
 
 def leader_changes(context: ScenarioContext) -> ScenarioSteps:
-    """The anchor partition, a participant or both change their leaders during the commit."""
+    """The primary partition, a participant or both change their leaders during the commit."""
     rng = context.rng
     for _ in range(rng.randint(1, 6)):
         event = yield until_prepared(context)
-        anchor = anchor_of(context, event) if event is not None else None
-        if event is None or anchor is None:
+        primary = primary_of(context, event) if event is not None else None
+        if event is None or primary is None:
             continue
         yield after_some_messages(context)
-        for replica_set_id in rng.choice(((anchor,), (event.replica_set_id,), (anchor, event.replica_set_id))):
+        for replica_set_id in rng.choice(((primary,), (event.replica_set_id,), (primary, event.replica_set_id))):
             context.inject(LeaderTransfer(replica_set_id, ""))
         yield context.after(0, 1)
 

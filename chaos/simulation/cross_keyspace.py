@@ -1,8 +1,8 @@
 """Transactions that span two keyspaces, one of which is dropped beside them.
 
-Each transaction writes a new key in a short-lived keyspace and in the keyspace of the run. Either may have the anchor,
-whose log is the only record of the decision. Whatever becomes of the drop, every acknowledged commit must be in the
-keyspace of the run at the end.
+Each transaction writes a new key in a short-lived keyspace and in the keyspace of the run. Either may have the primary
+partition, whose log is the only record of the decision. Whatever becomes of the drop, every acknowledged commit must be
+in the keyspace of the run at the end.
 """
 
 import asyncio

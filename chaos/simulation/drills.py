@@ -71,7 +71,7 @@ def run_drill(testbed: SimTestbed, config: RunConfig) -> None:
 
 def _drills_for(config: RunConfig) -> tuple[Drill, ...]:
     if config.keyspace.mode == "leader":
-        return (drop_silent_anchor,) if config.transactions else (fill_leaders_disk,)
+        return (drop_silent_primary,) if config.transactions else (fill_leaders_disk,)
     return (slow_down_coordinator, remount_volume) if config.keyspace.conflicts in ("siblings", "lww") else ()
 
 
@@ -92,18 +92,18 @@ async def fill_leaders_disk(testbed: SimTestbed) -> None:
         cluster.inject(RoomyDisk(leader))
 
 
-async def drop_silent_anchor(testbed: SimTestbed) -> None:
-    """The anchor of a commit is cut off before its decision arrives, and its keyspace is dropped without force."""
+async def drop_silent_primary(testbed: SimTestbed) -> None:
+    """The primary of a commit is cut off before its decision arrives, and its keyspace is dropped without force."""
     cluster = testbed.cluster
     client = testbed.client()
     await _retry("progress", lambda: client.create_keyspace(KEY, replicas=1, partitions=8, if_absent=True))
     keys = [f"{KEY}{number}" for number in range(20)]
-    anchors = {key: _partition(testbed, KEY, key).replicas[0] for key in keys}
-    key = max(keys, key=lambda key: anchors[key] != cluster.leader_of(_partition(testbed, KEYSPACE, key).id))
-    others = [node for node in testbed.nodes if node != anchors[key]]
-    cluster.inject(Weather(NEAR_LINK, between([anchors[key]], others)))
+    primaries = {key: _partition(testbed, KEY, key).replicas[0] for key in keys}
+    key = max(keys, key=lambda key: primaries[key] != cluster.leader_of(_partition(testbed, KEYSPACE, key).id))
+    others = [node for node in testbed.nodes if node != primaries[key]]
+    cluster.inject(Weather(NEAR_LINK, between([primaries[key]], others)))
     await _retry("progress", lambda: commit_to_both(client, KEY, KEYSPACE, key))
-    cluster.inject(isolated(anchors[key], cluster.names))
+    cluster.inject(isolated(primaries[key], cluster.names))
     with suppress(KvError):
         await testbed.new_client(others[0], transport=PinnedTransport).drop_keyspace(KEY, timeout=30)
     cluster.inject(Heal())

@@ -3,7 +3,7 @@
 The entries of a group that carries many partitions have this payload, which needs format level 2:
 
     GroupEntry      := mark, [first_stamp, next_stamp, closed_timestamp, [Subentry ...], [change ...]]
-    Subentry        := [partition, first_stamp, [batch bytes ...], joint, [[partition, count] ...]]
+    Subentry        := [partition, first_stamp, [batch bytes ...], transaction_number, [[partition, count] ...]]
     OpenPartitions  := [0, first, count, settings]
     DropPartitions  := [1, first, count]
     SealPartition   := [2, partition, hand_over]
@@ -80,7 +80,7 @@ class Subentry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     partition: PartitionId
     first_stamp: int
     batches: list[bytes]
-    joint: int = 0
+    transaction_number: int = 0
     """Adjacent subentries with the same number, which is not 0, are one transaction: all of them are written or none.
     Each has one `PrepareRequest`.
     """

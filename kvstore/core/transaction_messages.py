@@ -1,12 +1,12 @@
 """Messages of transactions to the partitions they touch, and their encoding. They extend the batches of `commands.py`.
 
     PrepareRequest    := [2, client, answered_below, sequence, snapshot, [Check ...], [RangeCheck ...], [Command ...],
-                          anchor, [partition ...], prepared_at]
+                          primary, [partition ...], prepared_at]
     Decision          := [3, client, sequence, committed, [Command ...], fingerprint]   the result, for a participant
     DecisionQuery     := [4, client, sequence, fingerprint]
-                                                       to the anchor, which aborts the transaction if it is undecided
+                                                       to the primary, which aborts the transaction if it is undecided
     DecisionForgotten := [5, [[client, sequence] ...], revision]
-                                                       the anchor may delete the decisions: every participant has them
+                                                       the primary may delete the decisions: every participant has them
     Commit            := [6, client, answered_below, sequence, [[partition, PrepareRequest bytes] ...]]
                                                        from the client, never in a log
     Release           := [7, client, sequence]         from the client, never in a log: releases its locks
@@ -21,9 +21,9 @@ result and a retry gets the first response. It is validated where the log is app
 each key that was read has the same version (`Check`), each range has the same rows (`RangeCheck`), and no prepared
 transaction holds any of them. In one partition this validation and the writes are one log entry. Over several
 partitions, all but the first are *prepared*: validated, with locks on what they read and write. Then the first one, the
-*anchor*, is validated, and this decides the whole transaction (Gray & Lamport, "Consensus on Transaction Commit", 2006,
-§2: two-phase commit; here each party is a replicated log, and the anchor's entry is the decision, as in Percolator,
-OSDI 2010).
+*primary partition*, is validated, and this decides the whole transaction (Gray & Lamport, "Consensus on Transaction
+Commit", 2006, §2: two-phase commit; here each party is a replicated log, and the primary's entry is the decision, as in
+Percolator, OSDI 2010).
 """
 
 from collections.abc import Iterable
@@ -103,10 +103,10 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     ranges: list[RangeCheck]
     commands: list[Command]
     """At most one for each key; their sequences are ignored."""
-    anchor: PartitionId = PartitionId(0)
+    primary: PartitionId = PartitionId(0)
     """The partition that decides; 0: this one."""
     participants: list[PartitionId] = []
-    """The prepared partitions that wait for the decision; only set in the request to the anchor."""
+    """The prepared partitions that wait for the decision; only set in the request to the primary."""
     prepared_at: int = 0
     """The latest stamp at which a participant was prepared; the decision gets a later one."""
 
@@ -122,7 +122,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     @property
     def is_single_partition(self) -> bool:
         """Whether the transaction touches only this partition."""
-        return not self.anchor and not self.participants
+        return not self.primary and not self.participants
 
     @property
     def first(self) -> int:
@@ -251,7 +251,7 @@ class CommitRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     answered_below: int
     sequence: int
     branches: list[tuple[PartitionId, bytes]]
-    """Encoded PrepareRequests by partition; the first is the anchor. They have no `anchor` and `participants`."""
+    """Encoded PrepareRequests by partition; the first is the primary. They have no `primary` and `participants`."""
 
 
 class Release(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
@@ -262,7 +262,7 @@ class Release(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
 
 
 Branches = dict[PartitionId, PrepareRequest]
-"""A transaction: the branch of each partition. The first one is the anchor."""
+"""A transaction: the branch of each partition. The first one is the primary."""
 
 
 class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
@@ -296,7 +296,7 @@ class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8)
             for branch in branches.values():
                 if branch.client != first.client or branch.sequence != first.sequence:
                     raise InvalidRequest("the branches of a transaction have the same operation id")
-                if branch.anchor or branch.participants or branch.prepared_at:
+                if branch.primary or branch.participants or branch.prepared_at:
                     raise InvalidRequest("only nodes may set the coordinator of a transaction")
                 branch.check(value_bytes_max)
                 operations += branch.operations
@@ -400,7 +400,7 @@ def check_client_batch(data: bytes) -> None:
         raise MalformedFrame("only nodes may publish the writes of a transaction")
     if isinstance(batch, Decision | DecisionQuery) or (isinstance(batch, DecisionForgotten) and batch.transactions):
         raise MalformedFrame("only nodes may send the decision of a transaction")
-    if isinstance(batch, PrepareRequest) and (batch.anchor or batch.participants or batch.prepared_at):
+    if isinstance(batch, PrepareRequest) and (batch.primary or batch.participants or batch.prepared_at):
         raise InvalidRequest(
             "only nodes may set the coordinator of a transaction: send a Commit for several partitions"
         )

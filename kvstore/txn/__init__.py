@@ -3,7 +3,7 @@
     client ──► reads at one stamp ──► commit ──► one partition:  its log validates and writes
                                            └──► several:  coordinator.py
                                                               prepare ──► all but the first: validate, lock
-                                                              decide  ──► the first (the anchor): validate, write
+                                                              decide  ──► the first (the primary): validate, write
                                                               notify  ──► the others: write or discard, unlock
 
     validation.py    whether a transaction may commit: one rule for all strategies and isolation levels
@@ -15,10 +15,10 @@
 Everything here is pure. `leader/state/transactions.py` applies log entries, `leader/txn/transaction_coordinator.py`
 sends the requests, and `core/transaction_messages.py` defines the bytes.
 
-Crashes do not block a commit. Each participant is a replicated log, and so is the anchor, whose log entry is the
-decision. A participant that has been prepared for a second without a decision queries the anchor, and the query itself
-decides: a transaction that the anchor does not know is aborted permanently. So progress needs a majority of the
-anchor's replicas and nothing else.
+Crashes do not block a commit. Each participant is a replicated log, and so is the primary, whose log entry is the
+decision. A participant that has been prepared for a second without a decision queries the primary, and the query itself
+decides: a transaction that the primary does not know is aborted permanently. So progress needs a majority of the
+primary's replicas and nothing else.
 
 Commits are strictly serializable. From the moment when the last participant is prepared until the decision, no other
 transaction can change what the transaction has read, nor read or write what it writes. It takes effect at that moment.

@@ -1,16 +1,16 @@
 """Coordinator of one transaction over several partitions. Pure: it handles responses and returns the next requests.
 
-The *anchor* is the partition whose log decides; the others are the *participants*. A *fingerprint* is a hash of a
+The log of the primary partition decides; the other partitions are the participants. A *fingerprint* is a hash of a
 transaction's content, which tells a retry from another transaction with the same id.
 
-    PREPARING ──all prepared──► DECIDING ──the anchor's entry──► NOTIFYING ──all notified──► DONE
+    PREPARING ──all prepared──► DECIDING ──the primary's entry──► NOTIFYING ──all notified──► DONE
         │                          │
         ├── one branch refused ────┴──► NOTIFYING: it was aborted
-        └── given up ──► ABORTING: the anchor is requested to abort it ──► NOTIFYING: what the anchor decided
+        └── given up ──► ABORTING: the primary is requested to abort it ──► NOTIFYING: what the primary decided
 
 An abort may be reported only once it is recorded in a log that every coordinator of this transaction has to query: the
 client may retry elsewhere with the same operation id while this coordinator is still at work. A participant's refusal
-is such a record, and so is the anchor's answer to a decision query. A missing answer proves nothing.
+is such a record, and so is the primary's answer to a decision query. A missing answer proves nothing.
 """
 
 from collections.abc import Iterable
@@ -41,8 +41,8 @@ class Phase(Enum):
     """State of the two-phase commit; the module's docstring has the transitions."""
 
     PREPARING = "participants validate their branches"
-    DECIDING = "the anchor validates its branch and decides"
-    ABORTING = "the anchor is requested to abort it"
+    DECIDING = "the primary validates its branch and decides"
+    ABORTING = "the primary is requested to abort it"
     NOTIFYING = "participants are notified of the decision"
     DONE = "all participants have the decision"
 
@@ -58,14 +58,14 @@ class LogRequest(NamedTuple):
 
 class Coordinator:
     def __init__(
-        self, transaction: TransactionId, anchor: PartitionId, branches: dict[PartitionId, PrepareRequest]
+        self, transaction: TransactionId, primary: PartitionId, branches: dict[PartitionId, PrepareRequest]
     ) -> None:
-        """`branches` maps each partition to its branch; the anchor's is among them."""
+        """`branches` maps each partition to its branch; the primary's is among them."""
         self.id = transaction
-        self.anchor = anchor
+        self.primary = primary
         self._branches = branches
-        self.fingerprint = branches[anchor].fingerprint if branches else 0
-        self._participants = [partition_id for partition_id in branches if partition_id != anchor]
+        self.fingerprint = branches[primary].fingerprint if branches else 0
+        self._participants = [partition_id for partition_id in branches if partition_id != primary]
 
         self.phase = Phase.PREPARING
         self.committed = 0
@@ -76,7 +76,7 @@ class Coordinator:
         self._prepared_at = 0
 
     @classmethod
-    def of(cls, anchor: PartitionId, commit: CommitRequest) -> "Coordinator":
+    def of(cls, primary: PartitionId, commit: CommitRequest) -> "Coordinator":
         """Raises MalformedFrame or InvalidRequest."""
         transaction = TransactionId(commit.client, commit.sequence)
         check_size(len(commit.branches))
@@ -86,29 +86,29 @@ class Coordinator:
             branch = decode_any(data)
             if (
                 not isinstance(branch, PrepareRequest)
-                or branch.anchor
+                or branch.primary
                 or branch.participants
                 or partition_id in branches
             ):
                 raise InvalidRequest(
-                    "a transaction has one branch for each partition, and none of them names the anchor"
+                    "a transaction has one branch for each partition, and none of them names the primary"
                 )
             branches[partition_id] = replace(
                 branch, client=commit.client, sequence=commit.sequence, answered_below=commit.answered_below
             )
 
         check_size(sum(branch.operations for branch in branches.values()))
-        if len(branches) < 2 or anchor not in branches:
-            raise InvalidRequest("a transaction over several partitions has branches of them, the anchor's first")
+        if len(branches) < 2 or primary not in branches:
+            raise InvalidRequest("a transaction over several partitions has branches of them, the primary's first")
         if len({branch.fingerprint for branch in branches.values()}) > 1:
             raise InvalidRequest("the branches of a transaction have the same fingerprint")
-        return cls(transaction, anchor, branches)
+        return cls(transaction, primary, branches)
 
     @classmethod
     def resume(
         cls,
         transaction: TransactionId,
-        anchor: PartitionId,
+        primary: PartitionId,
         committed: int,
         participants: Iterable[PartitionId],
         fingerprint: int = 0,
@@ -116,7 +116,7 @@ class Coordinator:
         """Return the coordinator of a transaction that was decided before its first coordinator finished notifying the
         participants.
         """
-        self = cls(transaction, anchor, {})
+        self = cls(transaction, primary, {})
         self.fingerprint = fingerprint
         self._participants = list(participants)
         self.committed = committed
@@ -125,8 +125,8 @@ class Coordinator:
 
     @property
     def branches(self) -> dict[PartitionId, PrepareRequest]:
-        """The branch of each partition, the anchor's first."""
-        return {self.anchor: self._branches[self.anchor]} | self._branches
+        """The branch of each partition, the primary's first."""
+        return {self.primary: self._branches[self.primary]} | self._branches
 
     @property
     def is_resumed(self) -> bool:
@@ -139,7 +139,7 @@ class Coordinator:
     def begin(self) -> list[LogRequest]:
         """Return the requests that prepare all participants in parallel."""
         return [
-            LogRequest(partition_id, encode(replace(self._branches[partition_id], anchor=self.anchor)))
+            LogRequest(partition_id, encode(replace(self._branches[partition_id], primary=self.primary)))
             for partition_id in self._participants
         ]
 
@@ -151,8 +151,8 @@ class Coordinator:
         if self.phase is Phase.PREPARING:
             return self._on_prepared(partition_id, result)
 
-        # The anchor's log decides. It may have committed the transaction although an abort was requested.
-        if self.phase in (Phase.DECIDING, Phase.ABORTING) and partition_id == self.anchor:
+        # The primary's log decides. It may have committed the transaction although an abort was requested.
+        if self.phase in (Phase.DECIDING, Phase.ABORTING) and partition_id == self.primary:
             if result.status == _WRITTEN:
                 return self.notify(result.stamp)
             self.result = self.result or self._refusal_with_key(partition_id, result)
@@ -174,10 +174,10 @@ class Coordinator:
         if self._waiting_for:
             return []
 
-        # The anchor gets the latest stamp of all participants, because that of the commit must be larger.
+        # The primary gets the latest stamp of all participants, because that of the commit must be larger.
         self.phase = Phase.DECIDING
-        branch = replace(self._branches[self.anchor], participants=self._participants, prepared_at=self._prepared_at)
-        return [LogRequest(self.anchor, encode(branch))]
+        branch = replace(self._branches[self.primary], participants=self._participants, prepared_at=self._prepared_at)
+        return [LogRequest(self.primary, encode(branch))]
 
     def _refusal_with_key(self, partition_id: PartitionId, result: Result) -> Result:
         """Return a refusal with the key that caused it."""
@@ -187,16 +187,16 @@ class Coordinator:
         return replace(result, context=branch.key_at(result.stamp))
 
     def give_up(self, error: KvError) -> list[LogRequest]:
-        """Abort because a branch cannot be validated or the client's deadline has passed. Only the anchor can confirm
+        """Abort because a branch cannot be validated or the client's deadline has passed. Only the primary can confirm
         the abort.
         """
         if self.phase not in (Phase.PREPARING, Phase.DECIDING):
             return []
 
-        # A conflict gets the anchor's result, which holds for all copies of the request. An error holds for one.
+        # A conflict gets the primary's result, which holds for all copies of the request. An error holds for one.
         self.result = None if isinstance(error, TransactionConflict) else error
         self.phase = Phase.ABORTING
-        return [LogRequest(self.anchor, encode(DecisionQuery(*self.id, self.fingerprint)))]
+        return [LogRequest(self.primary, encode(DecisionQuery(*self.id, self.fingerprint)))]
 
     def notify(self, committed: int) -> list[LogRequest]:
         """Record the decision and return the requests that notify all participants."""

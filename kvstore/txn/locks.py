@@ -54,7 +54,7 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
 
     client: int
     sequence: int
-    anchor: PartitionId
+    primary: PartitionId
     """The partition whose log decides."""
     stamp: int
     """When it was prepared; a commit gets a larger stamp."""
@@ -132,7 +132,8 @@ class PreparedLocks:
     def expired_leaderless_reads(self, stamp: int) -> set[bytes]:
         """Return the keys that prepared transactions have read, if a leaderless value of theirs is expired at a stamp.
 
-        An anchor with a slower clock may still commit them. So a reader must not find that value missing before then.
+        A primary partition with a slower clock may still commit them. So a reader must not find that value missing
+        before then.
         """
         expired = (each for each in self._expiring.values() if each.valid_until <= stamp >> COUNTER_BITS)
         return {key for each in expired for key in each.reads}

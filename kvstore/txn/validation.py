@@ -7,7 +7,7 @@ isolation). Locks taken while it ran only make it likely that these hold (Kung &
 Concurrency Control", 1981: validate, then write).
 
 A *stamp* is a timestamp of the hybrid clock. Each version of a key has its own. A *prepared* transaction is validated,
-and holds its locks until another partition, its *anchor*, has decided it.
+and holds its locks until its primary partition has decided it.
 """
 
 from collections.abc import Iterable
@@ -127,7 +127,7 @@ def writes_of(
             continue
 
         size += len(command.value)
-        if branch.anchor and size > BRANCH_BYTES_MAX:
+        if branch.primary and size > BRANCH_BYTES_MAX:
             return ValidationFailure(Status.TOO_LARGE.value, reads + place)
         writes.append(Command(place, command.kind, command.key, command.value, 0, 0, b"", command.ttl_ms))
     return writes

@@ -9,8 +9,8 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true
 from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.state import joint_transactions, shared_entry
-from kvstore.node.leader.state.joint_transactions import JointBranch
+from kvstore.node.leader.state import one_phase_transactions, shared_entry
+from kvstore.node.leader.state.one_phase_transactions import OnePhaseBranch
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_entry import SharedEntry
 from kvstore.node.leader.state.shared_state import SharedState
@@ -69,9 +69,9 @@ def _forget_received(keep_partitions: Callable[..., Any]) -> Callable[..., Any]:
     return lambda *args: dict(list(keep_partitions(*args).items())[1:])
 
 
-def _decide_again(branches: list[JointBranch], decided: JointBranch) -> list[Any]:
+def _decide_again(branches: list[OnePhaseBranch], decided: OnePhaseBranch) -> list[Any]:
     rest = [each for each in branches if not each.is_ahead and not each.state.is_redoing]
-    return joint_transactions.apply_together(rest) if rest else []
+    return one_phase_transactions.apply_together(rest) if rest else []
 
 
 def _decide_separately(apply_together: Callable[..., list[Any]]) -> Callable[..., list[Any]]:
@@ -120,9 +120,9 @@ RULES = (
         replace_with(snapshot, "_is_on_quorum", return_true),
     ),
     Rule(
-        "joint-outcome-is-recorded",
+        "one-phase-outcome-is-recorded",
         "A transaction that is applied again has the outcome that partitions ahead have recorded.",
-        replace_with(joint_transactions, "_redo_together", _decide_again),
+        replace_with(one_phase_transactions, "_redo_together", _decide_again),
         mode="transactions",
     ),
     Rule(

@@ -21,7 +21,7 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state import apply_batches, shared_entry, transactions
 from kvstore.node.leader.state.open_transactions import OpenTransactions
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.txn import joint_commit
+from kvstore.node.leader.txn import one_phase_commit
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
@@ -50,7 +50,7 @@ def _lock_only_writes(add: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _decide_before_anchor(on_branch: Callable[..., list[LogRequest]]) -> Callable[..., list[LogRequest]]:
+def _decide_before_primary(on_branch: Callable[..., list[LogRequest]]) -> Callable[..., list[LogRequest]]:
     def broken(self: Coordinator, partition_id: PartitionId, result: Result) -> list[LogRequest]:
         requests = on_branch(self, partition_id, result)
         return requests + self.notify(self._prepared_at + 1) if self.phase is Phase.DECIDING else requests
@@ -177,18 +177,18 @@ RULES = (
         replace_with(OpenTransactions, "put_frozen", do_nothing),
     ),
     _rule(
-        "anchor-decides",
-        "A transaction is committed when its commit is in the anchor's log.",
-        wrap_with(Coordinator, "_on_prepared", _decide_before_anchor),
+        "primary-decides",
+        "A transaction is committed when its commit is in the primary partition's log.",
+        wrap_with(Coordinator, "_on_prepared", _decide_before_primary),
     ),
     _rule(
         "prepared-before-decided",
-        "The anchor is asked to commit after all other participants are prepared.",
+        "The primary partition is asked to commit after all other participants are prepared.",
         wrap_with(Coordinator, "begin", _decide_before_prepared),
     ),
     _rule(
         "inquiries-decide",
-        "A transaction that the anchor reports as not committed never commits.",
+        "A transaction that the primary partition reports as not committed never commits.",
         replace_with(apply_batches, "apply_decision_query", _answer_without_record),
     ),
     _rule(
@@ -279,7 +279,7 @@ RULES = (
     _rule(
         "batched-commits-are-admitted",
         "A commit in a batch gets a stamp after its snapshot, like one that is sent alone.",
-        replace_with(joint_commit, "_try_to_admit", _admit_everything),
+        replace_with(one_phase_commit, "_try_to_admit", _admit_everything),
     ),
     _rule(
         "stamp-moves-between-entries",
@@ -333,7 +333,7 @@ RULES = (
     ),
     _rule(
         "refusals-are-logged",
-        "The anchor's log refuses a commit that meets a lock, so all copies of the request get one outcome.",
+        "The primary partition's log refuses a commit that meets a lock, so all copies of the request get one outcome.",
         replace_with(LeaderPartition, "abort", _refuse_from_memory),
     ),
 )

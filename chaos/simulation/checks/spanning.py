@@ -66,10 +66,10 @@ def by_transaction(oracle: Oracle, request: WriteRequest, answer: Written) -> It
     assert isinstance(batch, CommitBatch), "the caller has checked that"
     for branches, result in zip(batch.transactions, decode_commit_results(answer.results), strict=True):
         if result is not None:
-            anchor, first = next(iter(branches.items()))
+            primary, first = next(iter(branches.items()))
             log, index = oracle.partition(PartitionId(answer.receipt.group)).locate(answer.receipt.index)
-            receipt = replace(answer.receipt, group=anchor, index=oracle.partition(anchor).position_of(log, index))
+            receipt = replace(answer.receipt, group=primary, index=oracle.partition(primary).position_of(log, index))
             commit = CommitRequest(
                 first.client, 0, first.sequence, [(each, encode(branch)) for each, branch in branches.items()]
             )
-            yield replace(request, group=anchor, commands=encode(commit)), Written(encode([result]), receipt)
+            yield replace(request, group=primary, commands=encode(commit)), Written(encode([result]), receipt)

@@ -113,21 +113,21 @@ class _Transaction:
         leaderless = await self._read_leaderless()
         branches = self._branches(client, sequence, leaderless)
 
-        anchor, first = branches[0]
+        primary, first = branches[0]
         message: PrepareRequest | CommitRequest = first
         if len(branches) > 1:
             message = CommitRequest(
                 client, 0, sequence, [(partition_id, encode(branch)) for partition_id, branch in branches]
             )
 
-        write = WriteRequest(anchor, encode(message))
+        write = WriteRequest(primary, encode(message))
         result, receipt = await self.writer.write(self.call, write, repeatable=self.request.operation.client != 0)
         if result.status != Status.WRITTEN:
             otherwise = leaderless.mismatch or await self._find_mismatch(result, first)
             return pb.TransactReply(otherwise=otherwise, receipt=receipt)
 
         await leaderless.complete_commit(result, self.write_level)
-        version = Version(self.call.versions_of(self._operations()[0].keyspace).timeline, anchor, Stamp(result.stamp))
+        version = Version(self.call.versions_of(self._operations()[0].keyspace).timeline, primary, Stamp(result.stamp))
         return pb.TransactReply(committed=True, version=str(version), committed_ms=version.wall, receipt=receipt)
 
     async def _read_leaderless(self) -> LeaderlessKeys:

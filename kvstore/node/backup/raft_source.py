@@ -148,8 +148,8 @@ class ExecutedWrites(LogFeed):
                 answer = recorded(batch.client, command.sequence)
                 if answer == (_WRITTEN, own_stamp) or self._was_written(command.key, answer, own_stamp):
                     yield command, own_stamp, stamp if batch.atomic else own_stamp
-        elif isinstance(batch, PrepareRequest) and not batch.anchor and self._was_committed(batch, stamp):
-            # The request names no other partition as `anchor` to decide the transaction, so it was written at once.
+        elif isinstance(batch, PrepareRequest) and not batch.primary and self._was_committed(batch, stamp):
+            # The request names no other partition as `primary` to decide the transaction, so it was written at once.
             answer = recorded(batch.client, batch.sequence)
             assert answer is not None, "a committed transaction has an answer"
             yield from ((command, own_stamp, answer[STAMP]) for own_stamp, command in enumerate(batch.commands, stamp))

@@ -91,7 +91,7 @@ class LaterRemovals:
         self._end = logged.position
 
     def _add_batch(self, batch: LogBatch, stamp: int) -> None:
-        if isinstance(batch, CommandBatch | Decision) or (isinstance(batch, PrepareRequest) and not batch.anchor):
+        if isinstance(batch, CommandBatch | Decision) or (isinstance(batch, PrepareRequest) and not batch.primary):
             for own_stamp, command in enumerate(batch.commands, stamp):
                 if command.kind != Kind.PUT or command.ttl_ms:
                     sequence = command.sequence if isinstance(batch, CommandBatch) else batch.sequence

@@ -228,7 +228,7 @@ class LogFeed:
         A delete of a missing key does nothing, but may be sent all the same.
         """
         match batch:
-            case PrepareRequest() if not batch.anchor and self._was_committed(batch, stamp):
+            case PrepareRequest() if not batch.primary and self._was_committed(batch, stamp):
                 numbered = list(enumerate(batch.commands, stamp))
             case Decision() if batch.committed:  # older leaders may log it twice; the second has no effect
                 numbered = [(stamp + command.sequence, command) for command in batch.commands]

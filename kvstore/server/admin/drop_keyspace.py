@@ -1,7 +1,7 @@
 """Prepares the drop of a keyspace in leader mode, so that it undoes no transaction in another keyspace.
 
-The anchor's log is the only record that a two-phase commit has happened. Without it, a participant in another keyspace
-would abort its branch (`node/leader/txn/transaction_coordinator.py`). So a drop has three steps:
+The primary partition's log is the only record that a two-phase commit has happened. Without it, a participant in
+another keyspace would abort its branch (`node/leader/txn/transaction_coordinator.py`). So a drop has three steps:
 
 1. The keyspace is marked as dropping, in a new revision. Its partitions then decide no transactions of other keyspaces
    (`node/leader/txn/drop_fence.py`). Format level 1 has no revisions, and lacks this step.

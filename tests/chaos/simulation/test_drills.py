@@ -37,7 +37,7 @@ def play(drill, settings):
         (drills.slow_down_coordinator, LEADERLESS, "attempts-expire", "a slow node undoes no write"),
         (drills.remount_volume, MULTILEADER, "kept-logs-undo-no-deletes", "deleted values stay deleted"),
         (drills.fill_leaders_disk, {}, "bad-disks-hand-over", "one full disk stops no writes"),
-        (drills.drop_silent_anchor, {}, "drops-need-every-partition", "a drop undoes no commit"),
+        (drills.drop_silent_primary, {}, "drops-need-every-partition", "a drop undoes no commit"),
     ],
 )
 def test_a_drill_notices_its_broken_rule(drill, settings, rule, check):

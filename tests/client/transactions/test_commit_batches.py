@@ -9,7 +9,7 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.requests import Commits, LockBatch, LockedReads, TransactionEnd
 from kvstore.core.errors import KvError, OutcomeUnknown, RequestTooLarge, StorageFull, TransactionConflict, WrongType
-from kvstore.node.leader.txn.joint_commit import JointCommit
+from kvstore.node.leader.txn.one_phase_commit import OnePhaseCommit
 from kvstore.node.requests import write_intake
 from kvstore.node.requests.messages import Failure
 from kvstore.testing import SimCluster
@@ -211,7 +211,9 @@ def test_the_leader_frees_commits_without_a_garbage_collection(cluster):
     gc.disable()
     try:
         assert not any(cluster.run(write_pairs(cluster.db, 3, b"x")))
-        assert not [each for each in gc.get_objects() if type(each) is JointCommit], "they keep their values in memory"
+        assert not [each for each in gc.get_objects() if type(each) is OnePhaseCommit], (
+            "they keep their values in memory"
+        )
     finally:
         gc.enable()
 

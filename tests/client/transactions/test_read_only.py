@@ -148,7 +148,7 @@ def test_reads_in_one_partition_are_validated_if_a_two_phase_commit_is_open_ther
 
 
 def read_before_a_decision_arrives(keys, **options):
-    """Read keys in a transaction just after a commit of `written` has returned, whose anchor's clock is ahead.
+    """Read keys in a transaction just after a commit of `written` has returned, whose primary's clock is ahead.
 
     Return the values, the seconds that the first read took, and the number of attempts.
     """

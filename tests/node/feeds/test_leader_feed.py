@@ -64,8 +64,8 @@ def reported(
     return [[(key, msgspec.msgpack.decode(row)[1]) for key, row in together.rows] for together in found]
 
 
-def branch(anchor: int = 0, participants: tuple[int, ...] = ()) -> PrepareRequest:
-    return PrepareRequest(CLIENT, 0, 5, 0, [], [], PAIR, anchor, list(participants))
+def branch(primary: int = 0, participants: tuple[int, ...] = ()) -> PrepareRequest:
+    return PrepareRequest(CLIENT, 0, 5, 0, [], [], PAIR, primary, list(participants))
 
 
 WHOLE: AdminResult = [[(b"a", FIRST), (b"b", FIRST + 1)]]
@@ -79,7 +79,7 @@ def test_a_committed_branch_is_delivered_whole(participants: tuple[int, ...]) ->
 
 
 def test_a_prepared_branch_has_no_changes_until_its_decision() -> None:
-    assert reported(branch(anchor=3), answers={5: (0, FIRST)}) == []
+    assert reported(branch(primary=3), answers={5: (0, FIRST)}) == []
     assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST, b"b": FIRST + 1}) == WHOLE
     assert reported(Decision(CLIENT, 5, 0, PAIR)) == [], "it was aborted"
     assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST - 9, b"b": FIRST - 8}) == [], (

@@ -44,4 +44,4 @@ def from_node(cluster, batch, key):
 
 
 def prepare(cluster, key):
-    from_node(cluster, PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT, key, b"tx")], anchor=999), key)
+    from_node(cluster, PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT, key, b"tx")], primary=999), key)

@@ -235,7 +235,7 @@ class ScriptRunner(SteppedCluster):
     def _batch(self, batch):
         match batch:
             case PrepareRequest():
-                verb = "prepare" if batch.anchor else "commit"
+                verb = "prepare" if batch.primary else "commit"
                 conditions = "".join(f" if {self._name(check.key)} is unchanged" for check in batch.checks)
                 conditions += " unless written since the snapshot" if batch.snapshot else ""
                 return f"{verb} T{batch.sequence}{self._writes(batch)}{conditions}"

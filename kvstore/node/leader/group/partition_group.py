@@ -6,7 +6,7 @@ work, which its components do:
 
     queues              know the partitions that have waiting requests
     proposals           turns writes into log entries, and answers them
-    joints              queues transactions over several of its partitions
+    one_phase_commits   queues transactions over several of its partitions
     reads               confirms the leadership for reads
     closed_timestamps   decides which snapshot reads are final
     changes             proposes the entries that the cluster's metadata requires
@@ -41,7 +41,7 @@ from kvstore.node.leader.group.rolling_sender import RollingSender
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.txn.joint_commit import JointCommitQueue
+from kvstore.node.leader.txn.one_phase_commit import OnePhaseCommitQueue
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.replicas.raft_group import RaftGroup
@@ -100,7 +100,7 @@ class PartitionGroup(RaftGroup):
         self.queues = PartitionQueues()
         self.closed_timestamps = ClosedTimestamps(context.clock)
         self.proposals = Proposals(self, context.clock, context.liveness.clocks)
-        self.joints = JointCommitQueue()
+        self.one_phase_commits = OnePhaseCommitQueue()
         self.reads = ReadConfirmation(self, self.queues, lease_reads=context.lease_reads)
         part_bytes = context.move_throttle.chunk_bytes(context.snapshots.chunk_bytes)
         self.history = HistorySender(self, archive, part_bytes, self.history_spans, context.oldest_cursors)
@@ -183,7 +183,7 @@ class PartitionGroup(RaftGroup):
     @property
     def has_collected_writes(self) -> bool:
         """Whether writes wait for their log entry."""
-        return bool(self.queues.writing or self.joints.ready)
+        return bool(self.queues.writing or self.one_phase_commits.ready)
 
     @property
     def has_proposed(self) -> bool:
@@ -283,14 +283,14 @@ class PartitionGroup(RaftGroup):
 
         if self.changes.end:  # an entry with changes was proposed
             self.changes.on_applied(out)
-        if self.queues.blocked or self.joints.blocked:
+        if self.queues.blocked or self.one_phase_commits.blocked:
             self.resume_blocked(out.now.monotonic)
 
     def resume_blocked(self, now: Millis) -> None:
         """Resume requests whose keys may have been released."""
         for partition in list(self.queues.blocked.values()):
             partition.resume_blocked(now)
-        self.joints.resume_blocked()
+        self.one_phase_commits.resume_blocked()
 
     def _on_reads(self, out: StepOutput, effects: Effects) -> None:
         self.reads.on_rounds_ended(out, effects)
@@ -313,9 +313,9 @@ class PartitionGroup(RaftGroup):
         Return whether other requests can continue.
         """
         self.proposals.drop_closed(is_open)
-        can_continue = self.joints.on_heartbeat(out, is_open)
+        can_continue = self.one_phase_commits.on_heartbeat(out, is_open)
         can_continue |= self.queues.on_heartbeat(out, is_open)
-        if can_continue and self.joints.blocked:
+        if can_continue and self.one_phase_commits.blocked:
             self.resume_blocked(out.now.monotonic)
         return can_continue
 
@@ -405,7 +405,7 @@ class PartitionGroup(RaftGroup):
         self.proposals.on_leadership_lost(out)
         for partition in self.queues.active.values():
             partition.on_leadership_lost(out)
-        self.joints.on_leadership_lost(out)
+        self.one_phase_commits.on_leadership_lost(out)
         self.closed_timestamps.on_entry_refused()  # entries in progress may never be committed
         self.queues.clear()
 
@@ -414,4 +414,4 @@ class PartitionGroup(RaftGroup):
         self.queues.remove(partition)
         self.reads.fail_reads_of(out, partition, error)
         self.proposals.fail_writes_of(out, partition, error)
-        self.joints.fail_commits_of(out, partition, error)
+        self.one_phase_commits.fail_commits_of(out, partition, error)

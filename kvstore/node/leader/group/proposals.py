@@ -4,7 +4,7 @@
 `acks=leader` may be answered earlier, when this disk has it, and one with `acks=all` later. A *handle* identifies a
 request until it is answered through `out`, the output of the node's present step. A write with handle 0 needs no
 answer. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. A write with `runs` spans
-several partitions, and one with `joint` is part of a transaction.
+several partitions, and one with `commit` is part of a transaction.
 
 Values expire by the log's time, which stands still without writes. So a leader proposes an entry without commands when
 a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a linearizable or snapshot
@@ -121,7 +121,7 @@ def _awaited_keys(batch: LogBatch) -> list[bytes]:
     If a branch to be prepared depends on a leaderless value with a ttl, these include the keys that it has read: a
     reader must not find that value expired while the transaction may still commit.
     """
-    return batch.keys if isinstance(batch, ExpiringBranch) and batch.anchor else keys_written(batch)
+    return batch.keys if isinstance(batch, ExpiringBranch) and batch.primary else keys_written(batch)
 
 
 class Proposals:
@@ -153,7 +153,7 @@ class Proposals:
     def is_preparing(self) -> bool:
         """Whether an entry in progress prepares a branch of a two-phase commit."""
         return any(
-            write.joint is None and isinstance(write.batch, PrepareRequest) and not write.batch.is_single_partition
+            write.commit is None and isinstance(write.batch, PrepareRequest) and not write.batch.is_single_partition
             for proposed in self.entries.values()
             for write in proposed.writes
         )
@@ -167,7 +167,7 @@ class Proposals:
             writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
 
         # Writes beyond the budget go back to their partitions, and wait for a later entry.
-        if late := self._budget.defer(writes, group.joints.turns()):
+        if late := self._budget.defer(writes, group.one_phase_commits.turns()):
             for write in writes:
                 if write.handle in late:
                     write.partition.block(write)
@@ -183,9 +183,9 @@ class Proposals:
             self.propose_entry(out, writes[:taken])
             writes = writes[taken:]
 
-        if group.joints.ready:
-            for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, late):
-                self.propose_entry(out, joints)
+        if group.one_phase_commits.ready:
+            for branches in group.one_phase_commits.take_entries(out, PAYLOAD_BYTES_MAX, late):
+                self.propose_entry(out, branches)
         out.proposed_rows += self._budget.admitted_rows
         self._budget.on_proposed(self._raft.last.index)
 
@@ -265,9 +265,9 @@ class Proposals:
         receipt: Receipt | None = None
         replicas = self._raft.replicas_with(index)
         for write, results in zip(proposed.writes, answers, strict=True):
-            if write.joint is not None:
-                if not write.joint.on_applied(out, index, results):
-                    self._group.joints.blocked.append(write.joint)
+            if write.commit is not None:
+                if not write.commit.on_applied(out, index, results):
+                    self._group.one_phase_commits.blocked.append(write.commit)
                 continue
 
             # A write without results waits for another entry, unless some of its partitions may have applied it.

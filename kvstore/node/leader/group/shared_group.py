@@ -176,14 +176,14 @@ class SharedGroup(PartitionGroup):
         """Return the entry of a group that carries many partitions."""
         subentries: list[Subentry] = []
         stamp: int = first_stamp
-        joints = 0
+        transaction_number = 0
 
         # Transactions and spanning batches get subentries of their own. Adjacent plain batches of one partition share
         # one.
         for write in writes:
-            if write.joint is not None:
-                joints += bool(write.handle)  # only the first branch of a transaction has a handle
-                subentries.append(Subentry(write.partition.id, stamp, [write.data], joints))
+            if write.commit is not None:
+                transaction_number += bool(write.handle)  # only the first branch of a transaction has a handle
+                subentries.append(Subentry(write.partition.id, stamp, [write.data], transaction_number))
             elif write.runs:
                 subentries.append(Subentry(write.partition.id, stamp, [write.data], 0, write.runs))
             elif subentries and subentries[-1].partition == write.partition.id and not subentries[-1].runs:

@@ -64,8 +64,9 @@ class Admission:
         if not is_counted:
             return
         happened = next(iter(answers))[STATUS] == Status.WRITTEN
-        # A branch that names an anchor was only prepared here. The anchor's partition decides it, and counts it.
-        self.committed += happened and not branch.anchor
+        # A branch that names a primary partition was only prepared here. The primary partition decides it, and counts
+        # it.
+        self.committed += happened and not branch.primary
         self.refused += not happened
 
     def drop_locks(self) -> None:

@@ -4,9 +4,9 @@ The node's request router calls `write`, and `read` of the base class. Writes ar
 them for its next log entry; it also answers them. Requests are *blocked* while transactions have locked their keys, and
 try again after each applied entry.
 
-A *handle* identifies a request until it is answered through `out`, the output of the node's present step. The *anchor*
-is the partition whose log decides the transaction. A *spanning* write also has keys of other partitions of the group. A
-*divisible* one may be refused with a list of its locked keys, so that the client sends the others again.
+A *handle* identifies a request until it is answered through `out`, the output of the node's present step. A *spanning*
+write also has keys of other partitions of the group. A *divisible* one may be refused with a list of its locked keys,
+so that the client sends the others again.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -283,7 +283,7 @@ class LeaderPartition(LeaderPartitionReads):
         self._clock.observe(before)
 
     def abort(self, out: StepOutput, handle: int, branch: PrepareRequest, acks: int = Acks.MAJORITY) -> None:
-        """Refuse a commit because of locks. This partition is its anchor.
+        """Refuse a commit because of locks. This is its primary partition.
 
         The log answers, because another copy of the request may have committed, or may still arrive.
         """
@@ -351,7 +351,7 @@ class LeaderPartition(LeaderPartitionReads):
         """Release the locks of a transaction that was given up."""
         if self.admission.locks.end(transaction, out.now.monotonic):
             self.resume_blocked(out.now.monotonic)
-            self.raft_group.joints.resume_blocked()
+            self.raft_group.one_phase_commits.resume_blocked()
 
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """At every heartbeat: drop locks and waiting requests whose clients have given up.

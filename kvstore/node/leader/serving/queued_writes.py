@@ -17,7 +17,7 @@ from kvstore.node.step_output import StepOutput
 
 if TYPE_CHECKING:
     from kvstore.node.leader.serving.partition import LeaderPartition
-    from kvstore.node.leader.txn.joint_commit import JointCommit
+    from kvstore.node.leader.txn.one_phase_commit import OnePhaseCommit
 
 
 ON_PROPOSAL: Final = -1
@@ -34,7 +34,7 @@ class QueuedWrite(NamedTuple):
     stamps: int
     """Number of stamps that the batch takes."""
     acks: int
-    joint: "JointCommit | None" = None
+    commit: "OnePhaseCommit | None" = None
     """The transaction of which this is one branch."""
     runs: tuple[Run, ...] = ()
     """The partitions of a batch that spans several (`spanning.py`)."""

@@ -191,7 +191,7 @@ def covers_keyspace(group: "PartitionGroup", keyspace: Keyspace) -> bool:
     all that begin afterwards. A snapshot at it is then one instant in real time.
 
     One log orders these writes, unless another clock takes part: that of a partition's next group, or that of the
-    anchor of a two-phase commit.
+    primary partition of a two-phase commit.
     """
     partition_ids = [each.id for each in keyspace.partitions[: MERGED_PARTITIONS_MAX + 1]]
     if (

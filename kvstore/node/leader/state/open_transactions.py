@@ -1,10 +1,9 @@
 """The two-phase commits that a partition has not finished, in memory and on disk.
 
-The state machine adds and removes them, and the leader looks here for locks and for overdue transactions. The *anchor*
-is the partition whose log decides the transaction.
+The state machine adds and removes them, and the leader looks here for locks and for overdue transactions.
 
 A transaction is *prepared* here from the validation of its branch until its decision is in the partition's log. It is
-*decided* here, if this partition is the anchor, until every participant has the decision. Most are open for
+*decided* here, if this is the primary partition, until every participant has the decision. Most are open for
 milliseconds and never get a row: rows are written with the last slice of a flush, as of the index that this slice
 records as applied.
 

@@ -55,7 +55,7 @@ class PartitionFlusher:
         self._replay_stamp = 0
         """The stamp of the last complete flush. Until the present one is complete, a crash leaves the entries after it
         to be applied again, and they need their answers. If this partition is ahead of its group, other partitions need
-        its answers to their joint transactions.
+        its answers to their one-phase commits.
         """
         self._collect_from = b""
         """Up to where history was examined since a slice was last on disk."""

@@ -5,7 +5,7 @@ one of these:
 
     plain       batches of one partition
     with runs   one batch for several partitions; each *run* is a partition and its number of adjacent commands
-    joint       a branch of a transaction; adjacent subentries with the same number commit together
+    numbered    a branch of a transaction; adjacent subentries with the same number commit together
 
 Each takes a shortcut of `fast_paths.py` if one fits, and otherwise the general way. A *stamp* is a timestamp of the
 hybrid clock; each write of a partition has its own. After a restart a partition may have applied the entry already; it
@@ -37,14 +37,14 @@ from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRe
 from kvstore.node.leader.rows.memtable import size_of
 from kvstore.node.leader.state.apply_batches import apply_batches
 from kvstore.node.leader.state.fast_paths import apply_new_puts, as_puts, commit_puts, has_valid_puts
-from kvstore.node.leader.state.joint_transactions import JointBranch, apply_together
+from kvstore.node.leader.state.one_phase_transactions import OnePhaseBranch, apply_together
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import Answer, Answers
 
 if TYPE_CHECKING:
     from kvstore.node.leader.state.shared_state import SharedState
 
-_JOINT_OF = attrgetter("joint")
+_TRANSACTION_OF = attrgetter("transaction_number")
 
 
 class SharedEntry:
@@ -98,9 +98,9 @@ class SharedEntry:
     def apply_subentries(self, subentries: list[Subentry], batches: Sequence[LogBatch] | None) -> list[Answers | None]:
         """Return the answers by batch. `batches` are the decoded ones, if known."""
         known = iter(batches or [decode_logged(data) for subentry in subentries for data in subentry.batches])
-        for is_joint, same in groupby(subentries, key=lambda subentry: subentry.joint > 0):
-            if is_joint:
-                self._apply_joints(list(same), known)
+        for is_transaction, same in groupby(subentries, key=lambda subentry: subentry.transaction_number > 0):
+            if is_transaction:
+                self._apply_transactions(list(same), known)
             else:
                 for subentry in same:
                     self._apply_subentry(subentry, list(islice(known, len(subentry.batches))))
@@ -177,7 +177,7 @@ class SharedEntry:
         self._on_changed(partition, state, rows_before, bytes_before)
         return answers
 
-    def _apply_joints(self, subentries: list[Subentry], known: Iterator[LogBatch]) -> None:
+    def _apply_transactions(self, subentries: list[Subentry], known: Iterator[LogBatch]) -> None:
         """Apply transactions, each with all its subentries or none."""
         index = self._index
         states = {each: self._shared.to_change(each) for each in {subentry.partition: None for subentry in subentries}}
@@ -188,7 +188,7 @@ class SharedEntry:
 
         # The shortcut needs partitions without prepared transactions, and without a flush to redo.
         unlocked = {each: state for each, state in behind.items() if not state.is_redoing and not state.open.locks}
-        for _, same in groupby(subentries, key=_JOINT_OF):
+        for _, same in groupby(subentries, key=_TRANSACTION_OF):
             own = []
             is_fast = self._shared.partitions.uses_fast_paths
             for subentry in same:
@@ -204,7 +204,7 @@ class SharedEntry:
                 for partition, batch, stamp in own:
                     self._answers.append([commit_puts(unlocked[partition], batch, stamp, committed)])
             else:
-                self._answers += _apply_joint(own, states, behind)
+                self._answers += _apply_transaction(own, states, behind)
 
         for (partition, state), (rows_before, bytes_before) in zip(behind.items(), sizes, strict=True):
             state.rows.sort_new_keys()
@@ -227,7 +227,7 @@ class SharedEntry:
                 logged.size_bytes += len(data)
 
 
-def _apply_joint(
+def _apply_transaction(
     branches: list[tuple[PartitionId, PrepareRequest, int]],
     states: Mapping[PartitionId, PartitionState | None],
     behind: Container[PartitionId],
@@ -238,5 +238,5 @@ def _apply_joint(
         state = states[partition]
         if state is None:  # the group was never sent the partition, because it was dropped before
             return [None] * len(branches)
-        parts.append(JointBranch(state, branch, stamp, partition not in behind))
+        parts.append(OnePhaseBranch(state, branch, stamp, partition not in behind))
     return [None if answer is None else [answer] for answer in apply_together(parts)]

@@ -1,16 +1,16 @@
 """Applies the log entries of transactions to the state of one partition.
 
-The *anchor* is the partition whose log decides the transaction. A *stamp* is a timestamp of the hybrid clock; each
-write of a partition has its own. On every replica, `apply_batches.py` calls the function for each kind of entry:
+A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. On every replica,
+`apply_batches.py` calls the function for each kind of entry:
 
-    PrepareRequest     validate a branch; write it in a single partition or at the anchor, elsewhere lock its keys
+    PrepareRequest     validate a branch; write it in a single partition or at the primary, elsewhere lock its keys
     Decision           write or discard the prepared branch, and unlock its keys
-    DecisionQuery      answer with the anchor's decision; a transaction without one is aborted permanently
+    DecisionQuery      answer with the primary's decision; a transaction without one is aborted permanently
     DecisionForgotten  delete decisions that every participant has
 
-`branch.anchor` is set only if *another* partition decides. The anchor's own branch has `participants` instead, and that
-of a single partition has neither. Each function gets the first `stamp` of its batch. A validated write has its place in
-the branch as its `sequence`, and is stored at `stamp + sequence`.
+`branch.primary` is set only if *another* partition decides. The primary partition's own branch has `participants`
+instead, and that of a single partition has neither. Each function gets the first `stamp` of its batch. A validated
+write has its place in the branch as its `sequence`, and is stored at `stamp + sequence`.
 
 Answers are recorded in the client table, like those of all writes. So a branch that is logged twice, because its answer
 was lost, gets the first answer and is not validated again. An answer ends with the stamp at which it was decided:
@@ -98,17 +98,17 @@ def _validate_and_accept(state: PartitionState, branch: PrepareRequest, stamp: i
 def _accept(state: PartitionState, branch: PrepareRequest, writes: list[Command], stamp: int) -> None:
     """Lock the keys of a valid branch if another partition decides. Otherwise commit it."""
     transaction = TransactionId(branch.client, branch.sequence)
-    if branch.anchor:
+    if branch.primary:
         changed = {command.key for command in writes}
         reads = [key for key in branch.keys if key not in changed]  # a delete of a missing key depends on that, too
         ranges = [(each.start, each.end) for each in branch.ranges]
         held = Prepared(
-            *transaction, branch.anchor, stamp, reads, ranges, writes, branch.fingerprint, branch.valid_until
+            *transaction, branch.primary, stamp, reads, ranges, writes, branch.fingerprint, branch.valid_until
         )
         state.open.locks.add(held)
         return
     write_commands(state, writes, stamp, stamp)
-    if branch.participants:  # this is the anchor, which keeps the decision until they all have it
+    if branch.participants:  # this is the primary, which keeps the decision until they all have it
         state.open.decided[transaction] = Decided(*transaction, stamp, branch.participants, branch.fingerprint)
 
 
@@ -136,7 +136,7 @@ def missing_writes(state: PartitionState, branch: PrepareRequest, stamp: int) ->
 
 def _was_aborted_later(state: PartitionState, branch: PrepareRequest, answer: Answer | None, stamp: int) -> bool:
     """Return whether the branch has to be prepared again, although a later abort has replaced its recorded answer."""
-    if not branch.anchor or answer is None:
+    if not branch.primary or answer is None:
         return False
     is_aborted_later = answer[STATUS] == _ABORTED and answer[DECIDED] > stamp
     return is_aborted_later and TransactionId(branch.client, branch.sequence) not in state.open.locks.prepared

@@ -1,6 +1,6 @@
 """Transactions over several partitions, at the leader. `state/` applies their log entries.
 
-joint_commit.py              in one group, with one entry
+one_phase_commit.py          in one group, with one entry
 transaction_coordinator.py   in several groups, with two-phase commit
 drop_fence.py                during the drop of a keyspace
 """

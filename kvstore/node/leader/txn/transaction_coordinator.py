@@ -1,17 +1,17 @@
 """Runs the two-phase commits of this node, and finishes those that other nodes have left open.
 
-The *anchor* is the partition whose log decides the transaction. The other *participants* first prepare their branches,
-and later get the decision. The request router calls `begin`; the node calls `step` and `on_heartbeat`. A *handle*
-identifies a request until it is answered through `out`, the output of the node's present step.
+The other *participants* first prepare their branches, and later get the decision. The request router calls `begin`; the
+node calls `step` and `on_heartbeat`. A *handle* identifies a request until it is answered through `out`, the output of
+the node's present step.
 
-The leader of the anchor's group coordinates (`txn/coordinator.py`). It sends its requests to the participants' logs
-like a client, but from inside this node. They reach the leader of their partition, here or on another node, and are
-repeated if they fail with a retryable error.
+The leader of the primary partition's group coordinates (`txn/coordinator.py`). It sends its requests to the
+participants' logs like a client, but from inside this node. They reach the leader of their partition, here or on
+another node, and are repeated if they fail with a retryable error.
 
 Coordinators are in memory, and are lost with their node. So at every heartbeat each leader checks its logs for
-transactions that should be finished by now: a participant queries the anchor and writes the decision to its own log;
-the anchor sends the decision to the participants again. So a transaction locks its keys for a second and an election,
-at most, as long as a majority of the anchor's replicas is up.
+transactions that should be finished by now: a participant queries the primary and writes the decision to its own log;
+the primary sends the decision to the participants again. So a transaction locks its keys for a second and an election,
+at most, as long as a majority of the primary's replicas is up.
 
 A burst of commits waits before its first phase (`BRANCHES_AT_ONCE`). Otherwise all would be prepared first, none would
 be decided within that second, and the participants would abort them.
@@ -57,12 +57,12 @@ from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import Prepared, TransactionId
 
 DECISION_TIMEOUT_MS: Final = 1_000
-"""A participant without a decision for this time queries the anchor."""
+"""A participant without a decision for this time queries the primary."""
 REQUEST_TIMEOUT_MS: Final = 5_000
 """How long an internal request waits for its answer. Then it is repeated, or left to the check of open transactions."""
 RETRY_DELAY_MS: Final = 20
 FORGOTTEN_PER_ENTRY: Final = 64
-"""Number of finished transactions that one entry lets the anchor delete. At a heartbeat there may be fewer."""
+"""Number of finished transactions that one entry lets the primary delete. At a heartbeat there may be fewer."""
 BRANCHES_AT_ONCE = 256
 """Another transaction begins while the running ones have fewer branches."""
 COUNTED_MS: Final = 100
@@ -129,7 +129,7 @@ class TransactionCoordinators:
         self._answers: list[tuple[OnAnswer, Answer]] = []
         self._forgettable: dict[PartitionId, list[tuple[int, int]]] = {}
         self._queried: set[TransactionId] = set()
-        """Transactions prepared here for which the anchor is being queried."""
+        """Transactions prepared here for which the primary is being queried."""
         self._first_seen: dict[tuple[PartitionId, TransactionId], Millis] = {}
         """When this node first saw each open transaction of the partitions that it leads."""
         self.recovered = 0
@@ -141,7 +141,7 @@ class TransactionCoordinators:
         self,
         out: StepOutput,
         handle: int,
-        anchor: LeaderPartition,
+        primary: LeaderPartition,
         commit: CommitRequest,
         deadline: Millis,
         acks: int,
@@ -149,17 +149,17 @@ class TransactionCoordinators:
     ) -> None:
         """Run a transaction, and answer when it is decided. Raises InvalidRequest, NotReady or OutcomeUnknown."""
         with before_any_change:
-            coordinator = Coordinator.of(anchor.id, commit)
+            coordinator = Coordinator.of(primary.id, commit)
 
         known = self._running.get(coordinator.id) or self._queued.get(coordinator.id)
         if known is not None and fingerprints_differ(known.coordinator.fingerprint, coordinator.fingerprint):
             raise NotReady("another transaction with this operation id is running")  # the logs decide which is first
-        if known is not None and known.coordinator.is_resumed and (acks == Acks.ALL or anchor.waits_for_all_replicas):
+        if known is not None and known.coordinator.is_resumed and (acks == Acks.ALL or primary.waits_for_all_replicas):
             raise OutcomeUnknown("the transaction is committed, but not known to be on all replicas")
-        if anchor.state is not None and anchor.keyspace.revision < anchor.state.revision:
-            self._raise_revision(out, anchor.keyspace, anchor.state.revision)
+        if primary.state is not None and primary.keyspace.revision < primary.state.revision:
+            self._raise_revision(out, primary.keyspace, primary.state.revision)
 
-        has_locks = anchor.admission.locks.has(coordinator.id)
+        has_locks = primary.admission.locks.has(coordinator.id)
         self._queued[coordinator.id] = RunningTransaction(
             coordinator, handle, deadline, has_locks=has_locks, acks=acks, weigh_commit=weigh_commit
         )
@@ -169,7 +169,7 @@ class TransactionCoordinators:
         self._start_queued(out)
 
     def _raise_revision(self, out: StepOutput, keyspace: Keyspace, applied: int) -> None:
-        """Repeat a keyspace's settings until its revision exceeds the anchor's, which `drop_fence.py` waits for.
+        """Repeat a keyspace's settings until its revision exceeds the primary's, which `drop_fence.py` waits for.
 
         A recovery of group 0 may have lost revisions. If this node's ring is merely outdated, group 0 refuses.
         """
@@ -249,7 +249,7 @@ class TransactionCoordinators:
         if requests:
             self._send_requests(out, coordinator, requests)
             return
-        running = self._running.pop(coordinator.id, None)  # participants without the decision will query the anchor
+        running = self._running.pop(coordinator.id, None)  # participants without the decision will query the primary
         self._stop_counting(coordinator.id)
         if running is not None and running.handle:
             unknown = OutcomeUnknown(f"the transaction may have happened: {reason_of(error)}")
@@ -272,19 +272,19 @@ class TransactionCoordinators:
             del self._running[transaction]
             self._stop_counting(transaction)
             if coordinator.committed:
-                self._forget_later(out, coordinator.anchor, transaction)
+                self._forget_later(out, coordinator.primary, transaction)
 
-    def _forget_later(self, out: StepOutput, anchor: PartitionId, transaction: TransactionId) -> None:
-        """Let the anchor delete the decision, together with others."""
-        waiting = self._forgettable.setdefault(anchor, [])
+    def _forget_later(self, out: StepOutput, primary: PartitionId, transaction: TransactionId) -> None:
+        """Let the primary delete the decision, together with others."""
+        waiting = self._forgettable.setdefault(primary, [])
         waiting.append(transaction)
         if len(waiting) >= FORGOTTEN_PER_ENTRY:
-            self._send_forgotten(out, anchor)
+            self._send_forgotten(out, primary)
 
-    def _send_forgotten(self, out: StepOutput, anchor: PartitionId) -> None:
-        forgotten = DecisionForgotten(list(self._forgettable.pop(anchor)))
+    def _send_forgotten(self, out: StepOutput, primary: PartitionId) -> None:
+        forgotten = DecisionForgotten(list(self._forgettable.pop(primary)))
         until = out.now.monotonic  # if it fails, participants get the decision again, and this is repeated
-        request = WriteRequest(anchor, encode(forgotten), Acks.MAJORITY)
+        request = WriteRequest(primary, encode(forgotten), Acks.MAJORITY)
         self._send(out, InternalRequest(request, _ignore, _ignore_error, until))
 
     # ── internal requests ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -386,8 +386,8 @@ class TransactionCoordinators:
 
     def on_heartbeat(self, out: StepOutput, leaders: list[LeaderPartition]) -> None:
         """At every heartbeat, with the partitions that this node leads and that have open transactions."""
-        for anchor in list(self._forgettable):
-            self._send_forgotten(out, anchor)
+        for primary in list(self._forgettable):
+            self._send_forgotten(out, primary)
         for transaction, running in list(self._running.items()):
             if running.deadline <= out.now.monotonic:
                 late = DeadlineExceeded("the transaction's deadline has passed")
@@ -417,12 +417,12 @@ class TransactionCoordinators:
         assert partition.state is not None, "only partitions with a state have open transactions"
         until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
 
-        # As a participant, it asks the anchor for a decision that has not arrived.
+        # As a participant, it asks the primary for a decision that has not arrived.
         for prepared in list(partition.state.open.locks.prepared.values()):
             if prepared.id not in self._queried and self._is_overdue(out, partition.id, prepared.id, prepared.stamp):
-                self._query_anchor(out, partition.id, prepared)
+                self._query_primary(out, partition.id, prepared)
 
-        # As the anchor, it sends a decision again whose coordinator has not finished.
+        # As the primary, it sends a decision again whose coordinator has not finished.
         for decided in list(partition.state.open.decided.values()):
             if decided.id not in self._running and self._is_overdue(out, partition.id, decided.id, decided.committed):
                 coordinator = Coordinator.resume(
@@ -431,8 +431,8 @@ class TransactionCoordinators:
                 self._running[decided.id] = RunningTransaction(coordinator, 0, until, partition.receipt())
                 self._send_requests(out, coordinator, coordinator.notify(decided.committed))
 
-    def _query_anchor(self, out: StepOutput, partition: PartitionId, prepared: Prepared) -> None:
-        """Query the anchor for the decision, and write it to this partition's log.
+    def _query_primary(self, out: StepOutput, partition: PartitionId, prepared: Prepared) -> None:
+        """Query the primary for the decision, and write it to this partition's log.
 
         A majority is enough, also where `acks` is `all`: the keys must not stay locked while a replica is down.
         """
@@ -460,7 +460,7 @@ class TransactionCoordinators:
             else:
                 failed(out, error)
 
-        query = WriteRequest(prepared.anchor, encode(DecisionQuery(*transaction, prepared.fingerprint)), Acks.MAJORITY)
+        query = WriteRequest(prepared.primary, encode(DecisionQuery(*transaction, prepared.fingerprint)), Acks.MAJORITY)
         self._send(out, InternalRequest(query, on_result, on_error, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
 

@@ -140,7 +140,7 @@ def test_no_early_answer_if_a_transaction_of_an_earlier_leader_may_delay_the_wri
     """The new leader has not applied yet that it is prepared when the write comes."""
     old, partition_id = cluster.leader_of(KEY), cluster.partition_id_of(KEY)
     others = [name for name in cluster.names if name != old]
-    branch = PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT.value, KEY, b"held")], anchor=partition_id + 1)
+    branch = PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT.value, KEY, b"held")], primary=partition_id + 1)
     forward = Forward(1 << 40, 5_000, WriteRequest(partition_id, encode(branch)))
     cluster.step(old, [FrameArrived(others[0], cluster.incarnations[others[0]], [(NODE_LEVEL, forward)])])
     cluster.settle()

@@ -295,10 +295,10 @@ def test_a_few_writes_in_each_of_many_partitions_wait_longer_for_their_flush(par
         == AdminResult()
     )
     cluster.run(1_000)
-    keys, anchor = [b"%04d" % i for i in range(1_000)], cluster.partition_id_of(b"0", "wide")
+    keys, primary = [b"%04d" % i for i in range(1_000)], cluster.partition_id_of(b"0", "wide")
     batch = encode(batch_of(77, 0, puts(cluster, b"v", keys)))
-    assert isinstance(cluster.answer("n1", WriteRequest(anchor, batch, spans=True)), Written)
-    state = cluster.nodes["n1"].replicas.partition(anchor).raft_group.state
+    assert isinstance(cluster.answer("n1", WriteRequest(primary, batch, spans=True)), Written)
+    state = cluster.nodes["n1"].replicas.partition(primary).raft_group.state
     assert (state.dirty_rows, state.dirty_bytes) == (1_000, 1_000 * (5 + ROW_OVERHEAD_BYTES))
     cluster.run(1_000)
     assert state.dirty_rows == 1_000 * waits
@@ -398,7 +398,7 @@ def test_an_invalid_batch_of_commits_is_refused_whole(cluster):
         ("InvalidRequest", {}),
         ("InvalidRequest", branches_for(cluster, -1, one)),
         ("InvalidRequest", branches_for(cluster, 2, one) | branches_for(cluster, 3, other)),
-        ("InvalidRequest", branches_for(cluster, 2, one, anchor=9)),
+        ("InvalidRequest", branches_for(cluster, 2, one, primary=9)),
         ("InvalidRequest", branches_for(cluster, 2, one, participants=[9])),
         ("InvalidRequest", branches_for(cluster, 2, one, prepared_at=9)),
         ("EmptyKey", branches_for(cluster, 2, b"")),

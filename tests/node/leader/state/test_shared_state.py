@@ -184,7 +184,7 @@ class Log:
 @pytest.mark.detects(
     "partitions-ahead-skip",
     "opened-by-the-log",
-    "joint-outcome-is-recorded",
+    "one-phase-outcome-is-recorded",
     "all-branches-or-none",
     "group-row-last",
     "idle-partitions-advance",
@@ -454,7 +454,7 @@ def test_puts_are_not_buffered_for_a_partition_whose_flush_has_to_be_redone() ->
 @pytest.mark.parametrize("steps", range(2, 14, 2))
 def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash_either(steps: int) -> None:
     """They have no recorded answer, so only the position of the partition shows that they are not new."""
-    prepare = PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT, b"a", b"x")], anchor=5)
+    prepare = PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT, b"a", b"x")], primary=5)
     others = PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3)
     entries = [
         [_subentry_of_puts(1)],
@@ -489,9 +489,9 @@ def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest
 
 
 @pytest.mark.parametrize("is_opened", [False, True])
-@pytest.mark.parametrize("joint", [0, 1])
+@pytest.mark.parametrize("transaction_number", [0, 1])
 @pytest.mark.detects("stamp-moves-between-entries")
-def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the_entry(is_opened, joint):
+def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the_entry(is_opened, transaction_number):
     """Without history, a missing key counts as unchanged only for snapshots that include the previous entry."""
     replica, opening = Replica(), OpenPartitions(1, 1, PartitionSettings(1, 0, 0, 1 << 20))
     replica.apply(Entry(Term(1), Index(1), encode_entry(GroupEntry(SECOND, SECOND, 0, [], [opening]))))
@@ -501,7 +501,7 @@ def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the
     commit = encode(PrepareRequest(7, 0, 2, SECOND, [], [], [Command(0, Kind.PUT, b"b", b"2")]))
     subentries = [
         Subentry(PartitionId(1), 2 * SECOND, [put]),
-        Subentry(PartitionId(1), 2 * SECOND + 1, [commit], joint),
+        Subentry(PartitionId(1), 2 * SECOND + 1, [commit], transaction_number),
     ]
     answers = replica.apply(
         Entry(Term(1), Index(2), encode_entry(GroupEntry(2 * SECOND, 2 * SECOND + 2, 0, subentries)))
@@ -525,10 +525,10 @@ def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -
         commands = [command(sequence + i, key, rng.choice(list(Condition)), seen(each, key)) for i, (each, key) in keys]
         return [Subentry(PartitionId(1), stamp, [encode(batch_of(7, 0, commands))], 0, ((1, 2), (2, 1)))], stamp + 3
     subentries = []
-    for place, (joint, each) in enumerate([(1, 1), (1, 2), (2, 2), (2, 1)]):
+    for place, (transaction_number, each) in enumerate([(1, 1), (1, 2), (2, 2), (2, 1)]):
         checks = [Check(key, seen(each, key)) for key in rng.sample(KEYS, rng.randint(0, 1))]
-        request = PrepareRequest(7, 0, sequence + joint, 0, checks, [], [command(0, rng.choice(KEYS))])
-        subentries.append(Subentry(PartitionId(each), stamp + place, [encode(request)], joint))
+        request = PrepareRequest(7, 0, sequence + transaction_number, 0, checks, [], [command(0, rng.choice(KEYS))])
+        subentries.append(Subentry(PartitionId(each), stamp + place, [encode(request)], transaction_number))
     return subentries, stamp + 4
 
 

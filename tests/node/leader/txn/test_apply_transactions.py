@@ -32,7 +32,7 @@ from tests.support.seeds import heavy_after
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
 CLIENTS = range(1, 8)
 SECOND = 1000 << COUNTER_BITS
-ANCHOR = 99
+PRIMARY = 99
 UPDATES = [
     updates.encode(Update(Type.COUNTER, Verb.ADD, (1,))),
     updates.encode(Update(Type.COUNTER, Verb.ADD, (1, 2, 9))),
@@ -54,7 +54,7 @@ class RandomLog:
         self.sequences = dict.fromkeys(CLIENTS, 0)
         self.batches: list[LogBatch] = []
         self.asked: set[tuple[int, int]] = set()
-        """The transactions whose decision was requested from this partition, their anchor."""
+        """The transactions whose decision was requested from this partition, their primary."""
 
     def append(self, batches: list[LogBatch]) -> None:
         payload = encode(EntryPayload(self.stamp, [encode(batch) for batch in batches]))
@@ -102,8 +102,10 @@ class RandomLog:
         ranges = [RangeCheck(b"a", b"c", state.rows.digest(b"a", b"c"))] if rng.random() < 0.2 else []
         commands = [self._command(key) for key in rng.sample(KEYS, rng.randint(0, 2))]
         snapshot = rng.choice([0, 0, self.stamp - rng.randint(1, 3 * SECOND)])
-        anchor, participants = rng.choice([(0, []), (ANCHOR, []), (ANCHOR, []), (0, [98])])
-        return PrepareRequest(client, 0, self._number(client), snapshot, checks, ranges, commands, anchor, participants)
+        primary, participants = rng.choice([(0, []), (PRIMARY, []), (PRIMARY, []), (0, [98])])
+        return PrepareRequest(
+            client, 0, self._number(client), snapshot, checks, ranges, commands, primary, participants
+        )
 
     def go_on(self, replica: Replica) -> None:
         """Apply, flush or crash; the results must equal those of the reference replica."""
@@ -183,7 +185,7 @@ def test_small_updates_that_make_too_much_for_one_entry_are_refused(monkeypatch:
     monkeypatch.setattr(validation, "BRANCH_BYTES_MAX", 100)
     replica = Replica((1, 0))
     commands = [Command(0, Kind.UPDATE, key, UPDATES[2]) for key in KEYS]
-    over, alone = PrepareRequest(1, 0, 1, 0, [], [], commands, ANCHOR), PrepareRequest(1, 0, 2, 0, [], [], commands)
+    over, alone = PrepareRequest(1, 0, 1, 0, [], [], commands, PRIMARY), PrepareRequest(1, 0, 2, 0, [], [], commands)
     (refused,), (written,) = plain(replica.apply(entry(1, over, alone)))  # type: ignore[misc]
     assert refused[0] == Status.TOO_LARGE and written[0] == Status.WRITTEN
     assert not replica.state.open

@@ -44,7 +44,7 @@ def test_a_reader_that_finds_the_value_expired_also_finds_the_commit(check, obse
         for name in ("work", "leases"):
             db.create_keyspace(name, partitions=1, replicas=1)
         cluster.sleep(1)
-        anchor, participant = (db.keyspace(name).partitions()[0].leader for name in ("work", "leases"))
-        cluster.inject(Weather(NetworkFaults(delay_us_min=600_000, delay_us_max=601_000), ((participant, anchor),)))
+        primary, participant = (db.keyspace(name).partitions()[0].leader for name in ("work", "leases"))
+        cluster.inject(Weather(NetworkFaults(delay_us_min=600_000, delay_us_max=601_000), ((participant, primary),)))
         writer, reader = cluster.async_client(), cluster.async_client()
         cluster.run(scenario())

@@ -107,7 +107,7 @@ class TransactionMachine(RuleBasedStateMachine):
         self.refused: set[TransactionId] = set()
         self.messages: list[Message] = []
         self.asked: list[tuple[int, CommitRequest]] = []
-        """For each coordinator: its anchor and its transaction."""
+        """For each coordinator: its primary and its transaction."""
 
     # ── clients ──
 
@@ -207,7 +207,7 @@ class TransactionMachine(RuleBasedStateMachine):
             status = Status.WRITTEN if coordinator.committed else Status.ABORTED
             self._on_result(coordinator.id, Result(int(status), coordinator.committed))
         if coordinator.phase is Phase.DONE and coordinator.committed:
-            self.partitions[coordinator.anchor].put(DecisionForgotten([tuple(coordinator.id)]))
+            self.partitions[coordinator.primary].put(DecisionForgotten([tuple(coordinator.id)]))
 
     # ── trouble ──
 
@@ -228,10 +228,10 @@ class TransactionMachine(RuleBasedStateMachine):
 
     @rule(group=st.sampled_from([1, 2, 3]))
     def look_after_open_transactions(self, group: int) -> None:
-        """As in leaders: participants query the anchor, and the anchor notifies participants."""
+        """As in leaders: participants query the primary, and the primary notifies participants."""
         open_here = self.partitions[group].replica.state.open
         for prepared in list(open_here.locks.prepared.values()):
-            ended = self.partitions[prepared.anchor].put(DecisionQuery(*prepared.id))
+            ended = self.partitions[prepared.primary].put(DecisionQuery(*prepared.id))
             assert ended is not None
             committed = ended.stamp if ended.status == Status.WRITTEN else 0
             self._on_result(prepared.id, ended)

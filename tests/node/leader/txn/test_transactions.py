@@ -194,7 +194,7 @@ def test_a_new_leader_shows_what_one_whose_clock_was_ahead_has_written(bank: Ban
 
 def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
     cluster, partition_id = bank.cluster, PartitionId(bank.cluster.partition_id_of(bank.a))
-    branch = replace(bank.branch({}, {bank.a: b"1"}), anchor=cluster.partition_id_of(bank.b))
+    branch = replace(bank.branch({}, {bank.a: b"1"}), primary=cluster.partition_id_of(bank.b))
     bank.send_branch(branch)
     outcomes = []
     for _ in range(2):
@@ -202,12 +202,12 @@ def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
         assert isinstance(answer, OutcomeFound), answer
         outcomes.append(msgspec.msgpack.decode(answer.outcome))
         cluster.run(DECISION_TIMEOUT_MS + 3_000)
-    assert outcomes[0] is None and outcomes[1][0] == Status.ABORTED, "its anchor never received it"
+    assert outcomes[0] is None and outcomes[1][0] == Status.ABORTED, "its primary never received it"
 
 
 def test_stamps_ahead_of_the_clock_cause_no_longer_waits(bank: Bank) -> None:
     cluster, ahead = bank.cluster, bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
-    bank.send_branch(replace(bank.branch({}, {bank.b: b"2"}, ahead), anchor=cluster.partition_id_of(bank.a)))
+    bank.send_branch(replace(bank.branch({}, {bank.b: b"2"}, ahead), primary=cluster.partition_id_of(bank.a)))
     assert bank.open()
     cluster.run(2 * DECISION_TIMEOUT_MS)
     assert bank.open() == []
@@ -225,19 +225,19 @@ def test_a_retry_gets_the_decision_at_once_while_participants_are_still_being_no
     assert bank.result(answer).status == Status.WRITTEN
 
 
-@pytest.mark.parametrize("is_anchor", [True, False], ids=["anchor", "participant"])
-def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_anchor: bool) -> None:
+@pytest.mark.parametrize("is_primary", [True, False], ids=["primary", "participant"])
+def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_primary: bool) -> None:
     cluster, node = bank.cluster, bank.cluster.names[0]
     assert not isinstance(cluster.answer(node, CreateKeyspaceRequest(Settings("brief", partitions=1))), Failure)
     cluster.run(1_000)
     other = cluster.partition_id_of(b"x", "brief")
     branch = bank.branch({}, {bank.a: b"1"})
-    bank.send_branch(replace(branch, anchor=other) if is_anchor else replace(branch, participants=[other]))
+    bank.send_branch(replace(branch, primary=other) if is_primary else replace(branch, participants=[other]))
     assert bank.open()
     assert not isinstance(cluster.answer(node, DropKeyspaceRequest("brief")), Failure)
     cluster.run(DECISION_TIMEOUT_MS + 3_000)
     assert bank.open() == []
-    assert bank.read(bank.a)[1] == (b"100" if is_anchor else b"1")
+    assert bank.read(bank.a)[1] == (b"100" if is_primary else b"1")
 
 
 @pytest.mark.detects("ranges-are-validated")
@@ -316,7 +316,7 @@ def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
         "a verdict": verdict,
         "a verdict in a longer form": b"\xdc\x00\x05" + verdict[1:],
         "an inquiry with a longer tag": b"\x93\xcc\x04\x09\x01",
-        "a foreign anchor": encode(replace(own, anchor=99)),
+        "a foreign primary": encode(replace(own, primary=99)),
         "participants": encode(replace(own, participants=[99])),
         "no client": encode(replace(own, client=0)),
         "a negative client": encode(replace(own, client=-1)),
@@ -373,17 +373,17 @@ def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanw
 @pytest.mark.detects("reads-are-held")
 def test_a_key_that_a_prepared_transaction_has_read_is_not_written(bank: Bank) -> None:
     cluster = bank.cluster
-    bank.send_branch(replace(bank.branch({bank.a: bank.read(bank.a)[0]}, {}), anchor=cluster.partition_id_of(bank.b)))
+    bank.send_branch(replace(bank.branch({bank.a: bank.read(bank.a)[0]}, {}), primary=cluster.partition_id_of(bank.b)))
     handle = cluster.request(cluster.leader_of(bank.a), cluster.put(bank.a, b"1"))
     cluster.run(100)
     assert handle not in cluster.answers
 
 
 @pytest.mark.detects("inquiries-decide")
-def test_the_anchor_refuses_a_branch_after_it_has_told_a_participant_to_abort(bank: Bank) -> None:
+def test_the_primary_refuses_a_branch_after_it_has_told_a_participant_to_abort(bank: Bank) -> None:
     late = bank.branch({}, {bank.a: b"1"})
     prepared = replace(
-        bank.branch({}, {bank.b: b"2"}), sequence=late.sequence, anchor=bank.cluster.partition_id_of(bank.a)
+        bank.branch({}, {bank.b: b"2"}), sequence=late.sequence, primary=bank.cluster.partition_id_of(bank.a)
     )
     bank.send_branch(prepared)
     bank.cluster.run(DECISION_TIMEOUT_MS + 1_000)

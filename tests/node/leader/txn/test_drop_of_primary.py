@@ -18,7 +18,7 @@ from kvstore.testing import SimCluster
 
 
 @pytest.mark.parametrize("drop", ["none", "patient", "hasty"])
-def test_participants_commit_after_the_anchor_was_dropped(drop):
+def test_participants_commit_after_the_primary_was_dropped(drop):
     with SimCluster(3) as cluster:
         db = cluster.client()
         for name, node in (("scratch", "n2"), ("checking", "n1"), ("savings", "n3")):
@@ -51,8 +51,8 @@ def test_a_drop_is_refused_while_a_participant_is_down(tmp_path):
             db.create_keyspace(name, partitions=1, replicas=1)
         cluster.sleep(1)
         db.backup(tmp_path, keyspaces=["a"])
-        anchor, participant = (db.keyspace(name).partitions()[0].leader for name in "ab")
-        cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=51_000), ((anchor, participant),)))
+        primary, participant = (db.keyspace(name).partitions()[0].leader for name in "ab")
+        cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=51_000), ((primary, participant),)))
         with db.transaction() as transaction:
             for name in "ab":
                 transaction.keyspace(name).put("key", b"value")
@@ -130,12 +130,12 @@ def test_a_commit_during_a_drop_is_refused_or_stays(monkeypatch, is_abandoned):
         for name in "ba":  # in this order the participant is not the metadata leader, which the drop needs
             db.create_keyspace(name, partitions=1, replicas=1)
         cluster.sleep(1)
-        anchor, participant = (db.keyspace(name).partitions()[0].leader for name in "ab")
-        cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=51_000), ((anchor, participant),)))
+        primary, participant = (db.keyspace(name).partitions()[0].leader for name in "ab")
+        cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=51_000), ((primary, participant),)))
         monkeypatch.setattr(abandoned_drops, "DROP_MS_MAX", 2_000)
         monkeypatch.setattr(drop_keyspace.DropPreparation, "run", commit_before_the_last_step)
         with suppress(ChangeIncomplete):
-            cluster.client(near=anchor).drop_keyspace("a", if_exists=True, timeout=20)
+            cluster.client(near=primary).drop_keyspace("a", if_exists=True, timeout=20)
         cluster.sleep(6)
         cluster.mend()
         assert db.keyspace("b").get("key") == (b"value" if committed else None)

@@ -1,4 +1,4 @@
-"""Applies a *joint* transaction: one whose partitions are all in one group, so that a single entry decides it.
+"""Applies a one-phase commit: all partitions of the transaction are in one group, so a single entry decides it.
 
 `SharedEntry` calls `apply_together` on every replica. A *stamp* is a timestamp of the hybrid clock; each write of a
 partition has its own.
@@ -31,7 +31,7 @@ _WRITTEN = Status.WRITTEN.value
 _ABORTED = Status.ABORTED.value
 
 
-class JointBranch(msgspec.Struct, frozen=True, gc=False):
+class OnePhaseBranch(msgspec.Struct, frozen=True, gc=False):
     """The branch of one partition. Its writes get stamps from `stamp` on."""
 
     state: PartitionState
@@ -41,7 +41,7 @@ class JointBranch(msgspec.Struct, frozen=True, gc=False):
     """Whether the rows contain this entry already, because the partition was flushed before a crash."""
 
 
-def apply_together(branches: list[JointBranch]) -> list[Answer | None]:
+def apply_together(branches: list[OnePhaseBranch]) -> list[Answer | None]:
     """Validate all branches of a transaction, and write all of them or none. Return an answer for each.
 
     None: the transaction has to wait for a prepared one. All writes take effect at the stamp of the first branch. Every
@@ -69,7 +69,7 @@ def apply_together(branches: list[JointBranch]) -> list[Answer | None]:
     return list(map(_finish_branch, branches, writes, repeat(committed)))
 
 
-def _without_validation(branches: list[JointBranch]) -> list[Answer | None] | None:
+def _without_validation(branches: list[OnePhaseBranch]) -> list[Answer | None] | None:
     """Return the answers if the transaction was decided before, or has to wait; None if it is validated now."""
     transaction = TransactionId(branches[0].branch.client, branches[0].branch.sequence)
     locks = [(each.state.open.locks, each.branch) for each in branches]
@@ -84,7 +84,7 @@ def _without_validation(branches: list[JointBranch]) -> list[Answer | None] | No
     return None
 
 
-def _finish_branch(each: JointBranch, writes: list[Command] | ValidationFailure, committed: int) -> Answer:
+def _finish_branch(each: OnePhaseBranch, writes: list[Command] | ValidationFailure, committed: int) -> Answer:
     """Write a branch if the transaction is committed, and record the outcome."""
     if isinstance(writes, ValidationFailure):
         answer: Answer = (writes.status, writes.place, each.stamp)
@@ -98,7 +98,7 @@ def _finish_branch(each: JointBranch, writes: list[Command] | ValidationFailure,
     return answer
 
 
-def _redo_together(branches: list[JointBranch], decided: JointBranch) -> list[Answer | None]:
+def _redo_together(branches: list[OnePhaseBranch], decided: OnePhaseBranch) -> list[Answer | None]:
     """Repeat what the entry did when it was first applied, as recorded by a partition whose rows have it."""
     answer = decided.state.client_table.recorded(decided.branch.client, decided.branch.sequence, decided.stamp)
     if answer is None or answer[DECIDED] != decided.stamp:

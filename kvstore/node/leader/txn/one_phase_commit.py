@@ -1,6 +1,6 @@
-"""Admits and answers *joint* commits: transactions whose partitions are in one group, and need only one entry.
+"""Admits and answers one-phase commits. A transaction whose partitions are in one group needs only one entry.
 
-The request router creates a `JointCommit` at the leader, and adds it to the group's queue. `Proposals` takes it from
+The request router creates a `OnePhaseCommit` at the leader, and adds it to the group's queue. `Proposals` takes it from
 there, and reports the answers of the log. A *handle* identifies a request until it is answered through `out`, the
 output of the node's present step.
 
@@ -33,7 +33,7 @@ _ABORTED = Status.ABORTED.value
 _MAJORITY = Acks.MAJORITY
 
 
-class JointCommit:
+class OnePhaseCommit:
     """The transactions of one request, until it is answered. The client sent it to the partition `addressed`."""
 
     def __init__(
@@ -210,22 +210,22 @@ def _must_wait(branches: Branches, partitions: Partitions) -> bool:
     return any(partitions[partition_id].must_wait(branch) for partition_id, branch in branches.items())
 
 
-class JointCommitQueue:
+class OnePhaseCommitQueue:
     """The commits that wait at the leader of a group."""
 
     def __init__(self) -> None:
-        self.ready: list[JointCommit] = []
+        self.ready: list[OnePhaseCommit] = []
         """Those for the next log entry."""
-        self.blocked: list[JointCommit] = []
+        self.blocked: list[OnePhaseCommit] = []
         """Those that wait until other transactions release their keys, or for the `ApplyBudget`."""
 
-    def add(self, joint: JointCommit) -> None:
+    def add(self, commit: OnePhaseCommit) -> None:
         """Queue a commit for the next log entry, or until others release its keys."""
-        (self.blocked if joint.must_wait() else self.ready).append(joint)
+        (self.blocked if commit.must_wait() else self.ready).append(commit)
 
     def turns(self) -> dict[int, Turn]:
         """Return the ready commits that have ranges, by their handles."""
-        return {joint.handle: joint.turn for joint in self.ready if joint.turn is not None}
+        return {commit.handle: commit.turn for commit in self.ready if commit.turn is not None}
 
     def take_entries(self, out: StepOutput, bytes_max: int, late: set[int]) -> Iterator[list[QueuedWrite]]:
         """Yield the writes of each log entry. Refuse commits with a partition that accepts no writes.
@@ -237,20 +237,20 @@ class JointCommitQueue:
 
         writes: list[QueuedWrite] = []
         size = 0
-        for joint in collected:
-            if not all(each.raft_group.changes.accepts_writes(each.id, each.state) for each in joint.partitions):
-                refuse(out, joint.writes()[:1])
+        for commit in collected:
+            if not all(each.raft_group.changes.accepts_writes(each.id, each.state) for each in commit.partitions):
+                refuse(out, commit.writes()[:1])
                 continue
-            if joint.handle in late:
-                self.blocked.append(joint)
+            if commit.handle in late:
+                self.blocked.append(commit)
                 continue
 
-            if writes and size + joint.size_bytes > bytes_max:
+            if writes and size + commit.size_bytes > bytes_max:
                 yield writes
                 writes = []
                 size = 0
-            writes += joint.writes()
-            size += joint.size_bytes
+            writes += commit.writes()
+            size += commit.size_bytes
         if writes:
             yield writes
 
@@ -258,8 +258,8 @@ class JointCommitQueue:
         """Resume commits whose keys may have been released."""
         held = self.blocked
         self.blocked = []
-        for joint in held:
-            self.add(joint)
+        for commit in held:
+            self.add(commit)
 
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """Drop blocked commits whose clients have given up. Refuse those that now wait for a running transaction:
@@ -267,21 +267,21 @@ class JointCommitQueue:
 
         Return whether any was refused.
         """
-        held = [joint for joint in self.blocked if is_open(joint.handle)]
-        refused = dict.fromkeys(joint for joint in held if joint.is_locked_by_others())
-        self.blocked = [joint for joint in held if joint not in refused]
-        for joint in refused:
-            joint.refuse_as_locked(out)
+        held = [commit for commit in self.blocked if is_open(commit.handle)]
+        refused = dict.fromkeys(commit for commit in held if commit.is_locked_by_others())
+        self.blocked = [commit for commit in held if commit not in refused]
+        for commit in refused:
+            commit.refuse_as_locked(out)
         return bool(refused)
 
     def on_leadership_lost(self, out: StepOutput) -> None:
-        refuse(out, [joint.writes()[0] for joint in (*self.ready, *self.blocked)])
+        refuse(out, [commit.writes()[0] for commit in (*self.ready, *self.blocked)])
         self.ready = []
         self.blocked = []
 
     def fail_commits_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
         """Answer the commits that concern a dropped partition."""
         failed = [each for each in self.ready + self.blocked if partition in each.partitions]
-        partition.fail(out, [joint.handle for joint in failed], error)
-        self.ready = [joint for joint in self.ready if joint not in failed]
-        self.blocked = [joint for joint in self.blocked if joint not in failed]
+        partition.fail(out, [commit.handle for commit in failed], error)
+        self.ready = [commit for commit in self.ready if commit not in failed]
+        self.blocked = [commit for commit in self.blocked if commit not in failed]
