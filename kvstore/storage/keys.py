@@ -2,24 +2,24 @@
 are adjacent.
 
     b replica_set                the replica's hard state: term and vote
-    g replica_set                its metadata: data id, log start, voter status (see `replica_metadata.py`)
+    g replica_set                its metadata: storage id, log start, voter status (see `replica_metadata.py`)
     l replica_set index          one log entry
     s group partition            a partition that its group carries together with others (see `replica_metadata.py`)
     y partition                  the split of the partition, at format level 3 (see `split_records.py`)
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
-    m data                       a state's applied index, and the data that must change with it
-    m data e                     the latest expiry of a value whose row was removed, at format level 2
-    m data f                     present if the change feed is retained (see `node/leader/group/log_retention.py`)
-    m data r                     the log rounds of a leaderless state (see `node/leaderless/state.py`)
-    m data s                     the seal of a partition that is being handed over (see `replica_metadata.py`)
-    v data key                   the current version of a key; leaderless: all its siblings and their context
-    h data stamp                 a version that the write with this stamp replaced
-    e data instant key           empty: the current version of the key expires then (milliseconds since 1970)
-    x data client sequence       an open transaction (see `node/leader/state/transactions.py`)
-    o data client sequence       outcomes of one client's writes (see `node/storage/client_table.py`)
-    q data client sequence       the same for runs of successful writes, at format level 2
-    r data stamp                 the reply to an edit, at format level 2 (see `node/leader/state/edit_replies.py`)
-    d data                       the data id is being deleted; with a value: it belongs to an incomplete snapshot
+    m storage                    a state's applied index, and the data that must change with it
+    m storage e                  the latest expiry of a value whose row was removed, at format level 2
+    m storage f                  present if the change feed is retained (see `node/leader/group/log_retention.py`)
+    m storage r                  the log rounds of a leaderless state (see `node/leaderless/state.py`)
+    m storage s                  the seal of a partition that is being handed over (see `replica_metadata.py`)
+    v storage key                the current version of a key; leaderless: all its siblings and their context
+    h storage stamp              a version that the write with this stamp replaced
+    e storage instant key        empty: the current version of the key expires then (milliseconds since 1970)
+    x storage client sequence    an open transaction (see `node/leader/state/transactions.py`)
+    o storage client sequence    outcomes of one client's writes (see `node/storage/client_table.py`)
+    q storage client sequence    the same for runs of successful writes, at format level 2
+    r storage stamp              the reply to an edit, at format level 2 (see `node/leader/state/edit_replies.py`)
+    d storage                    the storage id is being deleted; with a value: it belongs to an incomplete snapshot
     c ledger stamp operation     a value that was dropped then (see `node/causal/conflict_ledger.py`)
     i ledger operation           the stamp of that row
     t ledger                     the number of these values, and their bytes
@@ -34,8 +34,9 @@ are adjacent.
 
 No table begins with byte 0: the engine keeps the pieces of large rows there (see `lmdb_engine/split_rows.py`).
 
-`data` is a 32-bit number that a node assigns to one copy of a replica's state. A snapshot is received under a new data
-id; pointing the replica at it is one small write, and the old copy is deleted in slices afterwards.
+`storage` is the storage id, a 32-bit number that a node assigns to one copy of a replica's state. A snapshot is
+received under a new storage id; pointing the replica at it is one small write, and the old copy is deleted in slices
+afterwards.
 """
 
 from collections.abc import Iterable
@@ -114,62 +115,62 @@ def log_range(replica_set_id: ReplicaSetId) -> tuple[bytes, bytes]:
     return _U32.pack(LOG, replica_set_id), _successor(_U32.pack(LOG, replica_set_id))
 
 
-def meta_key(data: int) -> bytes:
-    return _U32.pack(META, data)
+def meta_key(storage_id: int) -> bytes:
+    return _U32.pack(META, storage_id)
 
 
-def rounds_key(data: int) -> bytes:
-    return meta_key(data) + b"r"
+def rounds_key(storage_id: int) -> bytes:
+    return meta_key(storage_id) + b"r"
 
 
-def removed_expiry_key(data: int) -> bytes:
-    return meta_key(data) + b"e"
+def removed_expiry_key(storage_id: int) -> bytes:
+    return meta_key(storage_id) + b"e"
 
 
-def retained_feed_key(data: int) -> bytes:
-    return meta_key(data) + b"f"
+def retained_feed_key(storage_id: int) -> bytes:
+    return meta_key(storage_id) + b"f"
 
 
-def seal_key(data: int) -> bytes:
-    return meta_key(data) + b"s"
+def seal_key(storage_id: int) -> bytes:
+    return meta_key(storage_id) + b"s"
 
 
-def deletion_key(data: int) -> bytes:
-    return _U32.pack(DELETING, data)
+def deletion_key(storage_id: int) -> bytes:
+    return _U32.pack(DELETING, storage_id)
 
 
-def value_prefix(data: int) -> bytes:
-    return _U32.pack(VALUE, data)
+def value_prefix(storage_id: int) -> bytes:
+    return _U32.pack(VALUE, storage_id)
 
 
-def value_range(data: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+def value_range(storage_id: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
     """Return the row keys for the values from `start` to before `end` (empty: no end)."""
-    prefix = value_prefix(data)
+    prefix = value_prefix(storage_id)
     return prefix + start, prefix + end if end else _successor(prefix)
 
 
-def history_keys(data: int, stamps: Iterable[int]) -> list[bytes]:
-    return list(map(_U32_U64.pack, repeat(HISTORY), repeat(data), stamps))
+def history_keys(storage_id: int, stamps: Iterable[int]) -> list[bytes]:
+    return list(map(_U32_U64.pack, repeat(HISTORY), repeat(storage_id), stamps))
 
 
-def history_key(data: int, stamp: int) -> bytes:
-    return _U32_U64.pack(HISTORY, data, stamp)
+def history_key(storage_id: int, stamp: int) -> bytes:
+    return _U32_U64.pack(HISTORY, storage_id, stamp)
 
 
-def expiry_key(data: int, instant: int, key: bytes = b"") -> bytes:
-    return _U32_U64.pack(EXPIRY, data, instant) + key
+def expiry_key(storage_id: int, instant: int, key: bytes = b"") -> bytes:
+    return _U32_U64.pack(EXPIRY, storage_id, instant) + key
 
 
-def outcome_key(data: int, client: int, sequence: int, table: bytes = OUTCOME) -> bytes:
-    return _U32_U64_U64.pack(table, data, client, sequence)
+def outcome_key(storage_id: int, client: int, sequence: int, table: bytes = OUTCOME) -> bytes:
+    return _U32_U64_U64.pack(table, storage_id, client, sequence)
 
 
-def edit_reply_key(data: int, stamp: int) -> bytes:
-    return _U32_U64.pack(EDIT_REPLY, data, stamp)
+def edit_reply_key(storage_id: int, stamp: int) -> bytes:
+    return _U32_U64.pack(EDIT_REPLY, storage_id, stamp)
 
 
-def transaction_key(data: int, client: int, sequence: int) -> bytes:
-    return _U32_U64_U64.pack(TRANSACTION, data, client, sequence)
+def transaction_key(storage_id: int, client: int, sequence: int) -> bytes:
+    return _U32_U64_U64.pack(TRANSACTION, storage_id, client, sequence)
 
 
 def conflict_key(ledger: int, stamp: int, operation: tuple[int, int] = (0, 0)) -> bytes:
@@ -190,9 +191,9 @@ def conflict_totals_key(ledger: int) -> bytes:
     return CONFLICT_TOTALS + bytes((ledger,))
 
 
-def table_range(table: bytes, data: int) -> tuple[bytes, bytes]:
+def table_range(table: bytes, storage_id: int) -> tuple[bytes, bytes]:
     """Return start and (exclusive) end of one state's rows in one table."""
-    prefix = _U32.pack(table, data)
+    prefix = _U32.pack(table, storage_id)
     return prefix, _successor(prefix)
 
 

@@ -1,17 +1,17 @@
-"""Metadata of a replica on this node: the data id of its state, the start of its log, and a snapshot being received.
+"""Metadata of a replica on this node: the storage id of its state, the start of its log, and a snapshot being received.
 
-    row g(replica_set) := record(msgpack [data_id, [term, index], voter_status, staging, [term, index], cursor, disk,
+    row g(replica_set) := record(msgpack [storage_id, [term, index], voter_status, staging, [term, index], cursor, disk,
                                           joined, configuration, missing_keys, collected_stamp, stop_mark, retained_log,
                                           confirmed_writes, is_watched])
 
-A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the replica
-at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
-continues at its cursor. It is dropped if it has none, as only those of moves do.
+A snapshot is received under a new storage id (`staging`, 0: none). When it is complete, one small write points the
+replica at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete
+snapshot continues at its cursor. It is dropped if it has none, as only those of moves do.
 
 The partitions that a Raft group carries on this node have rows of their own, and so have their seals:
 
-    row s(group, partition) := record(msgpack [group, data_id, settings, dropped_at, adopted_at, offset, hand_over])
-    row m(data_id) s           := record(msgpack Seal)
+    row s(group, partition) := record(msgpack [group, storage_id, settings, dropped_at, adopted_at, offset, hand_over])
+    row m(storage_id) s        := record(msgpack Seal)
 
 A group with a single partition has no row `s`: its metadata names the partition's data. A row is written when the entry
 that opens or adopts the partition is applied. It is deleted with the data, once the group's rows on disk include the
@@ -45,14 +45,14 @@ from kvstore.storage.keys import (
 from kvstore.storage.split_records import load_split_records
 
 NO_DATA = 0
-"""In place of a data id: another group has taken over the rows, or they were deleted to make room for a snapshot."""
+"""In place of a storage id: another group has taken over the rows, or they were deleted to make room for a snapshot."""
 
 
 class PartitionRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Where a partition's rows are, and what its state machine needs."""
 
     group: RaftGroupId
-    data_id: int
+    storage_id: int
     settings: PartitionSettings
     dropped_at: int = 0
     """Index of the entry that dropped it; 0: none."""
@@ -63,8 +63,8 @@ class PartitionRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     hand_over: int = 0
     """The number of the hand-over that brought it."""
 
-    def with_data(self, data_id: int) -> "PartitionRow":
-        return msgspec.structs.replace(self, data_id=data_id)
+    def with_data(self, storage_id: int) -> "PartitionRow":
+        return msgspec.structs.replace(self, storage_id=storage_id)
 
     def as_dropped(self, index: Index) -> "PartitionRow":
         return msgspec.structs.replace(self, dropped_at=index)
@@ -106,29 +106,29 @@ def partition_of(key: bytes) -> PartitionId:
     return PartitionId(int.from_bytes(key[-4:], "big"))
 
 
-def put_seal(batch: DiskBatch, data_id: int, seal: Seal | None) -> None:
+def put_seal(batch: DiskBatch, storage_id: int, seal: Seal | None) -> None:
     """Write the seal of a state, or delete it."""
     if seal is None:
-        batch.delete(seal_key(data_id))
+        batch.delete(seal_key(storage_id))
     else:
-        batch.put(seal_key(data_id), with_checksum(_ENCODER.encode(seal)))
+        batch.put(seal_key(storage_id), with_checksum(_ENCODER.encode(seal)))
 
 
-def load_seal(reader: Reader, data_id: int) -> Seal | None:
+def load_seal(reader: Reader, storage_id: int) -> Seal | None:
     """Return the seal of a state; None if it has none. Raises Corruption."""
-    row = reader.get(seal_key(data_id))
+    row = reader.get(seal_key(storage_id))
     return None if row is None else _SEALS.decode(verified_body(row, "the seal of a partition"))
 
 
-def put_retained_feed(batch: DiskBatch, data_id: int) -> None:
-    batch.put(retained_feed_key(data_id), with_checksum(b""))
+def put_retained_feed(batch: DiskBatch, storage_id: int) -> None:
+    batch.put(retained_feed_key(storage_id), with_checksum(b""))
 
 
-def has_retained_feed(reader: Reader, data_id: int) -> bool:
-    return reader.get(retained_feed_key(data_id)) is not None
+def has_retained_feed(reader: Reader, storage_id: int) -> bool:
+    return reader.get(retained_feed_key(storage_id)) is not None
 
 
-FIRST_DATA_ID = 1
+FIRST_STORAGE_ID = 1
 BEHIND = "behind"
 """Stored instead of a disk's name: the rows are older than those that this node had."""
 KEPT_BIT = 1 << 31
@@ -159,7 +159,7 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     `log_start`.
     """
 
-    data_id: int
+    storage_id: int
     log_start: LogPosition = LOG_START
     voter_status: VoterStatus = VoterStatus.VOTER
     staging: int = 0
@@ -199,7 +199,7 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
         return msgspec.structs.replace(self, voter_status=VoterStatus.RECOVERING, disk=BEHIND)
 
     def without_data(self) -> "ReplicaMetadata":
-        return msgspec.structs.replace(self, data_id=NO_DATA)
+        return msgspec.structs.replace(self, storage_id=NO_DATA)
 
     def with_disk(self, disk: str) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, disk=disk)
@@ -228,9 +228,9 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_configuration(self, configuration: bytes) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, configuration=configuration)
 
-    def with_staging(self, data_id: int, mark: LogPosition = LOG_START, cursor: bytes = b"") -> "ReplicaMetadata":
+    def with_staging(self, storage_id: int, mark: LogPosition = LOG_START, cursor: bytes = b"") -> "ReplicaMetadata":
         """Record that a snapshot is being received, up to `cursor`; with 0 and no other arguments it is dropped."""
-        return msgspec.structs.replace(self, staging=data_id, staging_mark=mark, staging_cursor=cursor)
+        return msgspec.structs.replace(self, staging=storage_id, staging_mark=mark, staging_cursor=cursor)
 
     def with_installed_snapshot(self, mark: LogPosition) -> "ReplicaMetadata":
         """Replace the state by the snapshot, which is complete; the log starts after it."""
@@ -280,24 +280,24 @@ def decode_row(replica_set_id: ReplicaSetId, row: bytes) -> ReplicaMetadata:
         raise Corruption(f"{what} cannot be decoded: {error}", group=replica_set_id) from error
 
 
-def next_data_id(reader: Reader) -> int:
-    """Return a data id that no row on this disk uses. Called once at the start; after that the node counts up by
+def next_storage_id(reader: Reader) -> int:
+    """Return a storage id that no row on this disk uses. Called once at the start; after that the node counts up by
     itself.
     """
-    used = [_last_data_id(reader, table) for table in (*STATE_TABLES, DELETING)]
+    used = [_last_storage_id(reader, table) for table in (*STATE_TABLES, DELETING)]
     for _, metadata in load_all_metadata(reader):
-        used += [metadata.data_id, metadata.staging]
-    used += [partition.data_id for _, partition in load_partitions(reader)]
+        used += [metadata.storage_id, metadata.staging]
+    used += [partition.storage_id for _, partition in load_partitions(reader)]
     for record in load_split_records(reader):
-        used += [record.data_id, *record.division.children.values()]
+        used += [record.storage_id, *record.division.children.values()]
     return max(used) + 1
 
 
-def _last_data_id(reader: Reader, table: bytes) -> int:
-    """Return the highest data id with a row in this table: rows are sorted by id first."""
+def _last_storage_id(reader: Reader, table: bytes) -> int:
+    """Return the highest storage id with a row in this table: rows are sorted by id first."""
     for key, _ in reader.scan(table, _next_table(table), reverse=True):
         return int.from_bytes(key[1:5], "big")
-    return FIRST_DATA_ID - 1
+    return FIRST_STORAGE_ID - 1
 
 
 def _next_table(table: bytes) -> bytes:

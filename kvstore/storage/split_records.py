@@ -2,7 +2,7 @@
 
     row y(parent) := record(msgpack SplitRecord)
 
-Until the switch, the children have no partition ids and no metadata rows. Only this record names their data ids.
+Until the switch, the children have no partition ids and no metadata rows. Only this record names their storage ids.
 """
 
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ class Division(NamedTuple):
     """Of the whole keyspace after the split."""
     hash_tags: bool
     children: dict[int, int]
-    """The data id of each child, by its number in the keyspace. Empty once the children are replicas."""
+    """The storage id of each child, by its number in the keyspace. Empty once the children are replicas."""
 
 
 class SplitSeal(NamedTuple):
@@ -54,7 +54,7 @@ class SplitRecord(msgspec.Struct, array_like=True, frozen=True):
     """The split of one replica."""
 
     parent: PartitionId
-    data_id: int
+    storage_id: int
     """Of the parent."""
     incarnation: int
     """Of the node when the copy began. It changes when the disk is found to be an older copy."""

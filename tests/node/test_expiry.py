@@ -104,7 +104,7 @@ def test_expired_rows_and_their_index_leave_every_disk(cluster: SteppedCluster) 
         cluster.start(name)
     cluster.run(10_000)  # the new leader finds in the index which values need a log entry to expire
     assert not any(list(engine.scan(EXPIRY, b"f")) for engine in engines)
-    data = {state.data_id for state in states(cluster)}
+    data = {state.storage_id for state in states(cluster)}
     rows = [key for engine in engines for key, _ in engine.scan(VALUE, b"w") if int.from_bytes(key[1:5], "big") in data]
     assert [key[5:] for key in rows] == [KEY] * 3
     assert all(state.reclaimer.expired_rows == 50 for state in states(cluster))

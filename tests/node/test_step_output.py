@@ -89,7 +89,7 @@ class Journaled(SteppedCluster):
         found.commit(written)
         for group, place in load_all_metadata(found):
             entries = entry_log.load(found, group, place.log_start.index)
-            applied = load_applied(found, place.data_id)
+            applied = load_applied(found, place.storage_id)
             host = self.nodes[name].replicas.get(group)
             if host is not None and host.state is not None:
                 assert place.log_start.index <= applied.index, f"group {group}: the log was cut beyond its state"

@@ -55,7 +55,7 @@ def state_of(cluster: InProcessCluster, name: str):  # type: ignore[no-untyped-d
 
 
 def data_of(cluster: InProcessCluster, name: str) -> int:
-    return state_of(cluster, name).data_id
+    return state_of(cluster, name).storage_id
 
 
 async def with_rotten_value(cluster: InProcessCluster, name: str) -> None:
@@ -186,7 +186,7 @@ async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster
 async def test_a_node_that_cannot_read_its_metadata_gets_it_from_a_peer(cluster: InProcessCluster) -> None:
     host = cluster.runtimes["n2"].node.replicas.get(METADATA_GROUP)
     assert host is not None
-    row = meta_key(host.replica_metadata.data_id)
+    row = meta_key(host.replica_metadata.storage_id)
     await cluster.stop("n2")
     rot(cluster.folder / "n2", row, row + b"\0")
     await cluster.start("n2")
@@ -200,7 +200,7 @@ async def test_a_single_node_that_cannot_read_its_metadata_does_not_start_and_re
     async with running_cluster(tmp_path, 1, storage=StorageConfig(flush_interval_ms=10)) as cluster:
         host = cluster.runtimes["n1"].node.replicas.metadata_group
         await until(lambda: host.state.flushed.index > 0, "the metadata is flushed")
-        row = meta_key(host.replica_metadata.data_id)
+        row = meta_key(host.replica_metadata.storage_id)
         await cluster.stop("n1")
         rot(cluster.folder / "n1", row, row + b"\0")
         for _ in range(2):

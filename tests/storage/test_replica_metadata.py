@@ -1,4 +1,4 @@
-"""The metadata of groups round-trips, damage is reported, and no data id is used twice."""
+"""The metadata of groups round-trips, damage is reported, and no storage id is used twice."""
 
 from random import Random
 
@@ -25,7 +25,7 @@ from kvstore.storage.replica_metadata import (
     delete_metadata,
     load_all_metadata,
     load_metadata,
-    next_data_id,
+    next_storage_id,
     put_metadata,
 )
 
@@ -90,8 +90,8 @@ def test_invalid_metadata(body: bytes) -> None:
         load_metadata(engine, ReplicaSetId(5))
 
 
-def test_data_ids_begin_at_one() -> None:
-    assert next_data_id(MemoryEngine()) == 1
+def test_storage_ids_begin_at_one() -> None:
+    assert next_storage_id(MemoryEngine()) == 1
 
 
 @pytest.mark.parametrize(
@@ -108,9 +108,9 @@ def test_an_id_is_not_given_out_while_any_row_mentions_it(row: bytes) -> None:
     engine, batch = engine_with({1: PLAIN}), DiskBatch()
     batch.put(row, b"")
     engine.commit(batch)
-    assert next_data_id(engine) == 7
+    assert next_storage_id(engine) == 7
 
 
 def test_an_id_is_not_given_out_while_a_group_points_at_it() -> None:
-    assert next_data_id(engine_with({1: ReplicaMetadata(4), 2: ReplicaMetadata(3)})) == 5
-    assert next_data_id(engine_with({1: ReplicaMetadata(4), 2: BUSY})) == 10
+    assert next_storage_id(engine_with({1: ReplicaMetadata(4), 2: ReplicaMetadata(3)})) == 5
+    assert next_storage_id(engine_with({1: ReplicaMetadata(4), 2: BUSY})) == 10

@@ -106,7 +106,7 @@ RULES = (
     ),
     Rule(
         "adopted-rows-leave-the-source",
-        "The source group of a hand-over loses the data id when the target takes it.",
+        "The source group of a hand-over loses the storage id when the target takes it.",
         replace_with(Level1SealedRows, "take", do_nothing),
     ),
     Rule(

@@ -25,7 +25,7 @@ from kvstore.storage.engine import DiskBatch
 def _write_group_row_first(flush_slice: Callable[..., int]) -> Callable[..., int]:
     def broken(self: SharedState, batch: DiskBatch, rows_max: int) -> int:
         if self._flush is not None:
-            self._flush.after.put(batch, self.data_id)
+            self._flush.after.put(batch, self.storage_id)
         return flush_slice(self, batch, rows_max)
 
     return broken

@@ -39,7 +39,7 @@ def _write_index_first(next_slice: Callable[..., int]) -> Callable[..., int]:
     def broken(self: Flush, batch: DiskBatch, *limits: int) -> int:
         rows = next_slice(self, batch, *limits)
         if not self.is_done:
-            self.after.put(batch, self._data_id)
+            self.after.put(batch, self._storage_id)
         return rows
 
     return broken

@@ -451,8 +451,8 @@ def _is_flushed(machine: Machine) -> bool:
 def _has_no_orphaned_rows(machine: Machine) -> bool:
     """Return whether every row on the disk belongs to a state that a replica set uses."""
     engine = machine.disk.engine
-    known = {stored.data_id for _, stored in load_all_metadata(engine)}
-    known |= {row.data_id for _, row in load_partitions(engine)}
+    known = {stored.storage_id for _, stored in load_all_metadata(engine)}
+    known |= {row.storage_id for _, row in load_partitions(engine)}
     rows = (key for table in STATE_TABLES for key, _ in engine.scan(table, bytes((table[0] + 1,))))
     return {int.from_bytes(key[1:5], "big") for key in rows} <= known
 

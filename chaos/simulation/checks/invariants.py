@@ -95,7 +95,7 @@ class ObservedReplica:
     __slots__ = ("applied", "consistent_from", "data", "joined", "state", "term")
 
     def __init__(self, stored: ReplicaMetadata, state: object, applied: int) -> None:
-        self.data = stored.data_id
+        self.data = stored.storage_id
         self.joined = stored.joined
         self.state = state
         self.applied = applied
@@ -242,7 +242,7 @@ class Invariants:
             self.installs += 1
 
         oracle = self.oracle.log(host.id)
-        begun = state.flushed.index if last is None or last.data != host.replica_metadata.data_id else last.applied
+        begun = state.flushed.index if last is None or last.data != host.replica_metadata.storage_id else last.applied
         if begun > oracle.length:
             raise Violation(
                 "state is within the committed log",
@@ -256,10 +256,10 @@ class Invariants:
         if isinstance(state, PartitionState) and not machine.has_bit_rot:
             # An interrupted flush has written some rows too early: the rows match the index again when it has been
             # repeated.
-            seen.consistent_from = max(begun, load_meta(machine.disk.engine, state.data_id).redo_until)
+            seen.consistent_from = max(begun, load_meta(machine.disk.engine, state.storage_id).redo_until)
         if isinstance(state, SharedState) and not machine.has_bit_rot:
             until = [
-                (load_meta(machine.disk.engine, row.data_id).redo_until, row.offset)
+                (load_meta(machine.disk.engine, row.storage_id).redo_until, row.offset)
                 for row in state.partitions.rows.values()
             ]
             redone = [position - offset for position, offset in until if position]
@@ -631,7 +631,7 @@ def check_partitions(oracle: LogOracle, state: SharedState, name: str) -> None:
 def _partition_states(state: SharedState) -> Iterator[tuple[PartitionId, PartitionState]]:
     """Yield the partitions of a group. Those that the node has not opened yet are opened for the check only."""
     for partition, row in state.partitions.rows.items():
-        if row.dropped_at or row.data_id == NO_DATA:
+        if row.dropped_at or row.storage_id == NO_DATA:
             continue
         known = state.partitions.states.get(partition)
         found = state.partitions._load(row) if known is None else state.partition(partition)

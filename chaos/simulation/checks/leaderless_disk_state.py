@@ -19,7 +19,7 @@ class DiskView:
         self._machine = machine
         self._partition_id = partition_id
         self._replica = (machine.wipes, 0, 0)
-        """Distinguishes the replicas that the machine had of this partition: lost disks, data id, and change."""
+        """Distinguishes the replicas that the machine had of this partition: lost disks, storage id, and change."""
         self._upto = Index(0)
         self._logged: dict[bytes, Versions] = {}
 
@@ -39,7 +39,7 @@ class DiskView:
     def _read_new_entries(self) -> None:
         machine = self._machine
         stored = replica_metadata.load_metadata(machine.disk.engine, self._partition_id)
-        replica = (machine.wipes, stored.data_id if stored else 0, stored.joined if stored else 0)
+        replica = (machine.wipes, stored.storage_id if stored else 0, stored.joined if stored else 0)
         if replica != self._replica:
             self._replica = replica
             self._upto = Index(0)
@@ -67,7 +67,7 @@ class DiskView:
 
     def _prefix(self) -> bytes:
         stored = replica_metadata.load_metadata(self._machine.disk.engine, self._partition_id)
-        return value_prefix(stored.data_id) if stored is not None else b""
+        return value_prefix(stored.storage_id) if stored is not None else b""
 
 
 def _prefix_end(prefix: bytes) -> bytes:

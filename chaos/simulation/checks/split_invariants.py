@@ -149,14 +149,19 @@ def check_sealed_copies(machine: Machine) -> None:
     engine = machine.disk.engine
     for record in load_split_records(engine):
         parent = load_metadata(engine, record.parent)
-        if record.seal is None or not record.division.children or parent is None or parent.data_id != record.data_id:
+        if (
+            record.seal is None
+            or not record.division.children
+            or parent is None
+            or parent.storage_id != record.storage_id
+        ):
             continue
-        copied = {row for data_id in record.division.children.values() for row in _values(machine, data_id)}
-        differing = {key for key, _ in copied ^ _values(machine, record.data_id)}
+        copied = {row for storage_id in record.division.children.values() for row in _values(machine, storage_id)}
+        differing = {key for key, _ in copied ^ _values(machine, record.storage_id)}
         if keys := sorted(key for key in differing if not was_flipped(machine, key)):
             raise Violation(COMPLETE_COPY, f"group {record.parent}: on {machine.name}, they differ in {keys[:3]}")
 
 
-def _values(machine: Machine, data_id: int) -> set[tuple[bytes, bytes]]:
-    start, end = table_range(VALUE, data_id)
+def _values(machine: Machine, storage_id: int) -> set[tuple[bytes, bytes]]:
+    start, end = table_range(VALUE, storage_id)
     return {(key.removeprefix(start), row) for key, row in machine.disk.engine.scan(start, end)}

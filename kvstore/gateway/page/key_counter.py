@@ -144,7 +144,7 @@ class KeyCounter:
         estimate = NO_KEYS
         is_even = not keyspace.settings.hash_tags
 
-        found = (node.replicas.data_id_of(partition.id) for partition in keyspace.partitions)
+        found = (node.replicas.storage_id_of(partition.id) for partition in keyspace.partitions)
         sampled = islice((data for data in found if data is not None), SAMPLED_PARTITIONS_MAX)
         for measured, data in enumerate(sampled, 1):
             # With hash tags the partitions may differ in size, so their rows are only counted.

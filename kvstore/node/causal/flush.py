@@ -15,15 +15,20 @@ from kvstore.storage.keys import value_prefix
 
 
 class CausalFlush:
-    """One flush in progress. `data_id` names the replica's rows.
+    """One flush in progress. `storage_id` names the replica's rows.
 
     `records` has b"" for a removed record, and `keys` are its sorted keys. `before` and `after` are the meta rows.
     """
 
     def __init__(
-        self, data_id: int, records: dict[bytes, bytes], keys: list[bytes], before: PartitionMeta, after: PartitionMeta
+        self,
+        storage_id: int,
+        records: dict[bytes, bytes],
+        keys: list[bytes],
+        before: PartitionMeta,
+        after: PartitionMeta,
     ) -> None:
-        self._data_id = data_id
+        self._storage_id = storage_id
         self.records = records
         self.keys = keys
         self._before = before
@@ -43,11 +48,11 @@ class CausalFlush:
         is_first = self._keys_done == 0
         keys = self.keys[self._keys_done : self._keys_done + rows_max]
         self._keys_done += len(keys)
-        prefix = value_prefix(self._data_id)
+        prefix = value_prefix(self._storage_id)
         _put_or_delete(batch, [prefix + key for key in keys], [self.records[key] for key in keys])
         if is_first and keys:
             interrupted = PartitionMeta(self._before.applied, self._before.stamp, redo_until=self.after.applied.index)
-            interrupted.put(batch, self._data_id)
+            interrupted.put(batch, self._storage_id)
         return len(keys)
 
     def release_written(self) -> None:
@@ -60,7 +65,7 @@ class CausalFlush:
         """Put the meta row. Everything else must be on disk, or in this batch."""
         assert not (self.has_rows or self.is_done), "a flush ends once, after all of its rows"
         self.is_done = True
-        self.after.put(batch, self._data_id)
+        self.after.put(batch, self._storage_id)
 
 
 def _put_or_delete(batch: DiskBatch, row_keys: list[bytes], records: list[bytes]) -> None:

@@ -66,20 +66,20 @@ class RecordObserver(Protocol):
 
 
 class CausalState:
-    """The records of one replica, over the rows that `data_id` names in the engine.
+    """The records of one replica, over the rows that `storage_id` names in the engine.
 
     Reads of a damaged row raise Corruption, with the key among its facts, until another record replaces it. Damaged
     results of operations raise it when one of them is read, until others are flushed into the same row.
     """
 
-    def __init__(self, engine: Engine, data_id: int) -> None:
+    def __init__(self, engine: Engine, storage_id: int) -> None:
         self._engine = engine
-        self.data = data_id
-        self._meta = load_meta(engine, data_id)
+        self.data = storage_id
+        self._meta = load_meta(engine, storage_id)
         self.applied = self._meta.applied
         """The last log entry whose changes are here."""
 
-        self._client_table = ClientTable(engine, data_id, alone=True)
+        self._client_table = ClientTable(engine, storage_id, alone=True)
         self.operations = RecentOperations(self._client_table, self._meta.stamp)
         # The protocols see records and operations as one table.
         self.remember = self.operations.remember
@@ -90,7 +90,7 @@ class CausalState:
         self.is_new = self.operations.is_new
         self.outcome = self.operations.outcome
 
-        self._prefix = value_prefix(data_id)
+        self._prefix = value_prefix(storage_id)
         self.tree: RecordObserver | None = None
         """Gets every change; also those of the replayed log, if it is set before that."""
 

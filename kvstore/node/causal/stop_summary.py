@@ -19,10 +19,10 @@ from kvstore.storage.keys import stop_summary_key
 
 
 class StopSummary(msgspec.Struct, array_like=True, frozen=True):
-    """The summary of the state `data_id` after the entry `log_end`, written by the start `boot`."""
+    """The summary of the state `storage_id` after the entry `log_end`, written by the start `boot`."""
 
     boot: int
-    data_id: int
+    storage_id: int
     log_end: Index
     tombstones_from: Millis | None
     """No record can be collected before this time. None: that is unknown."""
@@ -30,7 +30,7 @@ class StopSummary(msgspec.Struct, array_like=True, frozen=True):
 
     def describes(self, state: CausalState) -> bool:
         """Return whether the rows of a state that was just opened lead to the summarized records, by its log."""
-        return self.data_id == state.data and state.newest_in_rows <= self.log_end
+        return self.storage_id == state.data and state.newest_in_rows <= self.log_end
 
 
 def put_summary(batch: DiskBatch, engine: Engine, partition_id: PartitionId, summary: StopSummary) -> None:

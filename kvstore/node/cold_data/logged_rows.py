@@ -81,13 +81,13 @@ def rows_of_causal_log(
 def rows_of_raft_log(group: PartitionGroup, place: Place, position: Context) -> Iterator[Span]:
     """Yield what one answer after a position reads from a partition's archive, and from entries that left memory."""
     partition = place.partition.id
-    data_id = group.data_of(partition)
+    storage_id = group.data_of(partition)
     after = position.get(LOG, 0)
     offset = group.offset_of(partition)
     evicted = group.raft.log.evicted
-    if after - offset >= evicted or data_id is None or group.state is None:
+    if after - offset >= evicted or storage_id is None or group.state is None:
         return
-    look_ups = _LookUps(group.id, partition, data_id, group.state.stamp - WINDOW_STAMPS)
+    look_ups = _LookUps(group.id, partition, storage_id, group.state.stamp - WINDOW_STAMPS)
     rows_max = EXAMINED_MAX + position.get(COMMANDS_OF_NEXT, 0)
     start = group.log_start_of(partition)
     if after < start + offset:
@@ -100,11 +100,11 @@ def rows_of_raft_log(group: PartitionGroup, place: Place, position: Context) -> 
 
 def expired_rows(group: PartitionGroup, partition: PartitionId, position: Context) -> Iterator[Span]:
     """Yield the rows of the next values that have expired, or do so while a poll waits (`feeds/expiry_feed.py`)."""
-    if (data_id := group.data_of(partition)) is None or group.state is None:
+    if (storage_id := group.data_of(partition)) is None or group.state is None:
         return
     now = group.state.log_time
-    expired = expiry_key(data_id, *ExpiryMark.of(position, now)), expiry_key(data_id, now + EXPIRY_WAIT_MS_MAX)
-    yield expiry_span(data_id, *expired, EXAMINED_MAX // EXPIRY_COST, PAGE_BYTES_MAX)
+    expired = expiry_key(storage_id, *ExpiryMark.of(position, now)), expiry_key(storage_id, now + EXPIRY_WAIT_MS_MAX)
+    yield expiry_span(storage_id, *expired, EXAMINED_MAX // EXPIRY_COST, PAGE_BYTES_MAX)
 
 
 def _entries(replica_set_id: ReplicaSetId, after: int, upto: int) -> tuple[bytes, bytes]:
@@ -121,7 +121,7 @@ class _LookUps(NamedTuple):
 
     replica_set_id: ReplicaSetId
     partition: PartitionId
-    data_id: int
+    storage_id: int
     remembered_from: int
     """From this stamp on, the client table has the results of puts, so they need no rows."""
 
@@ -136,7 +136,7 @@ class _LookUps(NamedTuple):
             yield from self._of_subentries(subentries)
 
     def _of_subentries(self, subentries: list[Subentry]) -> Iterator[Span]:
-        versions = OldVersions(self.data_id, 0, NEWER_VERSIONS_MAX)
+        versions = OldVersions(self.storage_id, 0, NEWER_VERSIONS_MAX)
         for subentry in subentries:
             for batch in map(decode_logged, subentry.batches):
                 is_put = isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write

@@ -11,13 +11,13 @@ from kvstore.storage.prefetch import Span
 class OldVersions(NamedTuple):
     """The versions back to the one that was current at the stamp `as_of`, but at most `depth` before the newest."""
 
-    data_id: int
+    storage_id: int
     as_of: int
     depth: int
 
     def of_key(self, key: bytes) -> Span:
         """Return the current row of a key, which refers to the others."""
-        return Span.of_row(value_prefix(self.data_id) + key, self.before_current)
+        return Span.of_row(value_prefix(self.storage_id) + key, self.before_current)
 
     def before_current(self, _row_key: bytes, record: bytes) -> Iterator[Span]:
         stamp = read_current(record)[STAMP]
@@ -26,7 +26,7 @@ class OldVersions(NamedTuple):
 
     def replaced_by(self, stamp: int) -> Span:
         """Return the row that the write with this stamp has superseded, which refers to the older ones."""
-        return Span.of_row(history_key(self.data_id, stamp), self._replace(depth=self.depth - 1)._before_superseded)
+        return Span.of_row(history_key(self.storage_id, stamp), self._replace(depth=self.depth - 1)._before_superseded)
 
     def _before_superseded(self, row_key: bytes, row: bytes) -> Iterator[Span]:
         if (record := unpack_superseded(row).record) != DROPPED:

@@ -172,7 +172,7 @@ class HintStores:
             out.send(partition, sender, NotStored(message.id, f"{self._me} is leaving the cluster, and takes no hints"))
             return
 
-        replica_metadata = ReplicaMetadata(data_id=0, log_start=LOG_START, voter_status=VoterStatus.HINTS_ONLY)
+        replica_metadata = ReplicaMetadata(storage_id=0, log_start=LOG_START, voter_status=VoterStatus.HINTS_ONLY)
         put_metadata(out.batch, partition, replica_metadata)
         self._open(partition, replica_metadata, place, ring, is_new=True)
 

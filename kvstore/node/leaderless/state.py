@@ -29,10 +29,10 @@ _ROUNDS = Struct(">QQ")
 class LeaderlessState(CausalState):
     """The records of one leaderless replica. `lww` (last writer wins): a key keeps only its newest value."""
 
-    def __init__(self, engine: Engine, data_id: int, *, lww: bool) -> None:
-        super().__init__(engine, data_id)
+    def __init__(self, engine: Engine, storage_id: int, *, lww: bool) -> None:
+        super().__init__(engine, storage_id)
         self._lww = lww
-        self.gc_rounds = _load_rounds(engine, data_id)
+        self.gc_rounds = _load_rounds(engine, storage_id)
         """(voted, completed)."""
         self._rounds_flushing = self.gc_rounds
 
@@ -101,15 +101,15 @@ class LeaderlessState(CausalState):
         return rows
 
 
-def _put_rounds(batch: DiskBatch, data_id: int, rounds: tuple[int, int]) -> None:
+def _put_rounds(batch: DiskBatch, storage_id: int, rounds: tuple[int, int]) -> None:
     """Write the rounds. Before the first one there is no row."""
     if rounds != _NO_ROUNDS:
-        batch.put(rounds_key(data_id), with_checksum(_ROUNDS.pack(*rounds)))
+        batch.put(rounds_key(storage_id), with_checksum(_ROUNDS.pack(*rounds)))
 
 
-def _load_rounds(reader: Reader, data_id: int) -> tuple[int, int]:
+def _load_rounds(reader: Reader, storage_id: int) -> tuple[int, int]:
     """Return the rounds. Raises Corruption."""
-    record = reader.get(rounds_key(data_id))
+    record = reader.get(rounds_key(storage_id))
     if record is None:
         return _NO_ROUNDS
     voted, collected = _ROUNDS.unpack(verified_body(record, "rounds"))

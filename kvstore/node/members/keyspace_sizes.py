@@ -118,10 +118,10 @@ class KeyspaceSizes:
         sizes = {}
         rows = 0
         for partition in keyspace.partitions:
-            if self._me not in partition.replicas or (data_id := self._replicas.data_id_of(partition.id)) is None:
+            if self._me not in partition.replicas or (storage_id := self._replicas.storage_id_of(partition.id)) is None:
                 continue
             sizes[partition.id] = 0
-            for more_rows, more_bytes in self._read(data_id):
+            for more_rows, more_bytes in self._read(storage_id):
                 rows += more_rows
                 sizes[partition.id] += more_bytes
                 yield SCAN_ROWS + more_rows, more_bytes
@@ -132,9 +132,9 @@ class KeyspaceSizes:
     def _is_here(self, keyspace: Keyspace) -> bool:
         return any(self._me in row for row in keyspace.rows())
 
-    def _read(self, data_id: int) -> Iterator[tuple[int, int]]:
+    def _read(self, storage_id: int) -> Iterator[tuple[int, int]]:
         for table in (VALUE, HISTORY):
-            yield from measure_rows(self._engine, table, data_id)
+            yield from measure_rows(self._engine, table, storage_id)
 
 
 def _plan_identity(metadata: Metadata) -> object:

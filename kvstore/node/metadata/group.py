@@ -177,7 +177,7 @@ class MetadataGroup(RaftGroup):
         self.step_replica(out, ReadRequested(handle))
 
     def _open_state(self) -> None:
-        self._state = MetadataState(self._engine, self.replica_metadata.data_id)
+        self._state = MetadataState(self._engine, self.replica_metadata.storage_id)
         if self._state.now.epoch >= self._latest.epoch:
             self._latest = self._state.now
 

@@ -1,10 +1,10 @@
 """The state machine of the metadata group: applies committed entries to the metadata, and stores it in rows.
 
 `MetadataGroup` owns it. The whole metadata is in memory, and a *flush* writes it to disk with the log position that it
-reflects. The *data id* prefixes the rows of one copy of the state; a snapshot is installed under a new one.
+reflects. A snapshot is installed under a new storage id.
 
-    row m(data id)           := record(term, index, msgpack Metadata)
-    row v(data id, keyspace) := record(msgpack Keyspace)
+    row m(storage id)           := record(term, index, msgpack Metadata)
+    row v(storage id, keyspace) := record(msgpack Keyspace)
 
 At format level 1 the first row has everything. From level 2 on each keyspace has a row, and a flush writes only those
 that have changed. Partitions flush in several *slices*, one disk write each. Here a flush is one slice, so the rows on
@@ -60,15 +60,15 @@ def _with_nodes(keyspace: Keyspace, groups: Mapping[RaftGroupId, tuple[NodeId, .
 class MetadataState:
     """The state machine of group 0, with the same interface as a partition's. Raises Corruption or VersionSkew."""
 
-    def __init__(self, engine: Engine, data_id: int) -> None:
-        self.data_id = data_id
+    def __init__(self, engine: Engine, storage_id: int) -> None:
+        self.storage_id = storage_id
         self.now = Metadata()
         """The metadata as of `applied`."""
         self.applied = LOG_START
         self._in_rows = NO_KEYSPACES
         """The keyspaces that have rows."""
 
-        record = engine.get(meta_key(data_id))
+        record = engine.get(meta_key(storage_id))
         if record is not None:
             body = verified_body(record, "metadata")
             self.applied = LogPosition(*_POSITION.unpack_from(body))
@@ -78,7 +78,7 @@ class MetadataState:
         if self.now.level > format_levels.FIRST_LEVEL:
             groups = {group.id: group.replicas for group in self.now.groups}
             rows = (
-                verified_body(row, "metadata of a keyspace") for _, row in engine.scan(*table_range(VALUE, data_id))
+                verified_body(row, "metadata of a keyspace") for _, row in engine.scan(*table_range(VALUE, storage_id))
             )
             self._in_rows = KeyspaceTable(_with_nodes(_KEYSPACES.decode(row), groups) for row in rows)
             self.now = replace(self.now, keyspaces=self._in_rows)
@@ -142,13 +142,13 @@ class MetadataState:
         else:
             rows = self._put_keyspaces(batch)
             body = format_levels.mark(self.now.level, _ENCODER.encode(replace(self.now, keyspaces=NO_KEYSPACES)))
-        batch.put(meta_key(self.data_id), with_checksum(_POSITION.pack(*self.applied) + body))
+        batch.put(meta_key(self.storage_id), with_checksum(_POSITION.pack(*self.applied) + body))
         self._is_damaged = False
         return rows + 1
 
     def _put_keyspaces(self, batch: DiskBatch) -> int:
         if self._is_damaged:
-            batch.delete_range(*table_range(VALUE, self.data_id))
+            batch.delete_range(*table_range(VALUE, self.storage_id))
             self._in_rows = NO_KEYSPACES
         changes = self.now.keyspaces.changes_since(self._in_rows)
         self._in_rows = self.now.keyspaces
@@ -160,7 +160,7 @@ class MetadataState:
         return len(changes)
 
     def _key_of(self, keyspace: Keyspace) -> bytes:
-        return value_prefix(self.data_id) + keyspace.id.to_bytes(4, "big")
+        return value_prefix(self.storage_id) + keyspace.id.to_bytes(4, "big")
 
     def end_slice(self) -> bool:
         """Handle that the slice is on disk. Return whether the flush is complete, which it always is."""

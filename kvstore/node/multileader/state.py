@@ -25,8 +25,8 @@ RECORDS_PER_COUNT = 1_000
 class MultileaderState(CausalState):
     """The records of one leader; see `CausalState`."""
 
-    def __init__(self, engine: Engine, data_id: int, policy: Policy) -> None:
-        super().__init__(engine, data_id)
+    def __init__(self, engine: Engine, storage_id: int, policy: Policy) -> None:
+        super().__init__(engine, storage_id)
         self._policy = policy
         self._record_tree: StateTree
         self._tree_is_idle = True

@@ -63,7 +63,7 @@ class ClosedReplicas:
 
     def delete_rows(self, batch: DiskBatch, replica_set_id: ReplicaSetId, replica_metadata: ReplicaMetadata) -> None:
         """Delete the log and the votes of a replica now, and its state and any partial snapshot in the background."""
-        self._states.schedule_deletion(batch, replica_metadata.data_id)
+        self._states.schedule_deletion(batch, replica_metadata.storage_id)
         if replica_metadata.staging:
             self._states.schedule_deletion(batch, replica_metadata.staging)
 

@@ -109,7 +109,7 @@ class ReplicaLifecycle:
             self._replicas.hint_stores.unopened[PartitionId(replica_set_id)] = row
         self._kept.add(_take(found, VoterStatus.KEPT))
         for replica_set_id, row in _take(found, VoterStatus.EMPTIED).items():
-            self._sealed_rows.emptied[RaftGroupId(replica_set_id)] = row.data_id
+            self._sealed_rows.emptied[RaftGroupId(replica_set_id)] = row.storage_id
 
         self._recovery_floor = load_floor(self._engine)
         self._discard_broken_snapshots(batch, found)

@@ -1,7 +1,7 @@
 """The format of the parts in which a leader sends a snapshot of its state to a follower.
 
-The *name* of a row is its key without the data id, which differs between nodes. A fixed snapshot, which is read at one
-point in time, has plain rows:
+The *name* of a row is its key without the storage id, which differs between nodes. A fixed snapshot, which is read at
+one point in time, has plain rows:
 
     part := msgpack [[name, value] ...]
 

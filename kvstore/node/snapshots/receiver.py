@@ -1,7 +1,7 @@
 """Stores the snapshot that a follower receives, and installs it in place of the follower's state.
 
 A Raft group calls `store` for each chunk, and `install` after the last. Until then the rows are *staged*: they are
-stored under a new data id, `ReplicaMetadata.staging`, beside the present state. So installing is one small atomic
+stored under a new storage id, `ReplicaMetadata.staging`, beside the present state. So installing is one small atomic
 write, which switches the ids. The *mark* of a snapshot is the last log entry that it includes.
 
 A chunk has one of three kinds of content:
@@ -45,7 +45,7 @@ class SnapshotReceiver:
     def store(self, batch: DiskBatch, metadata: ReplicaMetadata, chunk: SnapshotChunk) -> ReplicaMetadata:
         """Store a chunk. The first one of a snapshot replaces what was received before."""
         if not chunk.cursor or not metadata.staging:
-            metadata = self.discard(batch, metadata).with_staging(self._states.new_data_id(), chunk.mark)
+            metadata = self.discard(batch, metadata).with_staging(self._states.new_storage_id(), chunk.mark)
             put_metadata(batch, self._group, metadata)
 
         if chunk.cursor.startswith(HISTORY_CURSOR):
@@ -68,10 +68,10 @@ class SnapshotReceiver:
         for action, partition, items in decode_sections(part):
             match action:
                 case Action.PUT:
-                    put_rows(batch, states.staged_data_id(staging, partition), items)
+                    put_rows(batch, states.staged_storage_id(staging, partition), items)
                 case Action.DELETE:
                     for start, end in items:
-                        batch.delete_range(*row_range(states.staged_data_id(staging, partition), start, end))
+                        batch.delete_range(*row_range(states.staged_storage_id(staging, partition), start, end))
                 case Action.BEGIN:
                     _, row = items[-1]
                     states.stage_partition(batch, staging, partition, decode_partition(partition, row))
@@ -88,8 +88,8 @@ class SnapshotReceiver:
 
     def install(self, batch: DiskBatch, metadata: ReplicaMetadata, mark: LogPosition) -> ReplicaMetadata:
         """Replace the state and the log with the complete snapshot."""
-        if metadata.data_id != NO_DATA:
-            self._states.schedule_deletion(batch, metadata.data_id)
+        if metadata.storage_id != NO_DATA:
+            self._states.schedule_deletion(batch, metadata.storage_id)
         entry_log.compact(batch, self._group, mark.index)
         partition = level1_partition(self._group)
         if self._own_archive is not None and self._history.has(partition):
@@ -102,7 +102,7 @@ class SnapshotReceiver:
 
 
 class SharedSnapshotReceiver(SnapshotReceiver):
-    """Also stores the states of the partitions that the group carries, each under a data id of its own."""
+    """Also stores the states of the partitions that the group carries, each under a storage id of its own."""
 
     def __init__(
         self, group: RaftGroupId, snapshots: SnapshotStore, rows: dict[PartitionId, PartitionRow], archive: FeedArchive
@@ -120,7 +120,7 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         self._rows.update(received)  # first, because they decide which group has an archive
         for partition, row in received.items():
             put_partition(batch, partition, row)
-            if row.data_id != NO_DATA:
+            if row.storage_id != NO_DATA:
                 start = max(mark.index, row.adopted_at - 1) + row.offset
                 self._history.begin_archive(batch, self._archive, partition, start)
         return super().install(batch, metadata, mark)

@@ -24,7 +24,7 @@ from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
 from kvstore.core.log_entries import LOG_START
 from kvstore.node.snapshots.parts import OWN_ROWS, Action, Item, Part, encode_items
 from kvstore.node.snapshots.throttle import PartSize
-from kvstore.node.storage.state_rows import DATA_ID_BYTES, check_row, checked_rows, load_applied, row_key, row_range
+from kvstore.node.storage.state_rows import STORAGE_ID_BYTES, check_row, checked_rows, load_applied, row_key, row_range
 from kvstore.storage.engine import Engine, Operation, Snapshot
 from kvstore.storage.keys import STATE_TABLES
 from kvstore.storage.prefetch import Span
@@ -48,15 +48,15 @@ ITEM_BYTES: Final = 5
 _TABLES: Final = sorted(STATE_TABLES)
 _COMPLETE: Final = b"\xff"
 """The value of `uncopied` when all rows were sent."""
-_NAME_AT: Final = 1 + DATA_ID_BYTES
+_NAME_AT: Final = 1 + STORAGE_ID_BYTES
 
 
 @dataclass(slots=True)
 class _State:
-    """The rows of one data id. The name of a row is its key without that id."""
+    """The rows of one storage id. The name of a row is its key without that id."""
 
     partition: PartitionId
-    data_id: int
+    storage_id: int
     row: PartitionRow | None = None
     """The settings and position of the partition in its group; None for the group's own rows."""
     uncopied: bytes = b""
@@ -73,7 +73,7 @@ class RollingSnapshot:
         engine: Engine,
         unfinished_writes: Callable[[], Iterable[list[Operation]]],
         group: RaftGroupId,
-        data_id: int,
+        storage_id: int,
         *,
         prefix: bytes,
         with_partitions: bool,
@@ -90,9 +90,9 @@ class RollingSnapshot:
         self._new_bytes_max = part_bytes
         self._size = PartSize(CHANGES_SPEED * part_bytes, 0)
 
-        self._own = _State(OWN_ROWS, data_id)
+        self._own = _State(OWN_ROWS, storage_id)
         self._states = {OWN_ROWS: self._own}
-        self._by_data_id: dict[bytes, _State] = {}
+        self._by_storage_id: dict[bytes, _State] = {}
         self._removed: deque[PartitionId] = deque()
         """Partitions that the receiver has yet to remove."""
         self._changed: dict[PartitionId, _State] = {}
@@ -163,7 +163,7 @@ class RollingSnapshot:
     def is_next_part_loaded(self) -> bool:
         """Return whether the next rows to copy are in memory. Due rows are, because they were just written."""
         spans = (
-            Span(*row_range(state.data_id, max(table, state.uncopied), b""), ITEMS_PER_PART, self._new_bytes_max)
+            Span(*row_range(state.storage_id, max(table, state.uncopied), b""), ITEMS_PER_PART, self._new_bytes_max)
             for state in islice(self._incomplete, LOADED_PARTITIONS)
             for table in _TABLES
             if table >= state.uncopied[:1]
@@ -173,7 +173,7 @@ class RollingSnapshot:
     def on_written(self, operations: list[Operation]) -> None:
         """Record writes that later snapshots of the engine may have."""
         for key, value, end in operations:
-            if key[1:_NAME_AT] in self._by_data_id and key[:1] in STATE_TABLES:
+            if key[1:_NAME_AT] in self._by_storage_id and key[:1] in STATE_TABLES:
                 self._written[key, end] = None
                 self._written_bytes += len(key) + len(value or b"")
 
@@ -186,7 +186,7 @@ class RollingSnapshot:
     def _begin_round(self, now: Millis) -> None:
         self.close()
         self._snapshot = snapshot = self._engine.snapshot()
-        mark = load_applied(snapshot, self._own.data_id)
+        mark = load_applied(snapshot, self._own.storage_id)
         found = load_partitions(snapshot, self._group) if self._with_partitions else ()
         self._follow_partitions(
             {partition_id: row for partition_id, row in found if not 0 < row.dropped_at <= mark.index}
@@ -208,18 +208,18 @@ class RollingSnapshot:
                 self._changed.pop(partition_id, None)
                 self._removed.append(partition_id)
         self._states |= {
-            partition_id: _State(partition_id, row.data_id, row)
+            partition_id: _State(partition_id, row.storage_id, row)
             for partition_id, row in rows.items()
             if partition_id not in self._states
         }
         states = self._states.values()
-        self._by_data_id = {
-            each.data_id.to_bytes(DATA_ID_BYTES, "big"): each for each in states if each.data_id != NO_DATA
+        self._by_storage_id = {
+            each.storage_id.to_bytes(STORAGE_ID_BYTES, "big"): each for each in states if each.storage_id != NO_DATA
         }
         self._incomplete = deque(each for each in states if each.uncopied != _COMPLETE)
 
     def _make_due(self, key: bytes, end: bytes | None) -> None:
-        state = self._by_data_id.get(key[1:_NAME_AT])
+        state = self._by_storage_id.get(key[1:_NAME_AT])
         name = key[:1] + key[_NAME_AT:]
         if state is None or name >= state.uncopied:
             return  # the copy has yet to reach the row, or its partition is gone
@@ -266,7 +266,7 @@ class RollingSnapshot:
             yield from _changed_ranges(snapshot, state)
             while state.due_rows:
                 name = next(reversed(state.due_rows))
-                value = snapshot.get(row_key(state.data_id, name))
+                value = snapshot.get(row_key(state.storage_id, name))
                 state.due_rows.popitem()
                 if value is None:
                     yield Action.DELETE, partition, name, name + b"\0"
@@ -282,8 +282,8 @@ class RollingSnapshot:
                 state.uncopied = _TABLES[0]
                 if state.row is not None:
                     yield Action.BEGIN, state.partition, b"", encode_partition(state.row)
-            for table in _TABLES[_TABLES.index(state.uncopied[:1]) :] if state.data_id != NO_DATA else ():
-                for name, value in checked_rows(snapshot, state.data_id, max(table, state.uncopied), b""):
+            for table in _TABLES[_TABLES.index(state.uncopied[:1]) :] if state.storage_id != NO_DATA else ():
+                for name, value in checked_rows(snapshot, state.storage_id, max(table, state.uncopied), b""):
                     state.uncopied = name + b"\0"
                     yield Action.PUT, state.partition, name, value
             self._incomplete.popleft().uncopied = _COMPLETE
@@ -294,7 +294,7 @@ def _changed_ranges(snapshot: Snapshot, state: _State) -> Iterator[Item]:
     while state.due_ranges:
         start, end = state.due_ranges[0]
         yield Action.DELETE, state.partition, start, end
-        for name, value in checked_rows(snapshot, state.data_id, start, end):
+        for name, value in checked_rows(snapshot, state.storage_id, start, end):
             if name >= state.uncopied:
                 break
             state.due_ranges[0] = name + b"\0", end

@@ -31,7 +31,7 @@ from kvstore.storage.keys import STATE_TABLES
 class _FixedSnapshot(NamedTuple):
     mark: LogPosition
     snapshot: Snapshot
-    data_id: int
+    storage_id: int
 
 
 class SnapshotStore:
@@ -41,19 +41,19 @@ class SnapshotStore:
         self,
         engine: Engine,
         chunk_bytes: int,
-        next_data_id: int,
+        next_storage_id: int,
         unfinished_writes: Callable[[], Iterable[list[Operation]]] = tuple,
     ) -> None:
         self.engine = engine
         self.chunk_bytes = chunk_bytes
-        self.states = StateStore(engine, next_data_id)
+        self.states = StateStore(engine, next_storage_id)
         """Takes the snapshots that the node receives."""
         self._open: dict[tuple[RaftGroupId, NodeId], _FixedSnapshot] = {}
         self.rolling: dict[tuple[RaftGroupId, NodeId], RollingSnapshot] = {}
         self.unfinished_writes = unfinished_writes
         """Returns the batches that were not passed to `on_written` yet."""
 
-    def read(self, group: RaftGroupId, wanted: SnapshotChunkRequest, data_id: int) -> Part | None:
+    def read(self, group: RaftGroupId, wanted: SnapshotChunkRequest, storage_id: int) -> Part | None:
         """Return the part of a fixed snapshot after the cursor. If the requested snapshot is closed, a new one begins.
         Return None while the rows on disk are older than the follower needs.
 
@@ -69,12 +69,12 @@ class SnapshotStore:
                 self.close(group, wanted.peer)
                 raise
         self.close(group, wanted.peer)
-        return self._first_part(group, wanted, data_id)
+        return self._first_part(group, wanted, storage_id)
 
-    def _first_part(self, group: RaftGroupId, wanted: SnapshotChunkRequest, data_id: int) -> Part | None:
+    def _first_part(self, group: RaftGroupId, wanted: SnapshotChunkRequest, storage_id: int) -> Part | None:
         snapshot = self.engine.snapshot()
         try:
-            outgoing = _FixedSnapshot(load_applied(snapshot, data_id), snapshot, data_id)
+            outgoing = _FixedSnapshot(load_applied(snapshot, storage_id), snapshot, storage_id)
             part = self._part(outgoing, b"") if outgoing.mark.index >= max(1, wanted.mark_min) else None
         except Corruption:
             snapshot.close()
@@ -90,7 +90,7 @@ class SnapshotStore:
         size = 0
         is_done = True
         next_cursor = cursor
-        for row, value in _rows_of(outgoing.snapshot, outgoing.data_id, cursor):
+        for row, value in _rows_of(outgoing.snapshot, outgoing.storage_id, cursor):
             if size >= self.chunk_bytes:
                 is_done = False
                 break
@@ -121,11 +121,11 @@ class SnapshotStore:
                 self.close(opened, peer)
 
 
-def _rows_of(snapshot: Snapshot, data_id: int, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the rows of a state after a cursor, without the data id. Raises Corruption."""
+def _rows_of(snapshot: Snapshot, storage_id: int, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows of a state after a cursor, without the storage id. Raises Corruption."""
     tables: Sequence[bytes] = STATE_TABLES
     if cursor:
-        yield from checked_rows(snapshot, data_id, cursor + b"\0", b"")
+        yield from checked_rows(snapshot, storage_id, cursor + b"\0", b"")
         tables = tables[tables.index(cursor[:1]) + 1 :]
     for table in tables:
-        yield from checked_rows(snapshot, data_id, table, b"")
+        yield from checked_rows(snapshot, storage_id, table, b"")

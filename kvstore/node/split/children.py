@@ -22,16 +22,16 @@ def create_children(
     assert record.seal is not None, "the children lack rows"
 
     children = {}
-    for number, data_id in record.division.children.items():
+    for number, storage_id in record.division.children.items():
         partition_id = keyspace.partitions[number].id
         if record.seal.vector is None:  # leaderless
-            child = ReplicaMetadata(data_id, CHILD_START)
+            child = ReplicaMetadata(storage_id, CHILD_START)
         else:
             entry_log.append(batch, partition_id, [first_entry(record.seal.vector)], None)
             before_first_entry = LogPosition(CHILD_START.term, Index(CHILD_START.index - 1))
             missing_keys = tuple(key for key in record.seal.missing_keys if keyspace.partitions_of([key]) == [number])
             child = ReplicaMetadata(
-                data_id, before_first_entry, missing_keys=missing_keys, collected_stamp=parent.collected_stamp
+                storage_id, before_first_entry, missing_keys=missing_keys, collected_stamp=parent.collected_stamp
             )
 
         if is_older_disk:

@@ -22,7 +22,7 @@ from kvstore.storage.split_records import Division, SplitPosition, SplitRecord, 
 
 
 class SplitCopies:
-    """Owns the data ids of the children until they are replicas."""
+    """Owns the storage ids of the children until they are replicas."""
 
     def __init__(self, engine: Engine, states: StateStore, incarnation: int) -> None:
         """Raises Corruption."""
@@ -34,7 +34,7 @@ class SplitCopies:
     def begin(self, rows: DiskBatch, split: Split, parent: CausalReplica, number: int) -> None:
         """Begin the copy of the parent that has this number in its keyspace."""
         count = split.partitions // len(parent.keyspace.partitions)
-        children = {child: self._states.new_data_id() for child in range(number * count, (number + 1) * count)}
+        children = {child: self._states.new_storage_id() for child in range(number * count, (number + 1) * count)}
         division = Division(split.partitions, split.hash_tags, children)
         record = SplitRecord(parent.id, parent.state.data, self._incarnation, position_of(split), division)
         put_split_record(rows, record)
@@ -43,7 +43,7 @@ class SplitCopies:
     def mirror(self, rows: DiskBatch, flushed: DiskBatch) -> None:
         """Repeat the slice of a flush for the children. `rows` must be the commit that has the slice."""
         by_prefix = {
-            row_key(copy.record.data_id, table): copy
+            row_key(copy.record.storage_id, table): copy
             for copy in self.by_parent.values()
             if copy.record.division.children
             for table in COPIED_TABLES
@@ -72,8 +72,8 @@ class SplitCopies:
                 continue
             keyspace = _result_of(record.position, metadata)
             parent = load_metadata(self._engine, record.parent)
-            if keyspace is None or parent is None or parent.data_id != record.data_id:
-                continue  # a parent gets another data id when its disk is found to be an older copy
+            if keyspace is None or parent is None or parent.storage_id != record.storage_id:
+                continue  # a parent gets another storage id when its disk is found to be an older copy
             is_older_disk = record.incarnation != self._incarnation
             children |= create_children(batch, record, parent, keyspace, is_older_disk=is_older_disk)
             copy.store(batch, replace(record, division=record.division._replace(children={})))
@@ -85,8 +85,8 @@ class SplitCopies:
 
     def remove(self, rows: DiskBatch, parent: PartitionId) -> None:
         """Delete the record of a parent, and the children that have not become replicas."""
-        for data_id in self.by_parent.pop(parent).record.division.children.values():
-            self._states.schedule_deletion(rows, data_id)
+        for storage_id in self.by_parent.pop(parent).record.division.children.values():
+            self._states.schedule_deletion(rows, storage_id)
         rows.delete(split_key(parent))
 
 

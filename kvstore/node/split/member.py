@@ -120,7 +120,7 @@ class SplitMember:
             if replica is None:
                 if has_ended(record.position.split, state.on_disk):  # until then a restart opens the parent again
                     self._copies.remove(rows, partition_id)
-            elif has_ended(record.position.split, state.now) or replica.state.data != record.data_id:
+            elif has_ended(record.position.split, state.now) or replica.state.data != record.storage_id:
                 self._copies.remove(rows, partition_id)
                 self._apply_fence(replica)
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from kvstore.node.leader.rows.meta_rows import PartitionMeta
 from kvstore.node.storage.row_sizes import SCAN_ROWS, SLICE_BYTES, continue_pass, measure_rows
-from kvstore.node.storage.state_rows import DATA_ID_BYTES
+from kvstore.node.storage.state_rows import STORAGE_ID_BYTES
 from kvstore.placement.hashing import partition_of
 from kvstore.storage.engine import DiskBatch, Engine, Row
 from kvstore.storage.keys import OUTCOME, VALUE, table_range
@@ -26,8 +26,8 @@ from kvstore.storage.split_records import CHILD_START, SplitPosition, SplitRecor
 
 COPIED_TABLES: Final = (OUTCOME, VALUE)
 """In the order of their keys."""
-PREFIX_BYTES: Final = 1 + DATA_ID_BYTES
-"""A row's key begins with its table and its data id."""
+PREFIX_BYTES: Final = 1 + STORAGE_ID_BYTES
+"""A row's key begins with its table and its storage id."""
 
 
 class ParentCopy:
@@ -68,11 +68,11 @@ class ParentCopy:
         self.is_counted = continue_pass(self._counting)
 
     def _count(self) -> Iterator[tuple[int, int]]:
-        for rows, size_bytes in measure_rows(self._engine, VALUE, self.record.data_id):
+        for rows, size_bytes in measure_rows(self._engine, VALUE, self.record.storage_id):
             self._rows_counted += rows
             self.counted_bytes[VALUE] += size_bytes
             yield SCAN_ROWS + rows, size_bytes
-        for rows, size_bytes in measure_rows(self._engine, OUTCOME, self.record.data_id):
+        for rows, size_bytes in measure_rows(self._engine, OUTCOME, self.record.storage_id):
             self.counted_bytes[OUTCOME] += size_bytes * len(self.record.division.children)
             yield SCAN_ROWS + rows, size_bytes
 
@@ -82,11 +82,11 @@ class ParentCopy:
         table = key[:1]
         name = key[PREFIX_BYTES:]
         if table == VALUE:
-            data_ids = [division.children[partition_of(name, division.partitions, division.hash_tags)]]
+            storage_ids = [division.children[partition_of(name, division.partitions, division.hash_tags)]]
         else:
-            data_ids = list(division.children.values())
-        for data_id in data_ids:
-            child_key = table + data_id.to_bytes(DATA_ID_BYTES, "big") + name
+            storage_ids = list(division.children.values())
+        for storage_id in storage_ids:
+            child_key = table + storage_id.to_bytes(STORAGE_ID_BYTES, "big") + name
             if row is None:
                 batch.delete(child_key)
             else:
@@ -94,7 +94,7 @@ class ParentCopy:
 
     def is_loaded(self, rows_max: int) -> bool:
         """Return whether the rows of the next `backfill` are in memory."""
-        ranges = (table_range(table, self.record.data_id) for table in COPIED_TABLES)
+        ranges = (table_range(table, self.record.storage_id) for table in COPIED_TABLES)
         spans = (Span(max(start, self.record.cursor or b""), end, rows_max, SLICE_BYTES) for start, end in ranges)
         return self._engine.prefetcher.is_loaded(self, spans)
 
@@ -118,7 +118,7 @@ class ParentCopy:
         cursor = self.record.cursor
         assert cursor is not None, "the backfill is not complete"
         for table in COPIED_TABLES:
-            start, end = table_range(table, self.record.data_id)
+            start, end = table_range(table, self.record.storage_id)
             if table not in self._ends:
                 last_rows = self._engine.scan(start, end, reverse=True)
                 self._ends[table] = next((key + b"\0" for key, _ in last_rows), start)
@@ -133,8 +133,8 @@ class ParentCopy:
     def seal(self, batch: DiskBatch, seal: SplitSeal, stamp: int) -> None:
         """Complete the children of a parent that is flushed and applies nothing more. `stamp` is its largest."""
         assert self.is_backfilled, "the children lack rows"
-        for data_id in self.record.division.children.values():
-            PartitionMeta(CHILD_START, stamp).put(batch, data_id)
+        for storage_id in self.record.division.children.values():
+            PartitionMeta(CHILD_START, stamp).put(batch, storage_id)
         self.store(batch, replace(self.record, seal=seal))
 
     def store(self, batch: DiskBatch, record: SplitRecord) -> None:

@@ -39,7 +39,7 @@ def set_aside_kept(
 ) -> None:
     """Do the same for the kept rows of a multileader parent, unless a child has inherited all of its writes."""
     try:
-        state = MultileaderState(engine, kept.data_id, policy_of(successor.settings.conflicts))
+        state = MultileaderState(engine, kept.storage_id, policy_of(successor.settings.conflicts))
         vector = open_log(engine, PartitionId(kept_number(parent)), Index(kept.log_start.index), state).step.vector
     except Corruption:
         out.lost_suffixes += (LostSuffix(parent, kept.log_start, {successor.first_partition: ()}, "none"),)

@@ -5,7 +5,7 @@ Writing and deleting rows:
     flush_scheduler.py  decides when applied values are written; `pacer.py` pauses between its slices
     amortized.py        sorts and frees memory in small steps
     client_table.py     stores the results of writes for retries; `answers.py` has those in memory
-    state_store.py      allocates data ids, and deletes unused states
+    state_store.py      allocates storage ids, and deletes unused states
     state_rows.py       names and verifies the rows of a state
 
 Space and health:

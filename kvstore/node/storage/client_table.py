@@ -20,9 +20,9 @@ A sequence above the largest is new; this is the usual case, and costs one compa
 
 On disk there are two tables, `o` (`OUTCOME`) and `q` (`OUTCOME_RUNS`):
 
-    o data_id client (sequence // 256 * 256) ->  checksum, then for each run or single answer:
+    o storage_id client (sequence // 256 * 256) ->  checksum, then for each run or single answer:
                                                  offset u8, how many more u8, status u8, stamp u64, decided u64
-    q data_id client (last sequence)         ->  checksum, then for each run: sequence u64, count u32, stamp u64
+    q storage_id client (last sequence)         ->  checksum, then for each run: sequence u64, count u32, stamp u64
 
 `sequence`, `stamp` and `decided` are those of the run's last operation. Runs are in the order in which they were
 decided, so that a row ends with its latest stamp. If an operation is in more than one, the last counts, and `o` counts
@@ -105,9 +105,9 @@ class ClientTable:
     `alone`: no other replica can repair a damaged row. `has_run_table`: the format level allows table `q`.
     """
 
-    def __init__(self, engine: Engine, data_id: int, *, alone: bool = False, has_run_table: bool = False) -> None:
+    def __init__(self, engine: Engine, storage_id: int, *, alone: bool = False, has_run_table: bool = False) -> None:
         self._engine = engine
-        self._data_id = data_id
+        self._storage_id = storage_id
         self._is_single_replica = alone
         self._has_run_table = has_run_table
         self._tables = (OUTCOME, OUTCOME_RUNS) if has_run_table else (OUTCOME,)
@@ -273,7 +273,7 @@ class ClientTable:
         count, first stamp), and the next `start` (b"": the end). About `limit` operations are examined.
         """
         runs: list[tuple[int, int, int, int]] = []
-        first_key, end = table_range(OUTCOME, self._data_id)
+        first_key, end = table_range(OUTCOME, self._storage_id)
 
         for key, record in self._engine.scan(first_key + start, end):
             if limit <= 0:
@@ -289,13 +289,13 @@ class ClientTable:
         return runs, b""
 
     def _range_of(self, table: bytes, client: int, start: int = 0) -> tuple[bytes, bytes]:
-        first_key = outcome_key(self._data_id, client, start, table)
-        last_key = outcome_key(self._data_id, client, SEQUENCE_MAX, table)
+        first_key = outcome_key(self._storage_id, client, start, table)
+        last_key = outcome_key(self._storage_id, client, SEQUENCE_MAX, table)
         return first_key, last_key + b"\0"
 
     def _row(self, client: int, start: int) -> RowAnswers:
         """Return the answers in both tables to the `ROW_SEQUENCES` operations from the sequence `start` on."""
-        key = outcome_key(self._data_id, client, start)
+        key = outcome_key(self._storage_id, client, start)
         if key in self._rows_read:
             return self._rows_read[key]
 
@@ -405,7 +405,7 @@ class ClientTable:
         if start + len(taken) < len(runs):
             self._run_queue.append((client, start + len(taken)))
         last_sequence, _, _ = taken[-1]
-        key = outcome_key(self._data_id, client, last_sequence, OUTCOME_RUNS)
+        key = outcome_key(self._storage_id, client, last_sequence, OUTCOME_RUNS)
         batch.put(key, with_checksum(b"".join(starmap(_RUN.pack, taken))))
         self._rows_put += 1
         return len(taken)
@@ -416,7 +416,7 @@ class ClientTable:
         for first, more, status, stamp, decided in parts:
             offset = first % ROW_SEQUENCES
             rows[first - offset] = rows.get(first - offset, b"") + _PART.pack(offset, more, status, stamp, decided)
-        prefix = outcome_key(self._data_id, client, 0)[_KEY_WITHOUT_SEQUENCE]
+        prefix = outcome_key(self._storage_id, client, 0)[_KEY_WITHOUT_SEQUENCE]
         keys = [prefix + start.to_bytes(8, "big") for start in rows]
         bodies = list(rows.values())
         for nth, stored in enumerate(self._engine.get_many(keys)):
@@ -460,11 +460,11 @@ class ClientTable:
         """Return where the first round begins. A round can take days, and a node may always restart before its end."""
         client = key_hash(stamp.to_bytes(8))
         table = self._tables[client % len(self._tables)]
-        return outcome_key(self._data_id, client, 0, table)
+        return outcome_key(self._storage_id, client, 0, table)
 
     def _sweep_tables(self, batch: DiskBatch, start: bytes, stamp: int, rows_max: int) -> bool:
         """Return whether the end of the last table was reached."""
-        ranges = (table_range(table, self._data_id) for table in self._tables)
+        ranges = (table_range(table, self._storage_id) for table in self._tables)
         return all(
             self._sweep_rows(batch, max(first, start), end, stamp, rows_max) for first, end in ranges if start < end
         )

@@ -38,7 +38,7 @@ from kvstore.storage.replica_metadata import (
     kept_number,
     load_all_metadata,
     load_metadata,
-    next_data_id,
+    next_storage_id,
     put_metadata,
 )
 
@@ -64,7 +64,7 @@ def check_rows_owner(engine: Engine, identity: Identity, folder: str) -> None:
     if listed is None or metadata_replica is None:
         return  # without a list, heartbeats have the timeline of the rows, and the peers refuse them
     try:
-        timeline = MetadataState(engine, metadata_replica.data_id).now.timeline
+        timeline = MetadataState(engine, metadata_replica.storage_id).now.timeline
     except Corruption:  # the node will get the metadata from a peer
         return
     if timeline and not has_same_origin(timeline, listed.timeline):
@@ -82,12 +82,12 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
     all_metadata = dict(load_all_metadata(engine))
     metadata_replica = all_metadata.get(METADATA_GROUP)
     try:
-        ring = MetadataState(engine, metadata_replica.data_id).now.ring() if metadata_replica is not None else None
+        ring = MetadataState(engine, metadata_replica.storage_id).now.ring() if metadata_replica is not None else None
     except Corruption:  # the node will get the metadata from a peer
         ring = None
 
     batch = DiskBatch(urgent=True)
-    data_id = next_data_id(engine)
+    storage_id = next_storage_id(engine)
     for replica_set_id, replica_metadata in all_metadata.items():
         if replica_metadata.voter_status in (VoterStatus.HINTS_ONLY, VoterStatus.KEPT, VoterStatus.EMPTIED):
             continue  # these rows describe no running replica
@@ -95,19 +95,19 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
             put_metadata(batch, replica_set_id, replica_metadata.as_behind())
             continue
 
-        # The replica begins empty, under a new data id. Its old records are put aside.
+        # The replica begins empty, under a new storage id. Its old records are put aside.
         # a second older copy: records since the first one are of no use
         if kept_number(replica_set_id) in all_metadata:
-            batch.put(deletion_key(replica_metadata.data_id), b"")
+            batch.put(deletion_key(replica_metadata.storage_id), b"")
             entry_log.reset(batch, replica_set_id)
         else:
             _move_log(engine, batch, replica_set_id, kept_number(replica_set_id), replica_metadata.log_start.index)
             kept = replica_metadata.with_voter_status(VoterStatus.KEPT).with_retained_log(())
             put_metadata(batch, kept_number(replica_set_id), kept)
         put_metadata(
-            batch, replica_set_id, ReplicaMetadata(data_id, LOG_START, joined=replica_metadata.joined).as_behind()
+            batch, replica_set_id, ReplicaMetadata(storage_id, LOG_START, joined=replica_metadata.joined).as_behind()
         )
-        data_id += 1
+        storage_id += 1
 
     # The disk gets its new owner in the same commit, so that a crash leaves it either unchanged or prepared.
     claim(engine, batch, incarnation)
@@ -148,7 +148,7 @@ def accept(engine: Engine) -> list[ReplicaSetId]:
         kept = all_metadata.get(kept_number(replica_set_id))
         if kept is not None:
             # The records that were put aside replace what the replica has got since.
-            batch.put(deletion_key(all_metadata[replica_set_id].data_id), b"")
+            batch.put(deletion_key(all_metadata[replica_set_id].storage_id), b"")
             entry_log.reset(batch, replica_set_id)
             _move_log(engine, batch, kept_number(replica_set_id), replica_set_id, kept.log_start.index)
             delete_metadata(batch, kept_number(replica_set_id))

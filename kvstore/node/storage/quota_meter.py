@@ -276,10 +276,10 @@ class QuotaMeter:
         replicas = {}
         prefixes = {}
         for partition_id in (partition.id for partition in size.keyspace.partitions):
-            if (data_id := self._replicas.data_id_of(partition_id)) is not None:
-                scan = TableScan(self._engine, VALUE, data_id)
+            if (storage_id := self._replicas.storage_id_of(partition_id)) is not None:
+                scan = TableScan(self._engine, VALUE, storage_id)
                 replicas[partition_id] = ReplicaSize(scan, mode, self._now.wall, size.replicas.get(partition_id))
-                prefixes[value_prefix(data_id)] = partition_id
+                prefixes[value_prefix(storage_id)] = partition_id
             yield 1, 0  # finding a partition costs as much as reading a row
 
         # From here on, flushes are counted for the new replicas.

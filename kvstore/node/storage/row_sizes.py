@@ -2,7 +2,6 @@
 
 The quota meter, the node's reports and the web page use it. A *pass* over all rows is an iterator, of which a heartbeat
 takes only a few *slices*. No reader of the engine is open between them, so the result is not that of one point in time.
-A *data id* is the number under which the rows of a partition are stored.
 """
 
 from collections.abc import Iterator
@@ -28,9 +27,9 @@ class TableScan:
     Slices are empty while it waits for the disk.
     """
 
-    def __init__(self, engine: Engine, table: bytes, data_id: int) -> None:
+    def __init__(self, engine: Engine, table: bytes, storage_id: int) -> None:
         self._engine = engine
-        self._start, self._end = table_range(table, data_id)
+        self._start, self._end = table_range(table, storage_id)
 
     def will_read(self, key: bytes) -> bool:
         return self._start <= key < self._end
@@ -60,9 +59,9 @@ class TableScan:
         return rows, size
 
 
-def measure_rows(engine: Engine, table: bytes, data_id: int) -> Iterator[tuple[int, int]]:
+def measure_rows(engine: Engine, table: bytes, storage_id: int) -> Iterator[tuple[int, int]]:
     """Yield the number and the bytes of the rows in each slice of a table."""
-    return ((len(rows), size) for rows, size in TableScan(engine, table, data_id))
+    return ((len(rows), size) for rows, size in TableScan(engine, table, storage_id))
 
 
 def continue_pass(slices: Iterator[tuple[int, int]]) -> bool:

@@ -6,8 +6,8 @@ leaderless replica requests the key from others, one in leader mode gets a snaps
 from memory. Rows that change during the pass are read as they are when it gets there. Rows that are only in memory or
 in the log are not read.
 
-The node calls `step` at `wake_at`, and `request_pass` when an operator asks for a scrub. A *data id* is the number
-under which the rows of a partition are stored; it changes when a snapshot replaces them.
+The node calls `step` at `wake_at`, and `request_pass` when an operator asks for a scrub. The storage id of a partition
+changes when a snapshot replaces its rows.
 """
 
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import AdminResult, Scrubbed
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.state_rows import DATA_ID_BYTES, check_row
+from kvstore.node.storage.state_rows import STORAGE_ID_BYTES, check_row
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import STATE_TABLES, table_range
 from kvstore.storage.prefetch import Span
@@ -68,7 +68,7 @@ class _Position(NamedTuple):
     """The next row to read: of a partition or the metadata, in a table of its state, from this row key on."""
 
     partition: PartitionId
-    data_id: int
+    storage_id: int
     table: int
     """An index into `STATE_TABLES`."""
     start: bytes
@@ -127,7 +127,7 @@ class Scrubber:
         while rows_left > 0 and scrub.bytes - bytes_before < SLICE_BYTES and not scrub.is_complete:
             if scrub.position is None:
                 self._next_partition(replicas, scrub)
-            elif replicas.data_id_of(scrub.position.partition) != scrub.position.data_id:
+            elif replicas.storage_id_of(scrub.position.partition) != scrub.position.storage_id:
                 scrub.position = None  # dropped, or its state was replaced, or is being replaced
             else:
                 rows_left -= self._read(out, replicas, scrub, scrub.position, rows_left)
@@ -136,7 +136,7 @@ class Scrubber:
 
     def _read(self, out: StepOutput, replicas: Replicas, scrub: _ScrubPass, position: _Position, rows_max: int) -> int:
         """Read the next rows of a table. Return their number, or `rows_max` to end a slice that waits for them."""
-        _, end = table_range(STATE_TABLES[position.table], position.data_id)
+        _, end = table_range(STATE_TABLES[position.table], position.storage_id)
         if not self._engine.prefetcher.is_loaded(self, [Span(position.start, end, SLICE_ROWS, SLICE_BYTES)]):
             return rows_max
 
@@ -168,14 +168,14 @@ class Scrubber:
     def _next_partition(replicas: Replicas, scrub: _ScrubPass) -> None:
         partition = next(scrub.partitions_left, None)
         scrub.is_complete = partition is None
-        if partition is not None and (data_id := replicas.data_id_of(partition)) is not None:
-            scrub.position = _Position(partition, data_id, 0, table_range(STATE_TABLES[0], data_id)[0])
+        if partition is not None and (storage_id := replicas.storage_id_of(partition)) is not None:
+            scrub.position = _Position(partition, storage_id, 0, table_range(STATE_TABLES[0], storage_id)[0])
 
     @staticmethod
     def _next_table(position: _Position) -> _Position | None:
         if position.table + 1 == len(STATE_TABLES):
             return None
-        start, _ = table_range(STATE_TABLES[position.table + 1], position.data_id)
+        start, _ = table_range(STATE_TABLES[position.table + 1], position.storage_id)
         return position._replace(table=position.table + 1, start=start)
 
     def _end(self, out: StepOutput, scrub: _ScrubPass) -> None:
@@ -199,4 +199,4 @@ def _repair_row(out: StepOutput, replicas: Replicas, partition: PartitionId, key
         return True
     damaged = replicas.partition(partition)
     assert damaged is not None, "only partitions are scrubbed"
-    return damaged.on_damaged_row(out, key[:1], key[1 + DATA_ID_BYTES :], error)
+    return damaged.on_damaged_row(out, key[:1], key[1 + STORAGE_ID_BYTES :], error)

@@ -1,10 +1,11 @@
 """Names, reads and verifies the stored rows of a state, for snapshots, the scrubber and `kvstore node verify`.
 
-A *state* is what a replica has built by applying its log. Its rows are in several tables, under a *data id*:
+A *state* is what a replica has built by applying its log. Its rows are in several tables, under a *storage id*:
 
-    key := table letter, data id (4 bytes), rest
+    key := table letter, storage id (4 bytes), rest
 
-Each node chooses its own data ids. So rows are sent to other nodes with their *name*, which is the key without the id.
+Each node chooses its own storage ids. So rows are sent to other nodes with their *name*, which is the key without the
+id.
 """
 
 from collections.abc import Iterable, Iterator
@@ -28,7 +29,7 @@ from kvstore.storage.keys import (
     table_range,
 )
 
-DATA_ID_BYTES = 4
+STORAGE_ID_BYTES = 4
 _APPLIED = Struct(">QQ")
 _ROW_DESCRIPTIONS = {
     META: "state meta",
@@ -40,25 +41,25 @@ _ROW_DESCRIPTIONS = {
 }
 
 
-def row_key(data_id: int, name: bytes) -> bytes:
-    """Return the key of a row that is named without its data id."""
-    return name[:1] + data_id.to_bytes(DATA_ID_BYTES, "big") + name[1:]
+def row_key(storage_id: int, name: bytes) -> bytes:
+    """Return the key of a row that is named without its storage id."""
+    return name[:1] + storage_id.to_bytes(STORAGE_ID_BYTES, "big") + name[1:]
 
 
-def row_range(data_id: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+def row_range(storage_id: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
     """Return the keys for two names in one table. An empty `end` is that of the table."""
     if end:
-        return row_key(data_id, start), row_key(data_id, end)
-    _, table_end = table_range(start[:1], data_id)
-    return row_key(data_id, start), table_end
+        return row_key(storage_id, start), row_key(storage_id, end)
+    _, table_end = table_range(start[:1], storage_id)
+    return row_key(storage_id, start), table_end
 
 
-def checked_rows(snapshot: Snapshot, data_id: int, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+def checked_rows(snapshot: Snapshot, storage_id: int, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows between two names, as `row_range` takes them. Raises Corruption."""
     table = start[:1]
-    for key, value in snapshot.scan(*row_range(data_id, start, end)):
+    for key, value in snapshot.scan(*row_range(storage_id, start, end)):
         check_row(table, value)
-        yield table + key[1 + DATA_ID_BYTES :], value
+        yield table + key[1 + STORAGE_ID_BYTES :], value
 
 
 def check_row(table: bytes, row: bytes) -> None:
@@ -72,21 +73,21 @@ def check_row(table: bytes, row: bytes) -> None:
         verified_body(row, _ROW_DESCRIPTIONS[table])
 
 
-def load_applied(reader: Reader, data_id: int) -> LogPosition:
+def load_applied(reader: Reader, storage_id: int) -> LogPosition:
     """Return the log position up to which a state's rows are complete. It is first in the meta row of every kind of
     state.
 
     Raises Corruption.
     """
-    record = reader.get(meta_key(data_id))
+    record = reader.get(meta_key(storage_id))
     if record is None:
         return LOG_START
     term, index = _APPLIED.unpack_from(verified_body(record, "state meta"))
     return LogPosition(term, index)
 
 
-def put_rows(batch: DiskBatch, data_id: int, rows: Iterable[tuple[bytes, bytes]]) -> None:
-    """Put rows, given as names and values, under a data id."""
-    encoded_id = data_id.to_bytes(DATA_ID_BYTES, "big")
+def put_rows(batch: DiskBatch, storage_id: int, rows: Iterable[tuple[bytes, bytes]]) -> None:
+    """Put rows, given as names and values, under a storage id."""
+    encoded_id = storage_id.to_bytes(STORAGE_ID_BYTES, "big")
     for name, value in rows:
         batch.put(name[:1] + encoded_id + name[1:], value)

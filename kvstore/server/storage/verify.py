@@ -121,7 +121,7 @@ _DATA_KEY_BYTES = len(meta_key(0))
 _META_KEYS = tuple(
     key(0)[_DATA_KEY_BYTES:] for key in (meta_key, removed_expiry_key, retained_feed_key, rounds_key, seal_key)
 )
-"""The possible endings of a key of `META`, after the data id."""
+"""The possible endings of a key of `META`, after the storage id."""
 FINDINGS_MAX = 1_000
 """Number of findings that are kept; `VerifyReport.omitted` counts the rest."""
 

@@ -81,8 +81,8 @@ def snapshot_during_compaction():
     cluster.run(2_000)
     cluster.start(follower)
     host = cluster.nodes[follower].replicas.raft_group(cluster.partition_id_of(b"0"))
-    old_data, written, flushed = host.replica_metadata.data_id, {}, set()
-    while host.replica_metadata.data_id == old_data or host.state is None:
+    old_data, written, flushed = host.replica_metadata.storage_id, {}, set()
+    while host.replica_metadata.storage_id == old_data or host.state is None:
         if host.replica_metadata.staging:
             flushed.add(cluster.nodes[leader].replicas.raft_group(host.id).state.flushed.index)
             if len(written) < 30:

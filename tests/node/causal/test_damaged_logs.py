@@ -10,7 +10,7 @@ MODES = ("leaderless", "multileader")
 
 
 def kill_and_damage(moving, node, row):
-    data = moving.host(node).replica_metadata.data_id
+    data = moving.host(node).replica_metadata.storage_id
     moving.cluster.kill(node)
     machine, batch = moving.simulator.machines[node], DiskBatch()
     engine = machine.disk.engine

@@ -164,7 +164,7 @@ def test_the_manifest_rises_before_a_row_of_the_level_is_written(
     cluster.run(10_000)
     assert levels(cluster) == [2, 2, 2] and cluster.format_levels[N3] == 2
     metadata = load_metadata(cluster.engines[N3], METADATA_GROUP)
-    assert metadata is not None and cluster.engines[N3].get(meta_key(metadata.data_id)) is not None
+    assert metadata is not None and cluster.engines[N3].get(meta_key(metadata.storage_id)) is not None
     assert early == []
 
 

@@ -12,7 +12,7 @@ from tests.support.seeds import heavy_after
 
 def damage(moving, node, key):
     machine, batch = moving.simulator.machines[node], DiskBatch()
-    row = value_prefix(moving.host(node).replica_metadata.data_id) + key
+    row = value_prefix(moving.host(node).replica_metadata.storage_id) + key
     batch.put(row, machine.disk.engine.get(row) + b"!")
     machine.disk.engine.commit(batch)
     machine.has_bit_rot = True

@@ -38,7 +38,7 @@ def cluster() -> SteppedCluster:
 def data_of(cluster: SteppedCluster, name: NodeId, partition_id: int) -> int:
     host = cluster.nodes[name].replicas.get(PartitionId(partition_id))
     assert host is not None
-    return host.replica_metadata.data_id
+    return host.replica_metadata.storage_id
 
 
 def damage(cluster: SteppedCluster, name: NodeId, group: int, table: bytes, ending: bytes = b"") -> bytes:

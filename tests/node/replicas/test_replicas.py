@@ -53,7 +53,7 @@ def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_after
 
     def disk_knows_the_ring() -> bool:
         metadata = replica_metadata.load_metadata(cluster.engines[name], METADATA_GROUP)
-        return metadata is not None and MetadataState(cluster.engines[name], metadata.data_id).now.epoch > 1
+        return metadata is not None and MetadataState(cluster.engines[name], metadata.storage_id).now.epoch > 1
 
     step_until(cluster, disk_knows_the_ring)
     known = [group for group, _ in replica_metadata.load_all_metadata(cluster.engines[name])]
@@ -159,7 +159,7 @@ def test_rows_of_a_group_go_when_its_drop_is_on_disk_even_if_the_node_dies_in_be
     def drop_is_on_disk() -> bool:
         metadata = replica_metadata.load_metadata(cluster.engines[name], METADATA_GROUP)
         assert metadata is not None
-        known = MetadataState(cluster.engines[name], metadata.data_id).now
+        known = MetadataState(cluster.engines[name], metadata.storage_id).now
         return all(keyspace.settings.name != "gone" for keyspace in known.keyspaces)
 
     step_until(cluster, drop_is_on_disk)

@@ -25,7 +25,7 @@ from kvstore.storage.replica_metadata import (
     delete_partition,
     load_metadata,
     load_partitions,
-    next_data_id,
+    next_storage_id,
     put_metadata,
     put_partition,
 )
@@ -45,7 +45,7 @@ def plain_marks(monkeypatch):
 
 def content(reader, own):
     partitions = load_partitions(reader, GROUP)
-    return bare(reader, own), {number: (row.with_data(0), bare(reader, row.data_id)) for number, row in partitions}
+    return bare(reader, own), {number: (row.with_data(0), bare(reader, row.storage_id)) for number, row in partitions}
 
 
 class Sender:
@@ -82,11 +82,11 @@ class Sender:
             if number in self.rows and rng.random() < 0.5:
                 delete_partition(batch, number, self.rows.pop(number))
             else:
-                data = NO_DATA if rng.random() < 0.1 else self.store.states.new_data_id()
+                data = NO_DATA if rng.random() < 0.1 else self.store.states.new_storage_id()
                 self.rows[number] = PartitionRow(GROUP, data, SETTINGS, offset=self.index)
                 put_partition(batch, number, self.rows[number])
         for _ in range(count):
-            data = rng.choice([OWN, *(row.data_id for row in self.rows.values() if row.data_id)])
+            data = rng.choice([OWN, *(row.storage_id for row in self.rows.values() if row.storage_id)])
             table, draw = rng.choice([VALUE, OUTCOME]), rng.random()
             if draw < 0.8:
                 batch.put(row_key(data, self.name(table)), with_checksum(rng.randbytes(3)))
@@ -113,7 +113,7 @@ class Receiver:
         self.restart()
 
     def restart(self):
-        self.store = SnapshotStore(self.engine, 1_024, next_data_id(self.engine))
+        self.store = SnapshotStore(self.engine, 1_024, next_storage_id(self.engine))
         archive = FeedArchive(self.engine, GROUP, NodeArchives(self.engine), rows_max=1, bytes_max=1)
         self.receiver = SharedSnapshotReceiver(GROUP, self.store, {}, archive)
 
@@ -160,8 +160,8 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
         if rng.random() < 0.1:
             receiver.restart()
     assert part.done and part.mark == rolling_snapshot.load_applied(sender.rolling._snapshot, OWN)
-    assert content(receiver.engine, receiver.metadata.data_id) == content(sender.rolling._snapshot, OWN)
-    used = {receiver.metadata.data_id, *(row.data_id for _, row in load_partitions(receiver.engine, GROUP))}
+    assert content(receiver.engine, receiver.metadata.storage_id) == content(sender.rolling._snapshot, OWN)
+    used = {receiver.metadata.storage_id, *(row.storage_id for _, row in load_partitions(receiver.engine, GROUP))}
     for table in (*STATE_TABLES, DELETING):
         stored = {int.from_bytes(key[1:5]) for key, _ in receiver.engine.scan(table, table + b"\xff")}
         assert stored <= (set() if table == DELETING else used)

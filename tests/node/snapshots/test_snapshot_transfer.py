@@ -88,7 +88,7 @@ def parts_of(sender: SnapshotStore, peer: NodeId = PEER) -> Iterator[Part]:
 
 
 def copied(parts: list[Part]) -> MemoryEngine:
-    """Return a disk that has received the parts, under another data id."""
+    """Return a disk that has received the parts, under another storage id."""
     engine = MemoryEngine()
     for part in parts:
         batch = DiskBatch()
@@ -245,9 +245,9 @@ def test_any_bytes_are_rows_or_malformed(data: bytes) -> None:
         assert key[1:5] == COPY.to_bytes(4, "big") or len(key) < 5
 
 
-def test_data_ids_are_never_reused() -> None:
+def test_storage_ids_are_never_reused() -> None:
     sender = StateStore(MemoryEngine(), 100)
-    assert [sender.new_data_id() for _ in range(3)] == [100, 101, 102]
+    assert [sender.new_storage_id() for _ in range(3)] == [100, 101, 102]
 
 
 def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from kvstore.placement.hashing import partition_of
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, VALUE
 from kvstore.storage.memory_engine import MemoryEngine
-from kvstore.storage.replica_metadata import next_data_id
+from kvstore.storage.replica_metadata import next_storage_id
 from kvstore.storage.split_records import Division, SplitPosition, SplitRecord, put_split_record
 from tests.support.node.disks import bare
 
@@ -43,7 +43,7 @@ def begin(rng, hash_tags):
 
 
 def start(engine):
-    return SplitCopies(engine, StateStore(engine, next_data_id(engine)), incarnation=1)
+    return SplitCopies(engine, StateStore(engine, next_storage_id(engine)), incarnation=1)
 
 
 @pytest.mark.parametrize("hash_tags", [False, True])
@@ -68,8 +68,8 @@ def test_the_children_end_with_the_rows_of_the_parent(hash_tags):
                 copies.by_parent[PARENT].backfill(rows, 10)
             if rows:
                 unwritten.append((action, rows))
-        for number, data_id in CHILDREN.items():
-            assert bare(engine, data_id) == [
+        for number, storage_id in CHILDREN.items():
+            assert bare(engine, storage_id) == [
                 (name, row)
                 for name, row in bare(engine, PARENT_DATA)
                 if name.startswith(OUTCOME) or partition_of(name[1:], 4, hash_tags) == number
@@ -90,5 +90,5 @@ def test_the_backfill_ends_although_keys_are_appended_faster():
     pytest.fail("the backfill follows the writer")
 
 
-def test_the_data_ids_of_empty_children_are_not_given_out_again_after_a_restart():
-    assert next_data_id(begin(Random(0), hash_tags=False)) > max(CHILDREN.values())
+def test_the_storage_ids_of_empty_children_are_not_given_out_again_after_a_restart():
+    assert next_storage_id(begin(Random(0), hash_tags=False)) > max(CHILDREN.values())

@@ -89,7 +89,7 @@ def test_a_node_learns_of_the_switch_from_a_snapshot(mode):
         cluster.begin()
         cluster.isolate_at_switch(name)
         replicas = cluster.machines[name].node.replicas
-        metadata_rows = replicas.metadata_group.replica_metadata.data_id
+        metadata_rows = replicas.metadata_group.replica_metadata.storage_id
         copied = list(cluster.record_on(name).division.children.values())
         cluster.kill(name)
         for number in range(40):
@@ -98,8 +98,8 @@ def test_a_node_learns_of_the_switch_from_a_snapshot(mode):
         cluster.inject(Heal())
         cluster.check()
         replicas = cluster.machines[name].node.replicas
-        assert replicas.metadata_group.replica_metadata.data_id != metadata_rows
-        assert [replicas.data_id_of(each.id) for each in cluster.keyspace.partitions] == copied
+        assert replicas.metadata_group.replica_metadata.storage_id != metadata_rows
+        assert [replicas.storage_id_of(each.id) for each in cluster.keyspace.partitions] == copied
 
 
 @both_modes
@@ -143,8 +143,8 @@ def test_the_seal_of_an_earlier_attempt_is_not_used_even_if_no_peer_detects_the_
         cluster.put(b"k", b"v", write="all")
         cluster.isolate_at_switch(name)
         cluster.kill(name)
-        for data_id in children.values():
-            stale.delete(value_prefix(data_id) + b"k")
+        for storage_id in children.values():
+            stale.delete(value_prefix(storage_id) + b"k")
         machine.disk.engine.commit(stale)
         cluster.inject(Heal())
         cluster.check()

@@ -387,7 +387,7 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     nodes = SlowDisks(1, storage=StorageConfig(flush_interval_ms=200, flush_rows_max=50, flush_slice_rows=40))
     nodes.run(FOUNDED_MS)
     host = half_a_slice(nodes)
-    doomed, batch = host.replica_metadata.data_id, DiskBatch()
+    doomed, batch = host.replica_metadata.storage_id, DiskBatch()
     nodes.nodes[N1].replicas.snapshots.states.schedule_deletion(batch, doomed)  # as when a snapshot replaces it
     nodes.engines[N1].commit(batch)
     host.raft_group._drop_state()
@@ -439,7 +439,7 @@ def test_nothing_is_left_of_a_state_that_was_dropped_during_a_slice() -> None:
     while not (host.state is not None and host.state.flusher.is_flushing and not host.state.flusher.has_slices):
         nodes.run(10)
     assert not nodes.rows_of, "all its rows are in the slice, which others are filling"
-    data = host.replica_metadata.data_id
+    data = host.replica_metadata.storage_id
     assert isinstance(nodes.answer(N1, DropKeyspaceRequest("brief")), AdminResult)
     nodes.run(5_000)
     assert unflushed(host_of(nodes, N1, b"k0")) == 0

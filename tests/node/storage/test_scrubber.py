@@ -157,7 +157,7 @@ def test_passes_run_periodically() -> None:
 def test_passes_that_restarts_interrupt_begin_at_different_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     first, read = set(), []
     monkeypatch.setattr(
-        "kvstore.node.replicas.registry.Replicas.data_id_of", lambda _, partition: read.append(partition)
+        "kvstore.node.replicas.registry.Replicas.storage_id_of", lambda _, partition: read.append(partition)
     )
     with SimCluster(1, settings={"storage": {"scrub_interval_s": 2}}) as cluster:
         cluster.client().list_keyspaces()

@@ -25,12 +25,12 @@ from tests.support.server.real_nodes import InProcessCluster, refused, running_c
 
 
 def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:
-    """Return the data id of the replica of carts on a node, and its record of the key."""
+    """Return the storage id of the replica of carts on a node, and its record of the key."""
     node = cluster.runtimes[name].node
     assert node.ring is not None
     host = node.replicas.leaderless_partition(node.ring.keyspace("carts").partitions[0].id)
     assert host is not None
-    return host.replica_metadata.data_id, host.state.record(b"key")
+    return host.replica_metadata.storage_id, host.state.record(b"key")
 
 
 async def test_a_scrub_finds_a_flipped_bit_on_a_real_disk_and_the_others_repair_it(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ def flip(cluster: SteppedCluster, name: NodeId, group: PartitionId, table: bytes
     """Flip a bit in a row whose key ends so; its key in the engine."""
     host = cluster.nodes[name].replicas.get(group)
     assert host is not None
-    data = host.data_id if isinstance(host, LeaderPartition) else host.replica_metadata.data_id
+    data = host.storage_id if isinstance(host, LeaderPartition) else host.replica_metadata.storage_id
     rows = [row for row in cluster.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
     key, row = rows[0]
     batch = DiskBatch()
@@ -28,7 +28,7 @@ def flip(cluster: SteppedCluster, name: NodeId, group: PartitionId, table: bytes
 
 
 def bare(engine: MemoryEngine, data: int) -> list[tuple[bytes, bytes]]:
-    """The rows of a state without their data id."""
+    """The rows of a state without their storage id."""
     return [(key[:1] + key[5:], row) for table in STATE_TABLES for key, row in engine.scan(*table_range(table, data))]
 
 

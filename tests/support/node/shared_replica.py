@@ -13,7 +13,7 @@ from kvstore.storage.replica_metadata import (
     ReplicaMetadata,
     delete_partition,
     load_partitions,
-    next_data_id,
+    next_storage_id,
     put_metadata,
     put_partition,
 )
@@ -35,7 +35,7 @@ class Replica:
         self.open()
 
     def open(self) -> None:
-        self.snapshots = SnapshotStore(self.engine, 1000, next_data_id(self.engine))
+        self.snapshots = SnapshotStore(self.engine, 1000, next_storage_id(self.engine))
         rows = dict(load_partitions(self.engine))
         self.state = SharedState(
             GROUP, self.engine, DATA, rows, self.snapshots.states, alone=False, sealed_rows=pytest.fail
@@ -68,7 +68,7 @@ class Replica:
         batch = DiskBatch()
         for partition, row in self.state.partitions.pop_removable().items():
             delete_partition(batch, partition, row)
-            self.snapshots.states.schedule_deletion(batch, row.data_id)
+            self.snapshots.states.schedule_deletion(batch, row.storage_id)
         self.engine.commit(batch)
 
     def reclaim(self) -> None:

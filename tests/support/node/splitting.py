@@ -124,7 +124,7 @@ class SplittingCluster(SimCluster):
             return False
         engine = machine.disk.engine
         groups = dict(load_all_metadata(engine))
-        used = {row.data_id for row in groups.values()} | {row.data_id for _, row in load_partitions(engine)}
+        used = {row.storage_id for row in groups.values()} | {row.storage_id for _, row in load_partitions(engine)}
         stored = {int.from_bytes(key[1:5]) for table in STATE_TABLES for key, _ in engine.scan(table, table + b"\xff")}
         left = [key for table in (SPLIT, DELETING) for key, _ in engine.scan(table, table + b"\xff")]
         is_open = groups.keys() == {replica.id for replica in node.replicas.all()}

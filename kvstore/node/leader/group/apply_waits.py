@@ -2,8 +2,6 @@
 
 It still stores and acknowledges entries meanwhile, so commits do not wait for its reads. A leader has loaded the rows
 before it proposed the writes (`cold_data/disk_waits.py`).
-
-A *data id* is the number under which the engine has the rows of a partition.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -22,19 +20,19 @@ PUT_BATCH_TAG: Final = b"\x01"
 """The second byte of an encoded `PutBatch`, which is applied without any read."""
 
 
-def rows_of_branch(data_id: int, branch: PrepareRequest) -> Iterator[Keys | Span]:
+def rows_of_branch(storage_id: int, branch: PrepareRequest) -> Iterator[Keys | Span]:
     """Yield the rows by which a transaction is validated in one partition."""
-    yield Keys.under(value_prefix(data_id), branch.keys)
+    yield Keys.under(value_prefix(storage_id), branch.keys)
     for each in branch.ranges:
-        yield Span(*value_range(data_id, each.start, each.end), each.rows)
+        yield Span(*value_range(storage_id, each.start, each.end), each.rows)
 
 
 class ApplyWaits:
     """The committed entries of one group that are not applied yet."""
 
-    def __init__(self, prefetcher: Prefetcher, data_id_of: Callable[[PartitionId], int | None]) -> None:
+    def __init__(self, prefetcher: Prefetcher, storage_id_of: Callable[[PartitionId], int | None]) -> None:
         self._prefetcher = prefetcher
-        self._data_id_of = data_id_of
+        self._storage_id_of = storage_id_of
         self.entries: list[Entry] = []
         self._load: Load | None = None
         self._loading = 0
@@ -77,14 +75,17 @@ class ApplyWaits:
         contents = (decode_entry(entry.payload) for entry in entries if has_commands(entry.payload))
         for subentry in (subentry for content in contents for subentry in content.subentries):
             for batch in (decode_logged(data) for data in subentry.batches if data[1:2] != PUT_BATCH_TAG):
-                if isinstance(batch, PrepareRequest) and (data_id := self._data_id_of(subentry.partition)) is not None:
-                    yield from rows_of_branch(data_id, batch)
+                if (
+                    isinstance(batch, PrepareRequest)
+                    and (storage_id := self._storage_id_of(subentry.partition)) is not None
+                ):
+                    yield from rows_of_branch(storage_id, batch)
                 elif isinstance(batch, CommandBatch) and not batch.is_unconditional_write:
                     yield from self._rows_of_runs(batch.keys, subentry.runs or [(subentry.partition, len(batch))])
 
     def _rows_of_runs(self, keys: list[bytes], runs: Iterable[Run]) -> Iterator[Keys]:
         start = 0
         for partition, count in runs:
-            if (data_id := self._data_id_of(partition)) is not None:
-                yield Keys.under(value_prefix(data_id), keys[start : start + count])
+            if (storage_id := self._storage_id_of(partition)) is not None:
+                yield Keys.under(value_prefix(storage_id), keys[start : start + count])
             start += count

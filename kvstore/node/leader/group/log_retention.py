@@ -45,7 +45,7 @@ class SharedLogCompaction(LogCompaction):
     def __init__(self, group: "SharedGroup", limits: LogLimits) -> None:
         super().__init__(group, limits)
         self._rows = group.rows
-        """The group's record of each partition. One whose data id is NO_DATA has no keys on this disk."""
+        """The group's record of each partition. One whose storage id is NO_DATA has no keys on this disk."""
         self._usage = LogUsage(limits, group.raft.log_start.index)
         """How much of the log each keyspace fills."""
         self.cut_wanted = Index(0)
@@ -112,7 +112,7 @@ class SharedLogCompaction(LogCompaction):
 
         # `unarchived` are the partitions whose writes before the cut go to no archive.
         if whole:
-            unarchived = {each for each, row in self._rows.items() if row.data_id != NO_DATA}
+            unarchived = {each for each, row in self._rows.items() if row.storage_id != NO_DATA}
         else:
             skipped, has_quiet = self._usage.before_cut(start, cut, self._count_retained)
             unarchived = {each for keyspace in skipped for each in self._stored_of(keyspace)}
@@ -142,7 +142,7 @@ class SharedLogCompaction(LogCompaction):
         known = self._find_keyspace(keyspace)
         candidates = self._rows if known is None else [each.id for each in known.partitions]
         rows = ((each, self._rows.get(each)) for each in candidates)
-        return [each for each, row in rows if row and row.data_id != NO_DATA and row.settings.keyspace == keyspace]
+        return [each for each, row in rows if row and row.storage_id != NO_DATA and row.settings.keyspace == keyspace]
 
     def _count_retained(self, keyspace: int) -> int:
         """All its partitions count if one has a retained feed, because `LogUsage` has the writes of all."""
@@ -178,7 +178,7 @@ class SharedLogCompaction(LogCompaction):
 
         def position_of(partition: PartitionId, index: Index) -> int | None:
             row = self._rows.get(partition)
-            if row is None or row.data_id == NO_DATA or index < row.adopted_at:
+            if row is None or row.storage_id == NO_DATA or index < row.adopted_at:
                 return None
             if partition in skipped or partition not in retained:
                 left_out.add(partition)

@@ -153,7 +153,7 @@ class PartitionGroup(RaftGroup):
 
     @abstractmethod
     def data_of(self, partition: PartitionId) -> int | None:
-        """Return the data id of a partition's rows; None while its state is not open."""
+        """Return the storage id of a partition's rows; None while its state is not open."""
 
     @abstractmethod
     def seals(self) -> dict[PartitionId, Seal]:

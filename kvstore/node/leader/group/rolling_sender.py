@@ -156,7 +156,7 @@ class RollingSender:
             self._store.engine,
             self._store.unfinished_writes,
             group.id,
-            group.replica_metadata.data_id,
+            group.replica_metadata.storage_id,
             prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),
             with_partitions=group.carries_partitions,
             part_bytes=self._store.chunk_bytes,

@@ -1,8 +1,8 @@
 """Passes the rows of a partition from one group on this node to another, without copying them.
 
 A *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and
-the target *adopts* its rows. A *data id* is the number under which the engine has the rows of one state. Only this
-number changes its owner. The target calls `find` when it applies the adoption, and `take` when it stores that.
+the target *adopts* its rows. Only this number changes its owner. The target calls `find` when it applies the adoption,
+and `take` when it stores that.
 """
 
 from collections.abc import Callable
@@ -23,7 +23,8 @@ class SealedRows:
         self._open_group = open_group
 
     def find(self, adoption: AdoptPartition) -> int:
-        """Return the data id of the rows. Raises Corruption if this node does not have them, complete up to the seal.
+        """Return the storage id of the rows. Raises Corruption if this node does not have them, complete up to the
+        seal.
 
         That happens after the loss of a disk. The replica of the target group then needs a snapshot.
         """

@@ -1,7 +1,7 @@
 """The Raft group that clusters run: it carries many partitions, and one log entry has the writes of all of them.
 
 The replica factory creates it. Its base class runs the steps; this one finds the partitions, encodes entries, and
-stores `rows`: a record for each partition with its settings and the *data id* under which the engine has its keys. A
+stores `rows`: a record for each partition with its settings and the storage id of its rows. A
 *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and the
 target *adopts* its rows. A partition's *archive* has its writes that were cut off the log, for watches and backups.
 
@@ -89,7 +89,7 @@ class SharedGroup(PartitionGroup):
             self._state = SharedState(
                 self.id,
                 self._engine,
-                self.replica_metadata.data_id,
+                self.replica_metadata.storage_id,
                 self.rows,
                 self._snapshots.states,
                 alone=self.raft.is_only_voter,
@@ -162,11 +162,11 @@ class SharedGroup(PartitionGroup):
         return {each: span for each, span in spans.items() if each in retained} or spans
 
     def _stored_partitions(self) -> list[PartitionId]:
-        return [each for each, row in self.rows.items() if row.data_id]
+        return [each for each, row in self.rows.items() if row.storage_id]
 
     def data_of(self, partition: PartitionId) -> int | None:
         row = self.rows.get(partition)
-        return None if row is None or self._state is None else row.data_id or None
+        return None if row is None or self._state is None else row.storage_id or None
 
     # ── proposals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -276,7 +276,7 @@ class SharedGroup(PartitionGroup):
             self._snapshots.states.delete_partition(out.batch, partition, row, self.archive)
         self.rows.clear()
 
-        self._snapshots.states.schedule_deletion(out.batch, self.replica_metadata.data_id)
+        self._snapshots.states.schedule_deletion(out.batch, self.replica_metadata.storage_id)
         self.replica_metadata = self.replica_metadata.without_data()
         put_metadata(out.batch, self.id, self.replica_metadata)
 

@@ -62,7 +62,7 @@ class SinglePartitionGroup(PartitionGroup):
         settings = self._settings
         self._state = SinglePartitionState(
             self._engine,
-            self.replica_metadata.data_id,
+            self.replica_metadata.storage_id,
             History(settings.history_versions, settings.history_seconds),
             alone=self.raft.is_only_voter,
             value_bytes_max=settings.value_bytes_max,
@@ -88,7 +88,7 @@ class SinglePartitionGroup(PartitionGroup):
         return [self._partition_id]
 
     def data_of(self, partition: PartitionId) -> int | None:
-        return None if self._state is None else self.replica_metadata.data_id
+        return None if self._state is None else self.replica_metadata.storage_id
 
     def seals(self) -> dict[PartitionId, Seal]:
         state = self._state

@@ -1,7 +1,7 @@
 """Keeps the rows of a group of format level 1 until a shared group has taken them over.
 
 A *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and
-the target *adopts* its rows. A *data id* is the number under which the engine has the rows of one state.
+the target *adopts* its rows.
 
 When the hand-over is decided, the replica lifecycle closes the source, and `add_emptied` deletes its log. Its metadata
 stays, with the voter status `EMPTIED`: it keeps the rows until they are adopted, and prevents that a node whose cluster
@@ -41,15 +41,15 @@ class Level1SealedRows(SealedRows):
         self._snapshots = snapshots
         self._close_group = close_group
         self.emptied: dict[RaftGroupId, int] = {}
-        """Emptied groups, with the data id of their rows."""
+        """Emptied groups, with the storage id of their rows."""
 
     def find(self, adoption: AdoptPartition) -> int:
         if self._open_group(adoption.source) is not None:
             return super().find(adoption)
-        data_id = self.emptied.get(adoption.source, NO_DATA)
-        if load_seal(self._engine, data_id) != adoption.seal:
+        storage_id = self.emptied.get(adoption.source, NO_DATA)
+        if load_seal(self._engine, storage_id) != adoption.seal:
             raise rows_missing(adoption.partition)
-        return data_id
+        return storage_id
 
     def take(self, out: StepOutput, adoption: AdoptPartition) -> None:
         source = self._open_group(adoption.source)
@@ -64,20 +64,20 @@ class Level1SealedRows(SealedRows):
         self, batch: DiskBatch, group: RaftGroupId, replica_metadata: ReplicaMetadata, *, is_complete: bool
     ) -> None:
         """Handle that a group has lost its only partition. Without `is_complete` its rows are deleted, too."""
-        for data_id in (replica_metadata.staging, NO_DATA if is_complete else replica_metadata.data_id):
-            if data_id:
-                self._snapshots.states.schedule_deletion(batch, data_id)
+        for storage_id in (replica_metadata.staging, NO_DATA if is_complete else replica_metadata.storage_id):
+            if storage_id:
+                self._snapshots.states.schedule_deletion(batch, storage_id)
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
-        self._put(batch, group, replica_metadata.data_id if is_complete else NO_DATA)
+        self._put(batch, group, replica_metadata.storage_id if is_complete else NO_DATA)
 
     def remove_emptied(self, batch: DiskBatch, group: RaftGroupId) -> None:
         """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
-        data_id = self.emptied.pop(group)
-        if data_id:
-            self._snapshots.states.schedule_deletion(batch, data_id)
+        storage_id = self.emptied.pop(group)
+        if storage_id:
+            self._snapshots.states.schedule_deletion(batch, storage_id)
         delete_metadata(batch, group)
 
-    def _put(self, batch: DiskBatch, group: RaftGroupId, data_id: int) -> None:
-        self.emptied[group] = data_id
-        put_metadata(batch, group, ReplicaMetadata(data_id, voter_status=VoterStatus.EMPTIED))
+    def _put(self, batch: DiskBatch, group: RaftGroupId, storage_id: int) -> None:
+        self.emptied[group] = storage_id
+        put_metadata(batch, group, ReplicaMetadata(storage_id, voter_status=VoterStatus.EMPTIED))

@@ -37,13 +37,13 @@ class SinglePartitionState(PartitionState):
     def __init__(
         self,
         engine: Engine,
-        data_id: int,
+        storage_id: int,
         history: History,
         *,
         alone: bool = False,
         value_bytes_max: int = VALUE_BYTES_DEFAULT,
     ) -> None:
-        super().__init__(engine, data_id, history, alone=alone, value_bytes_max=value_bytes_max, is_shared=False)
+        super().__init__(engine, storage_id, history, alone=alone, value_bytes_max=value_bytes_max, is_shared=False)
         self._engine = engine
         self.deferred_free = self.flusher.deferred_free
 

@@ -3,9 +3,9 @@
 Values expire by the time of the log, so the leader needs this time to propose an entry then. Times are milliseconds
 since 1970.
 
-`TtlIndex` has the times of one partition: in a heap for values in memory, and in rows of table `e` (data id, time, key)
-for those on disk. These rows are exact, since a flush writes them together with the values, and snapshots have them,
-too. `ExpiryQueue` orders the partitions of a group by their next time.
+`TtlIndex` has the times of one partition: in a heap for values in memory, and in rows of table `e` (storage id, time,
+key) for those on disk. These rows are exact, since a flush writes them together with the values, and snapshots have
+them, too. `ExpiryQueue` orders the partitions of a group by their next time.
 """
 
 from collections.abc import Callable
@@ -23,11 +23,11 @@ NEVER: Final = Millis(1 << 62)
 class TtlIndex:
     """The times of expiry of one state. `add` every value that is put into its memory table."""
 
-    __slots__ = ("_data_id", "_engine", "_flushing", "_in_memory", "_on_disk", "passed_in_memory")
+    __slots__ = ("_engine", "_flushing", "_in_memory", "_on_disk", "_storage_id", "passed_in_memory")
 
-    def __init__(self, engine: Engine, data_id: int) -> None:
+    def __init__(self, engine: Engine, storage_id: int) -> None:
         self._engine = engine
-        self._data_id = data_id
+        self._storage_id = storage_id
         self._in_memory: list[int] = []
         self._flushing: list[int] = []
         self._on_disk = Millis(0)
@@ -57,14 +57,14 @@ class TtlIndex:
         return first
 
     def _first_on_disk(self, time: Millis) -> Millis:
-        start = expiry_key(self._data_id, time + 1)
-        end = table_range(EXPIRY, self._data_id)[1]
+        start = expiry_key(self._storage_id, time + 1)
+        end = table_range(EXPIRY, self._storage_id)[1]
         return next((expiry_of_row(key) for key, _ in self._engine.scan(start, end)), NEVER)
 
     @property
     def has_rows(self) -> bool:
         """Whether the disk has values that expire, or have expired."""
-        return any(True for _ in self._engine.scan(*table_range(EXPIRY, self._data_id)))
+        return any(True for _ in self._engine.scan(*table_range(EXPIRY, self._storage_id)))
 
     def freeze(self) -> None:
         """Begin a flush of the values in memory."""
@@ -87,9 +87,9 @@ def key_of_row(row_key: bytes) -> bytes:
     return row_key[13:]
 
 
-def expiry_span(data_id: int, start: bytes, end: bytes, rows_max: int, bytes_max: int = UNLIMITED) -> Span:
+def expiry_span(storage_id: int, start: bytes, end: bytes, rows_max: int, bytes_max: int = UNLIMITED) -> Span:
     """Return a range of table `e` for the prefetcher, which also loads the values that its rows name."""
-    prefix = value_prefix(data_id)
+    prefix = value_prefix(storage_id)
     return Span(start, end, rows_max, bytes_max, lambda row, _: [prefix + key_of_row(row)])
 
 

@@ -80,7 +80,7 @@ NEW_KEYS_MIN = 256
 
 
 class Flush:
-    """One flush in progress: moves a frozen memory table into the rows of `data_id`.
+    """One flush in progress: moves a frozen memory table into the rows of `storage_id`.
 
     Readers look into the table before the engine. `keys` are its keys, sorted; `before` and `after` the metadata of the
     old and the new state. `versions` is how many of a key are kept, with the current one. `expiring`: the disk may have
@@ -90,7 +90,7 @@ class Flush:
     def __init__(
         self,
         engine: Engine,
-        data_id: int,
+        storage_id: int,
         table: MemoryTable,
         keys: list[bytes],
         before: PartitionMeta,
@@ -100,8 +100,8 @@ class Flush:
         expiring: bool,
     ) -> None:
         self._engine = engine
-        self._data_id = data_id
-        self._prefix = value_prefix(data_id)
+        self._storage_id = storage_id
+        self._prefix = value_prefix(storage_id)
         self.table = table
         self._before = before
         self.after = after
@@ -152,11 +152,11 @@ class Flush:
 
         if self._writes_done == self._superseding and self._keys_done == len(self.keys):
             self.is_done = True
-            self.after.put(batch, self._data_id)
+            self.after.put(batch, self._storage_id)
         elif keys_before == 0 and self._keys_done > 0:
             # This is the first slice with values. After a crash from now on, the entries have to be redone.
             past_from = max(self._before.past_from, self.after.past_from)
-            self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._data_id)
+            self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._storage_id)
         return rows
 
     def next_rows(self, count: int) -> Iterator[Keys]:
@@ -227,7 +227,7 @@ class Flush:
         else:
             rows = pack_all_superseded(list(compress(keys, records)), list(filter(None, records)))
 
-        batch.put_all(history_keys(self._data_id, compress(stamps, records)), rows)
+        batch.put_all(history_keys(self._storage_id, compress(stamps, records)), rows)
 
     def _superseded(self, start: int, end: int) -> list[bytes | None]:
         """Return the row of the version before each of these writes, and record how many versions are behind it."""
@@ -297,9 +297,9 @@ class Flush:
         for key, record, expires in zip(keys, self._engine.get_many(row_keys), expiries, strict=True):
             before = expiry_of(record) if record is not None else 0
             if before and before != expires:
-                batch.delete(expiry_key(self._data_id, before, key))
+                batch.delete(expiry_key(self._storage_id, before, key))
             if expires:
-                batch.put(expiry_key(self._data_id, expires, key), b"")
+                batch.put(expiry_key(self._storage_id, expires, key), b"")
 
     def _behind_each(self, batch: DiskBatch, keys: list[bytes], places: list[int]) -> list[int]:
         """Return how many versions may be behind each new row. Where they are too many, some are deleted first."""
@@ -325,7 +325,7 @@ class Flush:
         record = self._engine.get(self._prefix + key)
         while record is not None and record != DROPPED:
             try:
-                row_key = history_key(self._data_id, read_current(record)[STAMP])
+                row_key = history_key(self._storage_id, read_current(record)[STAMP])
                 row = self._engine.get(row_key)
                 if row is None:
                     break

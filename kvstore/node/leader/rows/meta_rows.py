@@ -1,11 +1,10 @@
 """The meta rows, which say up to which log entry the rows of a partition or of a group are complete.
 
-    partition   m data_id  ->  term, index, stamp, redo_until, closed timestamp, past_from, [altered settings]
-    group       m data_id  ->  term, index, stamp, closed timestamp, last opened partition, last adoption
+    partition   m storage_id  ->  term, index, stamp, redo_until, closed timestamp, past_from, [altered settings]
+    group       m storage_id  ->  term, index, stamp, closed timestamp, last opened partition, last adoption
 
 A flush writes the row last. A restart loads it, and applies the log from there on. Each field has 8 bytes, and each row
-a checksum. A *data id* is the number under which the engine has the rows of one state. A *stamp* is a timestamp of the
-hybrid clock; each write of a partition has its own.
+a checksum. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
 """
 
 from struct import Struct
@@ -47,15 +46,15 @@ class PartitionMeta(NamedTuple):
     """The stamp from which on the past is complete, if less was kept than the keyspace's settings require."""
     altered: AlteredSettings | None = None
 
-    def put(self, batch: DiskBatch, data_id: int) -> None:
+    def put(self, batch: DiskBatch, storage_id: int) -> None:
         altered = b"" if self.altered is None else _ALTERED.pack(*self.altered)
         body = _META.pack(*self.applied, self.stamp, self.redo_until, self.closed_timestamp, self.past_from)
-        batch.put(meta_key(data_id), with_checksum(body + altered))
+        batch.put(meta_key(storage_id), with_checksum(body + altered))
 
 
-def load_meta(reader: Reader, data_id: int) -> PartitionMeta:
+def load_meta(reader: Reader, storage_id: int) -> PartitionMeta:
     """Load the metadata of a partition. Raises Corruption."""
-    record = reader.get(meta_key(data_id))
+    record = reader.get(meta_key(storage_id))
     if record is None:
         return PartitionMeta()
     body = verified_body(record, "state meta").ljust(_META.size, b"\0")  # earlier releases wrote less
@@ -76,14 +75,14 @@ class GroupMeta(NamedTuple):
     adopted: int = 0
     """The number of the last hand-over to this group."""
 
-    def put(self, batch: DiskBatch, data_id: int) -> None:
+    def put(self, batch: DiskBatch, storage_id: int) -> None:
         body = _GROUP_META.pack(*self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted)
-        batch.put(meta_key(data_id), with_checksum(body))
+        batch.put(meta_key(storage_id), with_checksum(body))
 
 
-def load_group_meta(reader: Reader, data_id: int) -> GroupMeta:
+def load_group_meta(reader: Reader, storage_id: int) -> GroupMeta:
     """Raises Corruption."""
-    record = reader.get(meta_key(data_id))
+    record = reader.get(meta_key(storage_id))
     if record is None:
         return GroupMeta()
     term, index, *rest = _GROUP_META.unpack(verified_body(record, "state meta of the group"))

@@ -1,7 +1,7 @@
 """The keys of one partition with their versions: takes writes, and reads the present state or an earlier one.
 
 The state machine writes here, and requests and change feeds read. A *stamp* is a timestamp of the hybrid clock; each
-write of a partition has its own. A *data id* is the number under which the engine has the rows of one state.
+write of a partition has its own.
 
 Newest first, a key's versions are in the memory table `dirty`, in the table `flushing` that is being written, and on
 disk, where each row leads to the one that it has replaced. A read of the past gets the newest version that had taken
@@ -123,15 +123,15 @@ def _merged_around_gaps(partitions: Sequence["PartitionRows"], start: bytes, end
 
 
 class PartitionRows:
-    """The rows of `data_id` in the engine, with everything that was applied since they were written."""
+    """The rows of `storage_id` in the engine, with everything that was applied since they were written."""
 
-    def __init__(self, engine: Engine, data_id: int, history: History, *, alone: bool, value_bytes_max: int) -> None:
+    def __init__(self, engine: Engine, storage_id: int, history: History, *, alone: bool, value_bytes_max: int) -> None:
         """Load the metadata. Raises Corruption. `alone`: no other replica can repair a damaged row."""
         self.is_single_replica = alone
         self._engine = engine
-        self.data_id = data_id
+        self.storage_id = storage_id
 
-        self.meta = load_meta(engine, data_id)
+        self.meta = load_meta(engine, storage_id)
         """Describes the rows on disk."""
         self.altered = self.meta.altered
         """The settings that the log has set; None while the partition has those of its creation."""
@@ -146,11 +146,11 @@ class PartitionRows:
         self.closed_timestamp = self.meta.closed_timestamp
         """The closed timestamp: leaders may have served snapshots up to it (`closed_timestamps.py`)."""
 
-        self._expiries = TtlIndex(engine, data_id)
+        self._expiries = TtlIndex(engine, storage_id)
         self.is_expiring = self._expiries.has_rows
         """Whether there are, or were, values that expire. Without them expiry has no cost."""
 
-        self._prefix = value_prefix(data_id)
+        self._prefix = value_prefix(storage_id)
         self.dirty = MemoryTable()
         self.flushing = NO_WRITES
 
@@ -208,7 +208,7 @@ class PartitionRows:
         self.flushing = table
         self.dirty = MemoryTable()
         versions = self.history.readable_versions
-        return Flush(self._engine, self.data_id, table, keys, self.meta, after, versions, expiring=self.is_expiring)
+        return Flush(self._engine, self.storage_id, table, keys, self.meta, after, versions, expiring=self.is_expiring)
 
     def end_flush(self, meta: PartitionMeta) -> None:
         """Handle that the frozen table is on disk, with this meta row."""
@@ -349,7 +349,7 @@ class PartitionRows:
 
     def rows_on_disk(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Return the engine's rows with the values of a range."""
-        return self._engine.scan(*value_range(self.data_id, start, end))
+        return self._engine.scan(*value_range(self.storage_id, start, end))
 
     def runs_in_memory(self, start: bytes, end: bytes) -> list[Iterator[bytes]]:
         """Return the keys that the memory tables have in a range, as sorted runs. No run is empty."""
@@ -507,7 +507,7 @@ class PartitionRows:
 
     def _replaced_by(self, stamp: int, key: bytes) -> bytes | None:
         """Return the row of the version that the write at that stamp superseded, if it is kept."""
-        row = self._engine.get(history_key(self.data_id, stamp))
+        row = self._engine.get(history_key(self.storage_id, stamp))
         superseded = unpack_superseded(row) if row is not None else None
         if superseded is None or superseded.key != key or superseded.record == DROPPED:
             return None
@@ -560,7 +560,7 @@ class PartitionRows:
     @property
     def removed_expiry(self) -> int:
         """The latest expiry of a value whose row was removed in a shared group; 0: none was. Raises Corruption."""
-        record = self._engine.get(removed_expiry_key(self.data_id))
+        record = self._engine.get(removed_expiry_key(self.storage_id))
         return 0 if record is None else int.from_bytes(verified_body(record, "state meta"))
 
     def expired_after(self, time: int, key: bytes) -> Iterator[tuple[int, bytes, int]]:
@@ -578,7 +578,7 @@ class PartitionRows:
         self.next_expiry()
         for table in (self.dirty, self.flushing) if self._expiries.passed_in_memory >= time else ():
             in_memory += [(at, table.keys[place]) for place, at in table.expiries.items() if time <= at <= now]
-        rows = self._engine.scan(expiry_key(self.data_id, time, key), expiry_key(self.data_id, now + 1))
+        rows = self._engine.scan(expiry_key(self.storage_id, time, key), expiry_key(self.storage_id, now + 1))
         on_disk = ((expiry_of_row(row), key_of_row(row)) for row, _ in rows)
 
         for found, _ in groupby(merge(sorted([each for each in in_memory if each > (time, key)]), on_disk)):

@@ -51,9 +51,9 @@ class Reclaimer:
         self._rows = rows
         self._locks = locks
         self._records_removals = records_removals
-        self._data_id = rows.data_id
-        self._prefix = value_prefix(rows.data_id)
-        self._expired_from = expiry_key(rows.data_id, 0)
+        self._storage_id = rows.storage_id
+        self._prefix = value_prefix(rows.storage_id)
+        self._expired_from = expiry_key(rows.storage_id, 0)
         """Up to where the index was searched for expired values."""
         self._purged_to = b""
         """Up to where all history was dropped before its time, for lack of space; later history comes after it."""
@@ -65,12 +65,12 @@ class Reclaimer:
 
     def next_rows(self, rows_max: int, start: bytes = b"") -> Iterator[Span]:
         """Yield what `collect` and `remove_expired` read next, unless they remove `everything`."""
-        first = max(start, history_key(self._data_id, 0))
-        horizon = history_key(self._data_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
+        first = max(start, history_key(self._storage_id, 0))
+        horizon = history_key(self._storage_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
         yield Span(first, horizon, rows_max, self._collected_bytes_max, self._tombstone_of)
         if self._rows.is_expiring:
             end = self._expired_end(everything=False)
-            yield expiry_span(self._data_id, self._expired_from, end, rows_max)
+            yield expiry_span(self._storage_id, self._expired_from, end, rows_max)
 
     def is_loaded(self) -> bool:
         """Return whether the rows of a periodic clean-up are in memory. If not, they are loaded in the background."""
@@ -88,7 +88,7 @@ class Reclaimer:
         """Return the end of the index rows whose values may be removed."""
         history = self._rows.flushed_history
         kept_ms = history.seconds * 1000 if history.is_kept and not everything else 0
-        return expiry_key(self._data_id, max(0, wall_of(Stamp(self._rows.meta.stamp)) - kept_ms) + 1)
+        return expiry_key(self._storage_id, max(0, wall_of(Stamp(self._rows.meta.stamp)) - kept_ms) + 1)
 
     def collect(
         self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False, start: bytes = b""
@@ -98,15 +98,15 @@ class Reclaimer:
         Examines rows from `start` on, and returns where to continue. The state on disk defines outdated: entries
         that a restart applies again must find the tombstones as they were.
         """
-        first, end = table_range(HISTORY, self._data_id)
+        first, end = table_range(HISTORY, self._storage_id)
         start = max(first, start, self._purged_to if everything else b"")
         if everything and self._rows.meta.past_from < self._rows.meta.stamp:
             # The history will have gaps, so reads of the past before this stamp have to be refused.
             self._rows.meta = self._rows.meta._replace(past_from=self._rows.meta.stamp)
-            self._rows.meta.put(batch, self._data_id)
+            self._rows.meta.put(batch, self._storage_id)
 
         # The rows before this key are outdated.
-        late_enough = history_key(self._data_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
+        late_enough = history_key(self._storage_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
         horizon = end if everything else late_enough
 
         last = b""
@@ -158,9 +158,11 @@ class Reclaimer:
 
         # In each table, such rows lie between the horizon of the log's time and that of the wall clock.
         kept_ms = history.seconds * 1000 if history.is_kept else 0
-        ranges = [[history_key(self._data_id, history.horizon(stamp)) for stamp in (self._rows.stamp, stamp_at(wall))]]
+        ranges = [
+            [history_key(self._storage_id, history.horizon(stamp)) for stamp in (self._rows.stamp, stamp_at(wall))]
+        ]
         if self._rows.is_expiring:
-            ranges.append([expiry_key(self._data_id, max(0, time - kept_ms) + 1) for time in (log_time, wall)])
+            ranges.append([expiry_key(self._storage_id, max(0, time - kept_ms) + 1) for time in (log_time, wall)])
         return any(True for start, end in ranges if start < end for _ in self._engine.scan(start, end))
 
     def _collect_tombstone(self, batch: DiskBatch, key: bytes, stamp: int) -> None:
@@ -207,7 +209,7 @@ class Reclaimer:
         if removed and self._records_removals:
             with suppress(Corruption):  # a damaged row is replaced
                 removed = max(removed, self._rows.removed_expiry)
-            batch.put(removed_expiry_key(self._data_id), with_checksum(removed.to_bytes(8)))
+            batch.put(removed_expiry_key(self._storage_id), with_checksum(removed.to_bytes(8)))
 
     def may_remove_expired(self) -> bool:
         """Return whether no reader needs the row of an expired value to find out that it has to wait.

@@ -1,10 +1,10 @@
 """Encodes the versions of a key as rows of the tables `v` (values) and `h` (history).
 
-Flushes pack these rows, and reads and scrubs unpack them. A *data id* is the number under which the engine has the rows
-of one state. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
+Flushes pack these rows, and reads and scrubs unpack them. A *stamp* is a timestamp of the hybrid clock; each write of a
+partition has its own.
 
-    current     v data_id key    ->  checksum  stamp u64  flags u8  behind u16  [expires u64]  [committed u64]  value
-    superseded  h data_id stamp  ->  flags u8  key length u16  key  the current row as it was, with its checksum
+    current     v storage_id key    ->  checksum  stamp u64  flags u8  behind u16  [expires u64]  [committed u64]  value
+    superseded  h storage_id stamp  ->  flags u8  key length u16  key  the current row as it was, with its checksum
 
 A superseded version is stored under the stamp of the write that replaced it (unique inside a partition). So the version
 before the current one is at `h` of the current one's stamp, the one before that at `h` of *its* stamp, and so on; and

@@ -1,7 +1,7 @@
 """The set of partitions that one replica of a Raft group carries, and the states of those that are in use.
 
 It belongs to `SharedState`. A `PartitionRow` is the stored record that the group has a partition, with its settings and
-the *data id* under which the engine has its keys. A *hand-over* moves a partition to another group on the same nodes:
+the storage id of its rows. A *hand-over* moves a partition to another group on the same nodes:
 the source *seals* it, which ends its writes, and the target *adopts* its rows.
 
 Entries of the log open, adopt and drop partitions. A state is opened at its first use, so that idle partitions cost
@@ -47,7 +47,7 @@ class CarriedPartitions:
         alone: bool,
         sealed_rows: Callable[[AdoptPartition], int],
     ) -> None:
-        """`sealed_rows` returns the data id of a partition to adopt. Raises Corruption."""
+        """`sealed_rows` returns the storage id of a partition to adopt. Raises Corruption."""
         self._group = group
         self._engine = engine
         self.rows = rows
@@ -85,10 +85,10 @@ class CarriedPartitions:
     def is_here(self, partition: PartitionId, applied: Index) -> bool:
         """Return whether the group has the partition's rows after this entry."""
         row = self.rows.get(partition)
-        return row is not None and row.data_id != NO_DATA and not 0 < row.dropped_at <= applied
+        return row is not None and row.storage_id != NO_DATA and not 0 < row.dropped_at <= applied
 
     def has_rows(self, partition: PartitionId, table: bytes) -> bool:
-        return any(True for _ in self._engine.scan(*table_range(table, self.rows[partition].data_id)))
+        return any(True for _ in self._engine.scan(*table_range(table, self.rows[partition].storage_id)))
 
     def open(self, partition: PartitionId, applied: Index) -> PartitionState | None:
         """Open the state of a partition that is not in use; None unless it `is_here`. Raises Corruption."""
@@ -106,14 +106,14 @@ class CarriedPartitions:
         applied = self.flushed.applied.index
         if not self.is_here(partition, applied):
             return Index(0)
-        if has_retained_feed(self._engine, row.data_id):
+        if has_retained_feed(self._engine, row.storage_id):
             self.retained.add(partition)
 
-        redo_until = load_meta(self._engine, row.data_id).redo_until
+        redo_until = load_meta(self._engine, row.storage_id).redo_until
         if (
             self.has_rows(partition, EXPIRY)
             or self.has_rows(partition, TRANSACTION)
-            or load_seal(self._engine, row.data_id)
+            or load_seal(self._engine, row.storage_id)
         ):
             state = self.states[partition] = self._load(row)
             if not state.has_applied(applied):
@@ -126,7 +126,7 @@ class CarriedPartitions:
         settings = row.settings
         state = PartitionState(
             self._engine,
-            row.data_id,
+            row.storage_id,
             History(settings.history_versions, settings.history_seconds),
             alone=self._is_single_replica,
             value_bytes_max=settings.value_bytes_max,
@@ -180,7 +180,7 @@ class CarriedPartitions:
     def add(self, change: OpenPartitions) -> None:
         for partition in map(PartitionId, range(max(change.first, self.opened + 1), change.first + change.count)):
             if partition not in self.rows:
-                row = PartitionRow(self._group, self._store.new_data_id(), change.settings)
+                row = PartitionRow(self._group, self._store.new_storage_id(), change.settings)
                 self.rows[partition] = self.changed_rows[partition] = row
         self.opened = max(self.opened, change.first + change.count - 1)
 
@@ -227,8 +227,8 @@ class CarriedPartitions:
         if row is None:
             # This entry gets the position that follows the seal.
             offset = seal.position + 1 - position.index
-            data_id = self._sealed_rows(change)
-            row = PartitionRow(self._group, data_id, change.settings, 0, position.index, offset, seal.hand_over)
+            storage_id = self._sealed_rows(change)
+            row = PartitionRow(self._group, storage_id, change.settings, 0, position.index, offset, seal.hand_over)
             state = self._load(row)
             state.adopt(position, stamp, closed_timestamp)
             self.states[partition] = state

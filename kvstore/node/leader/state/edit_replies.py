@@ -4,7 +4,7 @@ The table of answers (`client_table.py`) has only their status and stamp. `edit_
 the partition's flush writes them. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
 A client numbers its commands with a *sequence*.
 
-    r data_id stamp  ->  checksum, then MessagePack [key, is_deletion, reply]
+    r storage_id stamp  ->  checksum, then MessagePack [key, is_deletion, reply]
 
 A reply is dropped when a later batch of its client shows that it has arrived (`answered_below`). So most replies never
 get a row. The others are flushed before the values of their entries, and removed when the client table has forgotten
@@ -39,11 +39,20 @@ _ROWS: Final = msgspec.msgpack.Decoder(KeptReply)
 class EditReplies:
     """The replies of one partition, by the stamps of their commands."""
 
-    __slots__ = ("_data_id", "_engine", "_flushing", "_may_have_rows", "_queue", "_recent", "_rows_put", "_unconfirmed")
+    __slots__ = (
+        "_engine",
+        "_flushing",
+        "_may_have_rows",
+        "_queue",
+        "_recent",
+        "_rows_put",
+        "_storage_id",
+        "_unconfirmed",
+    )
 
-    def __init__(self, engine: Engine, data_id: int) -> None:
+    def __init__(self, engine: Engine, storage_id: int) -> None:
         self._engine = engine
-        self._data_id = data_id
+        self._storage_id = storage_id
         self._recent: dict[int, KeptReply] = {}
         self._unconfirmed: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
         """For each client, a heap of the sequences and stamps of its recent replies."""
@@ -71,7 +80,7 @@ class EditReplies:
         So the operation id of another client does not reveal the value of another key.
         """
         kept = self._recent.get(stamp) or self._flushing.get(stamp)
-        if kept is None and (row := self._engine.get(edit_reply_key(self._data_id, stamp))) is not None:
+        if kept is None and (row := self._engine.get(edit_reply_key(self._storage_id, stamp))) is not None:
             kept = _ROWS.decode(verified_body(row, "reply to an edit"))
         return kept if kept is not None and kept.key == key else None
 
@@ -94,7 +103,7 @@ class EditReplies:
         del self._queue[-rows_max:]
         for stamp in stamps:
             batch.put(
-                edit_reply_key(self._data_id, stamp), with_checksum(msgspec.msgpack.encode(self._flushing[stamp]))
+                edit_reply_key(self._storage_id, stamp), with_checksum(msgspec.msgpack.encode(self._flushing[stamp]))
             )
         self._rows_put += len(stamps)
         return len(stamps)
@@ -107,11 +116,11 @@ class EditReplies:
         """Delete rows whose operations are forgotten at `stamp`: up to `rows_max`, and as many as were put since."""
         if not self._may_have_rows:
             return  # the usual case
-        oldest = edit_reply_key(self._data_id, max(0, stamp - WINDOW_STAMPS))
+        oldest = edit_reply_key(self._storage_id, max(0, stamp - WINDOW_STAMPS))
         count = rows_max + self._rows_put
         self._rows_put = 0
         self._may_have_rows = False
-        for row, _ in islice(self._engine.scan(*table_range(EDIT_REPLY, self._data_id)), count):
+        for row, _ in islice(self._engine.scan(*table_range(EDIT_REPLY, self._storage_id)), count):
             self._may_have_rows = True
             if row >= oldest:
                 break

@@ -36,14 +36,14 @@ class GroupFlush:
 
     def __init__(
         self,
-        data_id: int,
+        storage_id: int,
         before: GroupMeta,
         after: GroupMeta,
         states: dict[PartitionId, PartitionState],
         puts: dict[PartitionId, BufferedPuts],
         size_bytes: int,
     ) -> None:
-        self._data_id = data_id
+        self._storage_id = storage_id
         self._before = before
         self.after = after
         self._puts = puts
@@ -84,7 +84,7 @@ class GroupFlush:
                 self._unfinished.popleft()
 
         if not self._unfinished:
-            self.after.put(batch, self._data_id)
+            self.after.put(batch, self._storage_id)
             self.is_done = True
         return max(1, rows)
 

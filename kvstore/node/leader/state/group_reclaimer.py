@@ -86,7 +86,7 @@ class GroupReclaimer:
             read_bytes = state.reclaimer.collected_bytes - bytes_before
 
             # The meta row may change although no row was removed.
-            meta = meta_key(state.data_id)
+            meta = meta_key(state.storage_id)
             if everything and any(key != meta for key, _, _ in added):
                 unfinished.append(partition)
             elif len(added) >= COLLECTED_ROWS_MIN or read_bytes >= COLLECTED_BYTES_MIN:

@@ -7,7 +7,7 @@ A transaction is *prepared* here from the validation of its branch until its dec
 milliseconds and never get a row: rows are written with the last slice of a flush, as of the index that this slice
 records as applied.
 
-    x data_id client sequence      checksum, then MessagePack of `Prepared`, or of `Decided`
+    x storage_id client sequence      checksum, then MessagePack of `Prepared`, or of `Decided`
 """
 
 from typing import Final
@@ -41,14 +41,14 @@ _ROWS: Final[msgspec.msgpack.Decoder[Prepared | Decided]] = msgspec.msgpack.Deco
 class OpenTransactions:
     """The open transactions of one state."""
 
-    def __init__(self, engine: Engine, data_id: int) -> None:
+    def __init__(self, engine: Engine, storage_id: int) -> None:
         """Load the rows. Raises Corruption."""
-        self._data_id = data_id
+        self._storage_id = storage_id
         self.locks = PreparedLocks()
         self.decided: dict[TransactionId, Decided] = {}
         self._on_disk: set[TransactionId] = set()
         self._frozen: dict[TransactionId, Prepared | Decided] = {}
-        for _, record in engine.scan(*table_range(TRANSACTION, data_id)):
+        for _, record in engine.scan(*table_range(TRANSACTION, storage_id)):
             row = _ROWS.decode(verified_body(record, "open transaction"))
             self._on_disk.add(row.id)
             if isinstance(row, Prepared):
@@ -69,9 +69,9 @@ class OpenTransactions:
     def put_frozen(self, batch: DiskBatch) -> None:
         """Write the rows of the selected transactions, and delete all others."""
         for gone in self._on_disk - self._frozen.keys():
-            batch.delete(transaction_key(self._data_id, *gone))
+            batch.delete(transaction_key(self._storage_id, *gone))
         for transaction, row in self._frozen.items():
             if transaction not in self._on_disk:
-                batch.put(transaction_key(self._data_id, *transaction), with_checksum(msgspec.msgpack.encode(row)))
+                batch.put(transaction_key(self._storage_id, *transaction), with_checksum(msgspec.msgpack.encode(row)))
         self._on_disk = set(self._frozen)
         self._frozen = {}

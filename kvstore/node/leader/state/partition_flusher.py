@@ -137,7 +137,7 @@ class PartitionFlusher:
             self._transactions.put_frozen(batch)
             self.put_retention(batch)
             if self._flushing_seal != self.stored_seal:
-                put_seal(batch, self._rows.data_id, self._flushing_seal)
+                put_seal(batch, self._rows.storage_id, self._flushing_seal)
         return rows
 
     def end_slice(self) -> bool:
@@ -163,5 +163,5 @@ class PartitionFlusher:
 
     def put_retention(self, batch: DiskBatch) -> None:
         if self.must_store_retention:
-            put_retained_feed(batch, self._rows.data_id)
+            put_retained_feed(batch, self._rows.storage_id)
             self.must_store_retention = False

@@ -34,7 +34,7 @@ from kvstore.storage.replica_metadata import has_retained_feed, load_seal, put_s
 
 
 class PartitionState:
-    """One copy of a partition's state, over the rows of `data_id` in the engine.
+    """One copy of a partition's state, over the rows of `storage_id` in the engine.
 
     `alone`: there is no other replica to repair it. Reads of a damaged row fail all the same, but a write that depends
     on it takes it for an unknown version: the key can be deleted and overwritten. `is_shared`: its group carries many
@@ -44,7 +44,7 @@ class PartitionState:
     def __init__(
         self,
         engine: Engine,
-        data_id: int,
+        storage_id: int,
         history: History,
         *,
         alone: bool,
@@ -54,17 +54,17 @@ class PartitionState:
         uses_fast_paths: bool = True,
         deferred_free: DeferredFree | None = None,
     ) -> None:
-        self.data_id = data_id
+        self.storage_id = storage_id
         self.offset = offset
-        self.rows = PartitionRows(engine, data_id, history, alone=alone, value_bytes_max=value_bytes_max)
-        self.seal = load_seal(engine, data_id)
+        self.rows = PartitionRows(engine, storage_id, history, alone=alone, value_bytes_max=value_bytes_max)
+        self.seal = load_seal(engine, storage_id)
         """Set while the partition is being handed over. It then serves no requests."""
-        self.retains_feed = not is_shared or has_retained_feed(engine, data_id)
+        self.retains_feed = not is_shared or has_retained_feed(engine, storage_id)
         """Whether its past writes are kept, because a watch or a backup may have a cursor. This never ends."""
 
-        self.client_table = ClientTable(engine, data_id, alone=alone, has_run_table=is_shared)
-        self.replies = EditReplies(engine, data_id)
-        self.open = OpenTransactions(engine, data_id)
+        self.client_table = ClientTable(engine, storage_id, alone=alone, has_run_table=is_shared)
+        self.replies = EditReplies(engine, storage_id)
+        self.open = OpenTransactions(engine, storage_id)
         self.reclaimer = Reclaimer(engine, self.rows, self.open.locks, records_removals=is_shared)
         if deferred_free is None:
             deferred_free = DeferredFree()
@@ -163,8 +163,8 @@ class PartitionState:
         self.last_change = self.applied.index
 
     def put_adopted(self, batch: DiskBatch) -> None:
-        self.rows.meta.put(batch, self.data_id)
-        put_seal(batch, self.data_id, None)
+        self.rows.meta.put(batch, self.storage_id)
+        put_seal(batch, self.storage_id, None)
         self.flusher.put_retention(batch)
 
     def retain_feed(self) -> None:

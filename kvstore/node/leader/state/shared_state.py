@@ -55,17 +55,17 @@ class SharedState:
         self,
         group: RaftGroupId,
         engine: Engine,
-        data_id: int,
+        storage_id: int,
         rows: dict[PartitionId, PartitionRow],
         store: StateStore,
         *,
         alone: bool,
         sealed_rows: Callable[[AdoptPartition], int],
     ) -> None:
-        """`sealed_rows` returns the data id of a partition to adopt. Raises Corruption."""
+        """`sealed_rows` returns the storage id of a partition to adopt. Raises Corruption."""
         self._engine = engine
-        self.data_id = data_id
-        flushed = load_group_meta(engine, data_id)
+        self.storage_id = storage_id
+        flushed = load_group_meta(engine, storage_id)
         self.partitions = partitions = CarriedPartitions(
             group, engine, rows, flushed, store, alone=alone, sealed_rows=sealed_rows
         )
@@ -255,7 +255,7 @@ class SharedState:
         )
         puts = self._buffer.take_all()
         states = self.partitions.dirty | {partition: self._states[partition] for partition in puts}
-        self._flush = GroupFlush(self.data_id, self.partitions.flushed, after, states, puts, self.dirty_bytes)
+        self._flush = GroupFlush(self.storage_id, self.partitions.flushed, after, states, puts, self.dirty_bytes)
         self.partitions.dirty = {}
         self.dirty_rows = 0
         self.dirty_bytes = 0

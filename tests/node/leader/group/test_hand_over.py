@@ -78,7 +78,7 @@ def assert_no_leftovers(cluster):
         assert set(groups) == {host.id for host in cluster.nodes[name].replicas.all()}
         rows = sorted(load_partitions(engine), key=lambda each: each[0])
         assert [number for number, _ in rows] == [p.id for each in metadata(cluster).keyspaces for p in each.partitions]
-        used = {place.data_id for place in groups.values()} | {row.data_id for _, row in rows}
+        used = {place.storage_id for place in groups.values()} | {row.storage_id for _, row in rows}
         for tables, known in ((STATE_TABLES, used), ([LOG_TABLE], set(groups)), ([ARCHIVE], set(dict(rows)))):
             keys = [key for table in tables for key, _ in engine.scan(table, table + b"\xff")]
             assert {int.from_bytes(key[1:5], "big") for key in keys} <= known
@@ -87,9 +87,9 @@ def assert_no_leftovers(cluster):
 @pytest.mark.detects("adopted-rows-leave-the-source", "seal-on-disk", "adopt-what-is-flushed")
 def test_the_rows_stay_where_they_are(cluster):
     partition = cluster.partition_id_of(KEY)
-    data = [node.replicas.partition(partition).data_id for node in cluster.nodes.values()]
+    data = [node.replicas.partition(partition).storage_id for node in cluster.nodes.values()]
     hand_over(cluster)
-    assert [node.replicas.partition(partition).data_id for node in cluster.nodes.values()] == data
+    assert [node.replicas.partition(partition).storage_id for node in cluster.nodes.values()] == data
     assert [read(cluster, name) for name in cluster.names] == [b"before"] * 3
     assert_no_leftovers(cluster)
 

@@ -122,14 +122,14 @@ def test_a_dropped_keyspace_leaves_no_rows_and_no_entry_for_it(cluster: SteppedC
     written = cluster.answer(cluster.leader_of(KEYS[0], "brief"), type(put)(partition, put.commands))
     assert isinstance(written, Written)
     cluster.run(500)
-    data = {row.data_id for _, row in load_partitions(cluster.engines[cluster.names[0]])}
+    data = {row.storage_id for _, row in load_partitions(cluster.engines[cluster.names[0]])}
     assert isinstance(cluster.answer(cluster.names[0], DropKeyspaceRequest("brief")), AdminResult)
     cluster.run(5_000)
     failed = cluster.answer(cluster.names[0], type(put)(partition, put.commands))
     assert isinstance(failed, Failure) and failed.code == "UnknownKeyspace"
     for engine in cluster.engines.values():
         assert partition not in dict(load_partitions(engine))
-    rest = {row.data_id for _, row in load_partitions(cluster.engines[cluster.names[0]])}
+    rest = {row.storage_id for _, row in load_partitions(cluster.engines[cluster.names[0]])}
     gone = (data - rest).pop()
     rows = [key for table in STATE_TABLES for key, _ in cluster.engines[cluster.names[0]].scan(table, table + b"\xff")]
     assert not [key for key in rows if int.from_bytes(key[1:5], "big") == gone]
@@ -218,7 +218,7 @@ def test_a_damaged_row_on_every_node_does_not_stop_the_group(cluster: SteppedClu
         flip_bit(
             cluster,
             name,
-            value_prefix(cluster.nodes[name].replicas.partition(cluster.partition_id_of(key)).data_id) + key,
+            value_prefix(cluster.nodes[name].replicas.partition(cluster.partition_id_of(key)).storage_id) + key,
         )
     for name in cluster.names:
         cluster.request(name, ScrubRequest(name))
@@ -232,7 +232,7 @@ def test_a_damaged_meta_row_of_an_idle_partition_is_repaired(cluster: SteppedClu
     put_all(cluster, b"v")
     cluster.run(1_000)
     name = next(name for name in cluster.names if name != cluster.leader_of(KEYS[0]))
-    row = meta_key(cluster.nodes[name].replicas.partition(cluster.partition_id_of(KEYS[0])).data_id)
+    row = meta_key(cluster.nodes[name].replicas.partition(cluster.partition_id_of(KEYS[0])).storage_id)
     cluster.crash(name)
     if found_by == "the start":
         flip_bit(cluster, name, row)
@@ -320,16 +320,16 @@ def test_the_rows_of_an_abandoned_snapshot_are_deleted(cluster: SteppedCluster) 
         if not found or len(chunks) <= 6:
             send(name, peer, messages)
 
-    def data_ids():
+    def storage_ids():
         return {key[1:5] for key, _ in cluster.engines[away].scan(b"v", b"w")}
 
-    cluster._send, before = only_a_few_chunks, data_ids()
+    cluster._send, before = only_a_few_chunks, storage_ids()
     cluster.start(away)
     cluster.run(2_000)
-    assert data_ids() - before and cluster.nodes[away].replicas.get(group).replica_metadata.staging
+    assert storage_ids() - before and cluster.nodes[away].replicas.get(group).replica_metadata.staging
     cluster.crash(leader)
     cluster.run(8_000)
-    assert data_ids() <= before and not cluster.nodes[away].replicas.get(group).replica_metadata.staging
+    assert storage_ids() <= before and not cluster.nodes[away].replicas.get(group).replica_metadata.staging
 
 
 def test_the_leader_reports_a_voter_that_gets_a_snapshot(cluster: SteppedCluster) -> None:

@@ -253,7 +253,7 @@ def _check_rows(replica: Replica) -> None:
         replica.snapshots.states.delete_some(batch)
         replica.engine.commit(batch)
     rows = (key for table in STATE_TABLES for key, _ in replica.engine.scan(table, bytes((table[0] + 1,))))
-    known = {DATA, *(row.data_id for _, row in load_partitions(replica.engine))}
+    known = {DATA, *(row.storage_id for _, row in load_partitions(replica.engine))}
     assert {int.from_bytes(key[1:5], "big") for key in rows} <= known
 
 
@@ -424,7 +424,7 @@ def test_a_partition_keeps_its_turn_on_a_full_disk_while_it_frees_deleted_values
         batch = DiskBatch()
         replica.state.reclaim(batch, everything=True)
         replica.engine.commit(batch)
-    history = table_range(HISTORY, replica.state.partition(PartitionId(1)).data_id)
+    history = table_range(HISTORY, replica.state.partition(PartitionId(1)).storage_id)
     assert max(len(record) for _, record in replica.engine.scan(*history)) < 100
 
 
@@ -443,7 +443,7 @@ def test_puts_are_not_buffered_for_a_partition_whose_flush_has_to_be_redone() ->
     replica.flush()
     many = Subentry(PartitionId(1), 0, [encode(PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3))])
     _apply(replica, many)
-    while not load_meta(replica.engine, replica.state.partition(PartitionId(1)).data_id).redo_until:
+    while not load_meta(replica.engine, replica.state.partition(PartitionId(1)).storage_id).redo_until:
         replica.continue_flush(1)
     replica.open()
     assert not replica.state.can_buffer(*_puts(3))

@@ -103,7 +103,7 @@ def test_a_damaged_row_is_repaired_and_the_tree_with_it(carts: Carts) -> None:
         carts.write(N1, b"k%d" % number, b"v")
     carts.run(3_000)
     batch = DiskBatch()
-    batch.put(value_prefix(host(carts, N2).replica_metadata.data_id) + b"k7", b"rotten")
+    batch.put(value_prefix(host(carts, N2).replica_metadata.storage_id) + b"k7", b"rotten")
     carts.engines[N2].commit(batch)
     carts.crash(N2)
     carts.start(N2)
