@@ -1,5 +1,7 @@
 """A hand-over: a partition leaves one Raft group and joins another one on the same nodes. No data is copied.
 
+The source group *seals* the partition, which ends its writes there. The target group then *adopts* its rows.
+
 The metadata has one hand-over at a time. It advances when every replica has reported its part of the stage:
 
     stage      the groups                                     each replica reports when

@@ -9,8 +9,7 @@ keyspace that are in other groups are *strays*: they move to the nodes of that p
 A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
 `before` now, and that get the nodes `row`, the leader first. It `is_shared` if that group is a Raft group that can
 carry many partitions. A *pool* is a list of bundles that are balanced together. The *home* of a whole keyspace is the
-bundle that gets its one, *fused* item. A *hand-over* moves a partition to another group on the same nodes, and copies
-nothing.
+bundle that gets its one, *fused* item.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,7 +4,7 @@ from functools import partial
 
 from chaos.mutations.patching import Break, Rule, combine, do_nothing, replace_with, return_false, return_true
 from kvstore.core.ids import NodeId
-from kvstore.node.causal.ledger_hand_over import LedgerHandOver
+from kvstore.node.causal.ledger_transfer import LedgerTransfer
 from kvstore.node.multileader import partition, replica_change
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.placement.nodes import HomeCluster
@@ -98,6 +98,6 @@ RULES = (
     _rule(
         "ledger-is-handed-over",
         "A node leaves the cluster only when another one has its conflict ledger.",
-        replace_with(LedgerHandOver, "is_complete", property(return_true)),
+        replace_with(LedgerTransfer, "is_complete", property(return_true)),
     ),
 )

@@ -32,7 +32,7 @@ RULES = (
     Rule(
         "direct-calls-keep-their-id",
         "A write that the dispatcher takes over from a calling thread keeps its operation id.",
-        wrap_with(RequestDispatcher, "adopt", _with_new_operation_id),
+        wrap_with(RequestDispatcher, "take_over", _with_new_operation_id),
     ),
     Rule(
         "direct-calls-count-as-unanswered",

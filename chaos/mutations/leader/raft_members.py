@@ -70,7 +70,7 @@ def _adopt_after_commit(step: Callable[..., Effects]) -> Callable[..., Effects]:
     def broken(self: RaftReplica, now: Millis, event: Any) -> Effects:
         out = step(self, now, event)
         if self.configuration != self.configurations.latest.configuration:
-            membership.adopt(self, now, out)
+            membership.use_configuration(self, now, out)
         return out
 
     return broken
@@ -142,7 +142,10 @@ RULES = (
     Rule(
         "configuration-from-append",
         "A configuration is in force from its append on, not from its commit.",
-        combine(wrap_with(membership, "adopt", _adopt_committed), wrap_with(RaftReplica, "step", _adopt_after_commit)),
+        combine(
+            wrap_with(membership, "use_configuration", _adopt_committed),
+            wrap_with(RaftReplica, "step", _adopt_after_commit),
+        ),
     ),
     Rule(
         "configuration-is-taken-back",
@@ -215,7 +218,7 @@ RULES = (
     Rule(
         "recovery-asks-new-voters",
         "A recovering replica also requests the terms of voters that it learns of from the log.",
-        wrap_with(membership, "adopt", _keep_terms),
+        wrap_with(membership, "use_configuration", _keep_terms),
     ),
     Rule(
         "recovery-after-configuration",

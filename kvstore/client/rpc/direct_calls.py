@@ -10,7 +10,7 @@ dispatcher then has the same batch, with its operation id and deadline, as if it
     calling thread   encode ──▶ send ──▶ wait ──▶ plain answer ──▶ return
                        │ no channel       │ an error, or no reply within `WAIT_S`
                        ▼                  ▼
-    event loop       enqueue            adopt ──▶ timeouts, retries, failover
+    event loop       enqueue        take_over ──▶ timeouts, retries, failover
 
 The loop keeps running meanwhile, and the two threads share no lock. A signal handler may raise an exception or use the
 client between any two lines of the calling thread, and a lock would then deadlock, or guard a half-made change. So code
@@ -101,7 +101,7 @@ class DirectCalls:
         except NotConnected:
             return False
         if reply is None or not self._settle(batch, connection, reply):
-            await self._hand_over(batch, connection, channel, reply)
+            await self._pass_to_loop(batch, connection, channel, reply)
         return True
 
     def _settle(self, batch: RequestBatch, connection: NodeConnection, reply: pb.SessionReply) -> bool:
@@ -132,7 +132,7 @@ class DirectCalls:
         self._runtime.timeout_monitor.budget.deposit()
         return True
 
-    async def _hand_over(
+    async def _pass_to_loop(
         self, batch: RequestBatch, connection: NodeConnection, channel: DirectChannel, reply: pb.SessionReply | None
     ) -> None:
         """Pass a request that was sent to the dispatcher, with its reply if that has arrived."""
@@ -141,4 +141,4 @@ class DirectCalls:
         except ClientClosed:
             batch.fail(closed_error(batch.is_write))
         else:
-            self._runtime.dispatcher.adopt(batch, connection, channel, reply)
+            self._runtime.dispatcher.take_over(batch, connection, channel, reply)

@@ -22,5 +22,5 @@ The values that conflicts dropped:
     conflict_ledger.py   records them, and reads them for users
     ledger_log.py        their rows, within limits of age and size
     clock_refusals.py    writes that were refused because of a wrong clock
-    ledger_hand_over.py  the ledger of a node that leaves
+    ledger_transfer.py   the ledger of a node that leaves
 """

@@ -90,7 +90,7 @@ class ConflictLedger:
         for lost in self._add(out, out.lost):
             self.counts[lost.reason] += 1
 
-    def adopt(self, out: StepOutput, entries: list[LedgerEntry]) -> None:
+    def add_transferred(self, out: StepOutput, entries: list[LedgerEntry]) -> None:
         """Record the entries of a node that leaves. They get new stamps, and are not counted again."""
         self._add(out, [(entry.partition_id, entry.lost) for entry in entries])
 

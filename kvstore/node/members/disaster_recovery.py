@@ -2,8 +2,7 @@
 
 An *inventory* lists the replicas of one node, and how far their logs reach. From all of them
 `placement/recovery_plan.py` chooses the replica with which each replica set continues. That replica is *forced* to be
-its only voter. Group 0 is the metadata group, and a *hand-over* moves a partition from a source group to a target
-group.
+its only voter. Group 0 is the metadata group.
 
 `server/admin/recovery.py` sends the requests in this order. An interrupted recovery can be repeated.
 

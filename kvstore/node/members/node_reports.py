@@ -1,7 +1,7 @@
 """Reports this node's free disk space, and the sizes and load of its keyspaces, to the leader of the metadata group.
 
 That leader plans moves of replicas with them. A report also says what the node still keeps for others, hints and
-entries of the conflict ledger, because it must not leave the cluster before these are handed over. A node reports after
+entries of the conflict ledger, because it must not leave the cluster before these are transferred. A node reports after
 every measurement of its CPU, and each second while the cluster changes or an outage may lead to a replacement.
 
 Peers do not answer a node that was removed. So a leaving node that keeps nothing forwards no further write, and reports
@@ -13,7 +13,7 @@ from typing import Final
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import KeyspaceId, Millis, NodeId
 from kvstore.node.causal.conflict_ledger import ConflictLedger
-from kvstore.node.causal.ledger_hand_over import LedgerHandOver
+from kvstore.node.causal.ledger_transfer import LedgerTransfer
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import CpuMeasured
 from kvstore.node.members.keyspace_sizes import KeyspaceSizes
@@ -47,7 +47,7 @@ class NodeReporter:
         report_sender: ReportSender,
         forwards: Forwards,
         ledger: ConflictLedger,
-        ledger_hand_over: LedgerHandOver,
+        ledger_transfer: LedgerTransfer,
         usage: UsageCounter,
         sizes: KeyspaceSizes,
         outages: OutageTimer,
@@ -58,7 +58,7 @@ class NodeReporter:
         self._report_sender = report_sender
         self._forwards = forwards
         self._ledger = ledger
-        self._ledger_hand_over = ledger_hand_over
+        self._ledger_transfer = ledger_transfer
         self._usage = usage
         self._sizes = sizes
         self._outages = outages
@@ -134,7 +134,7 @@ class NodeReporter:
 
     @property
     def _ledger_entries(self) -> int:
-        return 0 if self._ledger_hand_over.is_complete else self._ledger.entries
+        return 0 if self._ledger_transfer.is_complete else self._ledger.entries
 
     def _is_about_to_leave(self) -> bool:
         ring = self._replicas.ring

@@ -13,7 +13,7 @@ A replica that is not simply open is in one of these states:
     dropped   It has left this node. Its data is deleted once the metadata on disk says so, too.
     clearing  Its log is being deleted, or a *hint store* uses it to keep leaderless writes for other nodes. A replica
               that comes to this node with that id is created when the log is gone.
-    emptied   It is a group of format level 1, whose one partition has moved into a shared group (a *hand-over*).
+    emptied   It is a group of format level 1, whose one partition was handed over to a shared group.
     kept      It is from a disk that was rolled back, and is set aside until its successor has recovered.
     inactive  It is open, but the node has lost its disk. It serves no clients until the metadata is current.
 """

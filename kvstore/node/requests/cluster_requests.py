@@ -299,7 +299,7 @@ BackupRequest = BackupMarkRequest | BackupPageRequest | BackupLogRequest | Resto
 
 
 class LedgerPart(msgspec.Struct, frozen=True, gc=False):
-    """Store entries of the conflict ledger of a node that leaves (`ledger_hand_over.py`)."""
+    """Store entries of the conflict ledger of a node that leaves (`ledger_transfer.py`)."""
 
     sender: str
     upto: int

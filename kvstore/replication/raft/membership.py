@@ -126,7 +126,7 @@ def _log(
 
     # A configuration is in force as soon as it is in the log (§4.1), so its entry goes to the new members, too.
     replica.configurations.extend([entry])
-    adopt(replica, now, out)
+    use_configuration(replica, now, out)
     append.append_and_send(replica, now, leadership, [entry], out)
     read_index.conclude_round(replica, now, leadership, out)  # it may have waited for a node that is no voter now
 
@@ -157,10 +157,10 @@ def on_appended(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     """Follower: put the configurations of new entries in force, and take back those of the entries they replace."""
     is_taken_back = out.truncate_from is not None and replica.configurations.truncate(out.truncate_from)
     if replica.configurations.extend(out.append) or is_taken_back:
-        adopt(replica, now, out)
+        use_configuration(replica, now, out)
 
 
-def adopt(replica: "RaftReplica", now: Millis, out: Effects) -> None:
+def use_configuration(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     """Put the last configuration of the log in force."""
     replica.set_configuration(replica.configurations.latest.configuration)
     out.configuration_changed = True

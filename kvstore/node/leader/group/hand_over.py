@@ -1,7 +1,7 @@
 """Does this node's part in each stage of a hand-over, and reports it to the metadata group (group 0).
 
-A *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and
-the target *adopts* its rows. No rows are copied. Group 0 begins the next stage when the replicas have reported:
+`placement/hand_over.py` describes how a partition is sealed and adopted. No rows are copied. Group 0 begins the next
+stage when the replicas have reported:
 
     preparing   the source has flushed most writes, and has copied the partition's log to its archive, for watches
     sealing     it has done the same with everything up to the seal

@@ -3,9 +3,8 @@
 Replicas learn of new metadata at different times, so it takes effect through the group's own log. The node passes it to
 `follow`, and the leader calls `propose` before the writes of a step.
 
-A *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and
-the target *adopts* its rows. The leader proposes no writes after the seal, and a replica that has applied it serves no
-reads.
+`placement/hand_over.py` describes how a partition is sealed and adopted. The leader proposes no writes after the seal,
+and a replica that has applied it serves no reads.
 """
 
 from collections.abc import Iterable

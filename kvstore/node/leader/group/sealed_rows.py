@@ -1,8 +1,7 @@
 """Passes the rows of a partition from one group on this node to another, without copying them.
 
-A *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and
-the target *adopts* its rows. Only this number changes its owner. The target calls `find` when it applies the adoption,
-and `take` when it stores that.
+`placement/hand_over.py` describes how a partition is sealed and adopted. Only this number changes its owner. The target
+calls `find` when it applies the adoption, and `take` when it stores that.
 """
 
 from collections.abc import Callable

@@ -4,9 +4,8 @@ The leader compares the metadata with its log, and proposes entries that open or
 the others; a new leader continues. Writes to a new partition follow in the log. The leader's metadata may be older than
 its log, so it drops only what its metadata knows to have left.
 
-The base class calls `_missing` whenever `is_outdated` is set, and proposes the result as one entry. A *hand-over* moves
-a partition to another group on the same nodes: the source *seals* it, which ends its writes, and the target *adopts*
-its rows. To *retain* a feed is to keep a partition's past writes for watches and backups.
+The base class calls `_missing` whenever `is_outdated` is set, and proposes the result as one entry. To *retain* a feed
+is to keep a partition's past writes for watches and backups.
 """
 
 from collections.abc import Callable, Iterable, Iterator

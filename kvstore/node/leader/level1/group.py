@@ -1,8 +1,8 @@
 """The Raft group of format level 1: it has a single partition, and both have the same id.
 
 The replica factory creates it for a partition that no shared group carries yet. Its entries and snapshots are those
-that the first release reads. Once the cluster is at level 2, it logs a *seal*, which ends its writes, and a shared
-group takes over its rows.
+that the first release reads. Once the cluster is at level 2, it seals its partition, and a shared group adopts the
+rows.
 
 Before that move, its log is copied to an *archive* for watches. It cuts its log without regard to the archive, so a
 cancelled move may leave one that the log does not continue.

@@ -2,7 +2,7 @@
 
 `SinglePartitionGroup` gives it the committed entries, and lets it flush them. An entry with writes has only batches,
 and names no partition. *Group entries*, the format of shared groups, appear once the cluster is at level 2. They alter
-the settings, or *seal* the partition, which ends its writes before a shared group takes it over.
+the settings, or seal the partition for its hand-over to a shared group.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,7 @@
 """The set of partitions that one replica of a Raft group carries, and the states of those that are in use.
 
 It belongs to `SharedState`. A `PartitionRow` is the stored record that the group has a partition, with its settings and
-the storage id of its rows. A *hand-over* moves a partition to another group on the same nodes:
-the source *seals* it, which ends its writes, and the target *adopts* its rows.
+the storage id of its rows.
 
 Entries of the log open, adopt and drop partitions. A state is opened at its first use, so that idle partitions cost
 nothing. Only those with values that expire, open transactions or a seal are opened at the start.

@@ -8,10 +8,9 @@ The group's state machine changes it through `apply_batches.py`, and requests re
 same entries give the same answers and the same visible state on every replica. Applied values can be read from memory
 at once. They reach the engine later, in a flush; until then the log makes them durable.
 
-A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. A *hand-over* moves a partition to
-another group on the same nodes: the source *seals* it, which ends its writes, and the target *adopts* its rows. Once a
-seal is flushed, nothing changes the rows. The state counts in *positions*: the index of an entry plus `offset`, which
-is not 0 only after a hand-over. Methods take indexes of the log.
+A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. Once a seal is flushed, nothing
+changes the rows. The state counts in *positions*: the index of an entry plus `offset`, which is not 0 only after a
+hand-over. Methods take indexes of the log.
 """
 
 from kvstore.core.commands import WriteBatch

@@ -3,10 +3,7 @@
 Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-A *hand-over* moves one partition from its Raft group, the source, to another group on the same nodes, the target, and
-copies no rows. It has three stages. In PREPARING the replicas get ready. In SEALING the source logs a *seal*, after
-which it accepts no writes to the partition. In ADOPTING the target takes the rows over. The change to ADOPTING is the
-*decision*, which cannot be undone (`placement/hand_over.py`).
+`placement/hand_over.py` describes the stages. The step to ADOPTING decides the hand-over, and cannot be undone.
 
 A *trial* spreads a busy keyspace over several groups by hand-overs, and is reversed if that does not raise its
 throughput.

@@ -1,4 +1,4 @@
-"""Hand-over of the conflict ledger: a node that leaves the cluster sends its entries to one that stays.
+"""Transfer of the conflict ledger: a node that leaves the cluster sends its entries to one that stays.
 
 The ledger has the values that conflicts dropped, which users may still want to read. So the node reports `is_complete`
 to the metadata leader, and is not removed before. The node calls `on_heartbeat`, and the request router `on_request`.
@@ -33,7 +33,7 @@ class Notify(Protocol):
     ) -> None: ...
 
 
-class LedgerHandOver:
+class LedgerTransfer:
     """Both sides of the hand-over on one node."""
 
     def __init__(
@@ -76,7 +76,7 @@ class LedgerHandOver:
             self._stored_up_to = max(self._stored_up_to, request.upto)
             self._send_at = Millis(0)
         elif self._state_of(self._me) is MembershipState.UP and not self._engine.is_full():
-            self._ledger.adopt(out, _ENTRIES.decode(request.entries))
+            self._ledger.add_transferred(out, _ENTRIES.decode(request.entries))
             self._notify(out, LedgerPartStored(request.upto), NodeId(request.sender), after_fsync=True)
 
     def _state_of(self, name: NodeId) -> MembershipState | None:
