@@ -106,5 +106,5 @@ def _size_of(message: ReplicatedWrites) -> int:
         for key, record in message.records:
             size_bytes += len(key) + len(record)
     else:
-        size_bytes += sum(map(len, message.commits))
+        size_bytes += sum(map(len, message.change_sets))
     return size_bytes

@@ -1,7 +1,8 @@
 """Derives the codec of a message from its class and from the protobuf message of the same name.
 
 Fields are matched by name, so a new message or field needs only its declaration in both. A field of the class that the
-schema lacks raises KeyError when the codec is derived.
+schema lacks raises KeyError when the codec is derived. `msgspec.field(name=...)` gives the name in the schema, if that
+differs.
 
     in the class                in the schema
     int, bool, bytes, str       the same
@@ -38,16 +39,16 @@ def derive_codec(kind: type[msgspec.Struct], check: Callable[[Any], None] | None
     writers = []
     readers = []
     for field in msgspec.structs.fields(kind):
-        writer, reader = _accessors(field.name, field.type, schema)
-        writers.append((field.name, writer))
+        writer, reader = _accessors(field.encode_name, field.type, schema)
+        writers.append((field.name, field.encode_name, writer))
         readers.append(reader)
 
     def put(to: Message, message: msgspec.Struct) -> None:
         to.SetInParent()  # otherwise, a message without any set field would not be sent
-        for name, write_field in writers:
+        for name, schema_name, write_field in writers:
             value = getattr(message, name)
             if value is not None:
-                write_field(to, name, value)
+                write_field(to, schema_name, value)
 
     def read(it: Message) -> msgspec.Struct:
         message = kind(*[read_field(it) for read_field in readers])

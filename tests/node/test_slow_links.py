@@ -100,7 +100,7 @@ def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
         cluster.sleep(10)
         replicas = [machines["n1"].node.replicas.by_id(each.group).replica for each in db.partitions()]
         assert all(replica.vector for replica in replicas)
-        assert sum(each.repeated_commits for each in replicas) <= sum(each.applied_commits for each in replicas)
+        assert sum(each.repeated_change_sets for each in replicas) <= sum(each.applied_change_sets for each in replicas)
 
 
 @pytest.mark.parametrize("is_distant", [True, False])
@@ -225,7 +225,7 @@ def test_a_third_leader_forwards_a_write_to_a_distant_one_only_if_its_writer_can
         db.put("large", bytes(400_000))
         cluster.sleep(3)
         third = cluster._machine("n2").node.replicas.by_id(place.group).replica
-        assert third.links["n3"].sent_commits == len(cut)
+        assert third.links["n3"].sent_change_sets == len(cut)
 
 
 def test_slow_bulk_writes_stay_at_their_coordinator():

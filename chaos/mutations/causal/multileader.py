@@ -33,7 +33,7 @@ from kvstore.replication.multileader import (
     tombstone_gc,
     writes,
 )
-from kvstore.replication.multileader.change_sets import Commit, decode_commit
+from kvstore.replication.multileader.change_sets import ChangeSet, decode_change_set
 from kvstore.replication.multileader.effects import Answer, Effects
 from kvstore.replication.multileader.fetch_hold import FetchHold
 from kvstore.replication.multileader.lagging_peers import LaggingPeers
@@ -48,12 +48,12 @@ from kvstore.replication.multileader.step_log import StepLog
 from kvstore.server.offline.sync_barrier import SyncBarrier
 
 
-def _ignore_dependencies(commit: Commit, vector: Context) -> bool:
-    return vector.get(commit.origin, 0) == commit.first - 1
+def _ignore_dependencies(change_set: ChangeSet, vector: Context) -> bool:
+    return vector.get(change_set.origin, 0) == change_set.first - 1
 
 
-def _refuse_overlap(commit: Commit, vector: Context) -> bool:
-    return vector.get(commit.origin, 0) == commit.first - 1 and descends(vector, commit.needs)
+def _refuse_overlap(change_set: ChangeSet, vector: Context) -> bool:
+    return vector.get(change_set.origin, 0) == change_set.first - 1 and descends(vector, change_set.needs)
 
 
 def _only_present_actor(self: MultileaderReplica, has: Context) -> set[int]:
@@ -70,10 +70,10 @@ def _only_present_writes(init: Callable[..., None]) -> Callable[..., None]:
 
 def _apply_twice(original: Callable[..., None]) -> Callable[..., None]:
     def broken(self: MultileaderReplica, sender: Any, message: Commits, out: Effects) -> None:
-        for data in message.commits:
-            commit = decode_commit(data)
-            if self.vector.get(commit.origin, 0) == commit.last:
-                self.step_log.apply(self, commit, data)
+        for data in message.change_sets:
+            change_set = decode_change_set(data)
+            if self.vector.get(change_set.origin, 0) == change_set.last:
+                self.step_log.apply(self, change_set, data)
         original(self, sender, message, out)
 
     return broken
@@ -181,7 +181,7 @@ def _ignore_kept_log(method: Callable[..., Any]) -> Callable[..., Any]:
 RULES = (
     _multileader_rule(
         "causes-first",
-        "A commit is applied after all commits that it depends on.",
+        "A change set is applied after all change sets that it depends on.",
         combine(
             replace_with(replica, "is_ready", _ignore_dependencies),
             replace_with(causal_buffer, "is_ready", _ignore_dependencies),
@@ -189,12 +189,12 @@ RULES = (
     ),
     _multileader_rule(
         "applied-once",
-        "A commit that is received twice is applied once.",
-        wrap_with(MultileaderReplica, "_on_commits", _apply_twice),
+        "A change set that is received twice is applied once.",
+        wrap_with(MultileaderReplica, "_on_change_sets", _apply_twice),
     ),
     _multileader_rule(
         "applied-is-on-disk",
-        "A leader acknowledges commits of others after they are on its disk.",
+        "A leader acknowledges change sets of others after they are on its disk.",
         replace_with(StepOutput, "send_after_fsync", StepOutput.send),
     ),
     _multileader_rule(
@@ -229,7 +229,7 @@ RULES = (
     ),
     _multileader_rule(
         "compared-at-rest",
-        "A leader applies no commits of others while it compares its state with another leader's.",
+        "A leader applies no change sets of others while it compares its state with another leader's.",
         replace_with(MultileaderReplica, "_is_fetching_state", property(return_false)),
     ),
     _multileader_rule(
@@ -341,8 +341,8 @@ RULES = (
         wrap_with(SyncBarrier, "__init__", _only_present_writes),
     ),
     _multileader_rule(
-        "overlapping-commits-apply",
-        "A commit is applied also if an overlapping one has brought some of its numbers.",
+        "overlapping-change-sets-apply",
+        "A change set is applied also if an overlapping one has brought some of its numbers.",
         replace_with(replica, "is_ready", _refuse_overlap),
     ),
     _multileader_rule(

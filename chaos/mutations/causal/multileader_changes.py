@@ -57,7 +57,7 @@ RULES = (
     ),
     _rule(
         "closed-applies-nothing",
-        "A leaving leader that is closed applies and acknowledges no more commits.",
+        "A leaving leader that is closed applies and acknowledges no more change sets.",
         replace_with(MultileaderReplica, "is_closed", property(return_false)),
     ),
     _rule(

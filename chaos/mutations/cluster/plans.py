@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true, wrap_with
 from kvstore.node.leaderless import hint_stores
 from kvstore.node.metadata import plan_actions, plan_executor, plan_tasks
-from kvstore.node.metadata.plan_actions import Commit
+from kvstore.node.metadata.plan_actions import CommitPreview
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_tasks import TaskList
 from kvstore.placement import target_load
@@ -26,19 +26,19 @@ def _no_lines(*args: Any) -> list[str]:
     return []
 
 
-def _publish_at_commit(plan_commit: Callable[..., Commit]) -> Callable[..., Commit]:
-    def broken(*args: Any) -> Commit:
-        commit = plan_commit(*args)
-        counts = {keyspace: resize.after for keyspace, resize in commit.command.plan.resizes.items()}
-        return commit._replace(command=replace(commit.command, replicas=counts))
+def _publish_at_commit(preview_commit: Callable[..., CommitPreview]) -> Callable[..., CommitPreview]:
+    def broken(*args: Any) -> CommitPreview:
+        preview = preview_commit(*args)
+        counts = {keyspace: resize.after for keyspace, resize in preview.command.plan.resizes.items()}
+        return preview._replace(command=replace(preview.command, replicas=counts))
 
     return broken
 
 
-def _publish_at_end(plan_commit: Callable[..., Commit]) -> Callable[..., Commit]:
-    def broken(*args: Any) -> Commit:
-        commit = plan_commit(*args)
-        return commit._replace(command=replace(commit.command, replicas={}))
+def _publish_at_end(preview_commit: Callable[..., CommitPreview]) -> Callable[..., CommitPreview]:
+    def broken(*args: Any) -> CommitPreview:
+        preview = preview_commit(*args)
+        return preview._replace(command=replace(preview.command, replicas={}))
 
     return broken
 
@@ -90,12 +90,12 @@ RULES = (
     Rule(
         "more-replicas-are-published-first",
         "The settings have a larger number of replicas before any partition has it.",
-        wrap_with(plan_actions, "plan_commit", _publish_at_end),
+        wrap_with(plan_actions, "preview_commit", _publish_at_end),
     ),
     Rule(
         "fewer-replicas-are-published-last",
         "The settings have a smaller number of replicas only after all partitions have it.",
-        wrap_with(plan_actions, "plan_commit", _publish_at_commit),
+        wrap_with(plan_actions, "preview_commit", _publish_at_commit),
     ),
     Rule(
         "groups-keep-needed-replicas",

@@ -90,9 +90,9 @@ RULES = (
         replace_with(Gate, "_expiring_callers", lambda self: []),
     ),
     Rule(
-        "offline-commits-need-rights",
+        "offline-change-sets-need-rights",
         "The commits of an offline leader are checked against its user's rights.",
-        replace_with(sync_rules, "_check_commit", do_nothing),
+        replace_with(sync_rules, "_check_change_set", do_nothing),
     ),
     Rule(
         "offline-actors-need-proofs",
@@ -102,7 +102,7 @@ RULES = (
     Rule(
         "offline-ids-have-a-user",
         "The writes of an offline leader with a prefix cannot have the operation ids of another user.",
-        replace_with(sync_rules, "commit_with_ids_of", lambda user, data: data),
+        replace_with(sync_rules, "change_set_with_ids_of", lambda user, data: data),
     ),
     Rule(
         "users-do-not-advance-clocks",

@@ -1,8 +1,8 @@
-"""Invariants of multileader partitions, checked at every step: a commit is applied after its causes, and only once.
+"""Invariants of multileader partitions, checked at every step: a change set is applied after its causes, and only once.
 
-The causes of a commit are not taken from its own metadata: they are everything that its leader had applied when the
-commit was made. The rows that a leader reads from its disk at a start must be exactly the result of the writes that it
-counts as applied. A write that is acknowledged must be on as many disks as the receipt states, and a version that a
+The causes of a change set are not taken from its own metadata: they are everything that its leader had applied when the
+change set was made. The rows that a leader reads from its disk at a start must be exactly the result of the writes that
+it counts as applied. A write that is acknowledged must be on as many disks as the receipt states, and a version that a
 read returns on that of its leader. With last writer wins, a late write never replaces a newer one whose tombstone was
 collected. The metadata group is checked as in mode leader.
 """
@@ -34,7 +34,7 @@ from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import Answer, Found, ReadRequest, Request, WriteRequest, Written
-from kvstore.replication.multileader.change_sets import Change, LoggedCommit, decode_commit
+from kvstore.replication.multileader.change_sets import Change, LoggedChangeSet, decode_change_set
 from kvstore.replication.multileader.conflict_policies import (
     CRDT,
     LAST_WRITER_WINS,
@@ -51,8 +51,8 @@ _FOUND = msgspec.msgpack.Decoder(list[bytes | None])
 STEPS = 1_000_000
 
 
-class KnownCommit:
-    """A commit. `bit` is its place in the set of all commits of its partition, `causes` a set of such bits."""
+class KnownChangeSet:
+    """A change set. `bit` is its place in the set of all change sets of its partition, `causes` a set of such bits."""
 
     __slots__ = ("bit", "causes", "causes_elsewhere", "changes")
 
@@ -77,22 +77,22 @@ class Leader:
         self.checked_upto = host.replica.persisted
 
 
-class CommitIndex:
-    """All commits of one partition."""
+class ChangeSetIndex:
+    """All change sets of one partition."""
 
     def __init__(self) -> None:
-        self.commits: dict[tuple[int, int], KnownCommit] = {}
+        self.change_sets: dict[tuple[int, int], KnownChangeSet] = {}
         """By origin and last number."""
         self.operations: dict[tuple[int, int, int], list[Dot]] = {}
         """By (client, sequence, stamp): the dots of the writes. Two tries may have the same stamp by chance."""
         self._by_order: dict[bytes, list[tuple[Sibling, int]]] = {}
-        """The writes of each key with the bits of their commits, in the order of last writer wins."""
+        """The writes of each key with the bits of their change sets, in the order of last writer wins."""
         self._count = 0
         self._outcome: tuple[int, dict[bytes, bytes]] = (0, {})
 
-    def add(self, logged: LoggedCommit, causes: int) -> KnownCommit:
-        changes = decode_commit(logged.data).changes
-        known = self.commits[logged.origin, logged.last] = KnownCommit(1 << self._count, causes, changes)
+    def add(self, logged: LoggedChangeSet, causes: int) -> KnownChangeSet:
+        changes = decode_change_set(logged.data).changes
+        known = self.change_sets[logged.origin, logged.last] = KnownChangeSet(1 << self._count, causes, changes)
         self._count += 1
         for change in changes:
             operation = (*change.sibling.operation, change.sibling.stamp)
@@ -102,37 +102,37 @@ class CommitIndex:
                 insort(writes, (change.sibling, known.bit), key=lambda write: write_order(write[0]))
         return known
 
-    def inherited_by(self, child: Child) -> "CommitIndex":
-        """Return the commits with which a child begins: all of them, each with the changes of the child's keys."""
-        index = CommitIndex()
-        for name, known in self.commits.items():
+    def inherited_by(self, child: Child) -> "ChangeSetIndex":
+        """Return the change sets with which a child begins: all of them, each with the changes of the child's keys."""
+        index = ChangeSetIndex()
+        for name, known in self.change_sets.items():
             changes = [change for change in known.changes if child.has_key(change.key)]
-            index.commits[name] = KnownCommit(known.bit, known.causes, changes)
+            index.change_sets[name] = KnownChangeSet(known.bit, known.causes, changes)
         index.operations = {operation: list(dots) for operation, dots in self.operations.items()}
         index._by_order = {key: list(writes) for key, writes in self._by_order.items() if child.has_key(key)}
         index._count = self._count
         return index
 
     def last_write(self, key: bytes, applied: int) -> Sibling:
-        """Return the write that wins among those of a key in these commits. There must be one."""
+        """Return the write that wins among those of a key in these change sets. There must be one."""
         return next(sibling for sibling, bit in reversed(self._by_order[key]) if bit & applied)
 
     def covered(self, vector: Context) -> int:
-        """Return the commits that a vector covers, as bits."""
+        """Return the change sets that a vector covers, as bits."""
         found = 0
-        for (origin, last), known in self.commits.items():
+        for (origin, last), known in self.change_sets.items():
             if vector.get(origin, 0) >= last:
                 found |= known.bit
         return found
 
     def records_after(self, applied: int, policy: Policy) -> dict[bytes, bytes]:
-        """Return the records that result from these commits. Cached: after a power cut all nodes have the same."""
+        """Return the records that result from these change sets. Cached: after a power cut all nodes have the same."""
         if applied != self._outcome[0]:
             self._outcome = applied, records_from(self.changes_in(applied), policy)
         return self._outcome[1]
 
     def changes_in(self, applied: int) -> Iterator[Change]:
-        for known in self.commits.values():
+        for known in self.change_sets.values():
             if known.bit & applied:
                 yield from known.changes
 
@@ -143,9 +143,9 @@ class MultileaderInvariants(Invariants):
     def __init__(self) -> None:
         super().__init__()
         self.cluster: Simulator
-        self._commits: dict[PartitionId, CommitIndex] = {}
+        self._change_sets: dict[PartitionId, ChangeSetIndex] = {}
         self._open_leaders: dict[tuple[NodeId, PartitionId], Leader] = {}
-        self._just_applied: list[tuple[PartitionId, KnownCommit]] = []
+        self._just_applied: list[tuple[PartitionId, KnownChangeSet]] = []
         self._ledgers = LedgerInvariants()
         self._executed_on: dict[tuple[OperationId, NodeId], set[int]] = {}
         """By operation and node: the numbers of the node's disks on which it was executed."""
@@ -183,35 +183,39 @@ class MultileaderInvariants(Invariants):
                 for index, step in log.after(leader.checked_upto, STEPS):
                     self._check_step(machine, leader, index, step)
                 leader.checked_upto = log.last
-        self._count_early_commits(machine)
+        self._count_early_change_sets(machine)
 
-    def _count_early_commits(self, machine: Machine) -> None:
-        """Count the commits that a step has applied before their causes in another partition of the same node."""
+    def _count_early_change_sets(self, machine: Machine) -> None:
+        """Count the change sets that a step has applied before their causes in another partition of the same node."""
         for partition_id, known in self._just_applied:
             for other, causes in known.causes_elsewhere.items():
                 leader = self._open_leaders.get((machine.name, other))
                 if leader is not None and causes & ~leader.applied and _is_open(machine, leader):
                     self.excused.add(
-                        Excused(Reason.OTHER_PARTITION, f"commit {known.bit.bit_length()} of {partition_id}")
+                        Excused(Reason.OTHER_PARTITION, f"change set {known.bit.bit_length()} of {partition_id}")
                     )
         self._just_applied.clear()
 
-    def _commits_of(self, partition_id: PartitionId) -> CommitIndex:
-        if partition_id not in self._commits:
+    def _change_sets_of(self, partition_id: PartitionId) -> ChangeSetIndex:
+        if partition_id not in self._change_sets:
             child = self.placement.splits.children.get(partition_id)
-            self._commits[partition_id] = self._commits_of(child.parent).inherited_by(child) if child else CommitIndex()
-        return self._commits[partition_id]
+            self._change_sets[partition_id] = (
+                self._change_sets_of(child.parent).inherited_by(child) if child else ChangeSetIndex()
+            )
+        return self._change_sets[partition_id]
 
     def _observe_leader(self, machine: Machine, host: MultileaderPartition, partition_id: PartitionId) -> Leader:
         """Start to observe a leader that was opened from its disk, and check its rows."""
-        commits = self._commits_of(partition_id)
+        change_sets = self._change_sets_of(partition_id)
         replica = host.replica
         vector = replica.log.at(replica.persisted).vector
         actor = replica.actor
 
-        # Its own commits that the disk lacks were lost in a crash. No other leader may have applied them.
-        for origin, last in [key for key in commits.commits if key[0] == actor and vector.get(actor, 0) < key[1]]:
-            lost = commits.commits[origin, last]
+        # Its own change sets that the disk lacks were lost in a crash. No other leader may have applied them.
+        for origin, last in [
+            key for key in change_sets.change_sets if key[0] == actor and vector.get(actor, 0) < key[1]
+        ]:
+            lost = change_sets.change_sets[origin, last]
             applied_by = [
                 name
                 for (name, _), other in self._open_leaders.items()
@@ -219,24 +223,26 @@ class MultileaderInvariants(Invariants):
             ]
             if applied_by and self.losses.is_recovering(machine):
                 continue  # an older disk was restored: it gets what it lost from other leaders
-            del commits.commits[origin, last]
+            del change_sets.change_sets[origin, last]
             if applied_by:
                 raise Violation(
-                    "only durable commits are replicated",
-                    f"group {partition_id}: {applied_by[0]} has commit {origin:x}:{last}, "
+                    "only durable change sets are replicated",
+                    f"group {partition_id}: {applied_by[0]} has change set {origin:x}:{last}, "
                     f"which {machine.name} lost in a crash",
                 )
 
-        leader = self._open_leaders[machine.name, partition_id] = Leader(host, partition_id, commits.covered(vector))
+        leader = self._open_leaders[machine.name, partition_id] = Leader(
+            host, partition_id, change_sets.covered(vector)
+        )
         if not replica.is_recovering and replica.persisted == replica.log.last and not machine.has_bit_rot:
             self._check_rows(machine, leader)
         return leader
 
     def _check_rows(self, machine: Machine, leader: Leader) -> None:
-        """Check that the rows are the result of the commits that count as applied."""
+        """Check that the rows are the result of the change sets that count as applied."""
         host = leader.host
         partition_id = leader.partition_id
-        expected = self._commits[partition_id].records_after(leader.applied, host.replica.settings.policy)
+        expected = self._change_sets[partition_id].records_after(leader.applied, host.replica.settings.policy)
         found: dict[bytes, bytes] = {}
         start = b""
         more = True
@@ -247,23 +253,23 @@ class MultileaderInvariants(Invariants):
         keys = [key for key in found.keys() | expected.keys() if not _is_as_expected(found.get(key), expected.get(key))]
         if keys:
             raise Violation(
-                "restored state matches applied commits",
+                "restored state matches applied change sets",
                 f"group {partition_id}: {machine.name} has other versions of {sorted(keys)[:3]} than it has applied",
             )
 
     def _check_step(self, machine: Machine, leader: Leader, index: Index, step: LoggedStep) -> None:
         host = leader.host
         partition_id = leader.partition_id
-        commits = self._commits[partition_id]
-        if step.whole_from == index:  # it received the state of another leader, and then these commits
-            mine = (commits.commits.get((logged.origin, logged.last)) for logged in step.commits)
-            leader.applied |= commits.covered(step.vector) & ~sum(known.bit for known in mine if known is not None)
+        change_sets = self._change_sets[partition_id]
+        if step.whole_from == index:  # it received the state of another leader, and then these change sets
+            mine = (change_sets.change_sets.get((logged.origin, logged.last)) for logged in step.change_sets)
+            leader.applied |= change_sets.covered(step.vector) & ~sum(known.bit for known in mine if known is not None)
 
-        for logged in step.commits:
-            known = commits.commits.get((logged.origin, logged.last))
+        for logged in step.change_sets:
+            known = change_sets.change_sets.get((logged.origin, logged.last))
             if known is None and logged.origin == step.actor:
-                # The commit is new, so its causes are all that its leader has applied.
-                known = commits.add(logged, leader.applied)
+                # The change set is new, so its causes are all that its leader has applied.
+                known = change_sets.add(logged, leader.applied)
                 self._record_execution(machine, partition_id, known)
                 if any(not includes(step.vector, change.context) for change in known.changes):
                     raise Violation(
@@ -287,8 +293,8 @@ class MultileaderInvariants(Invariants):
             if host.replica.settings.policy is LAST_WRITER_WINS and not host.replica.is_recovering:
                 self._check_winners(machine, leader, known)
 
-    def _record_execution(self, machine: Machine, partition_id: PartitionId, known: KnownCommit) -> None:
-        """Record where and when a new commit was made."""
+    def _record_execution(self, machine: Machine, partition_id: PartitionId, known: KnownChangeSet) -> None:
+        """Record where and when a new change set was made."""
         for (name, other), leader in self._open_leaders.items():
             if name == machine.name and other != partition_id and _is_open(machine, leader):
                 known.causes_elsewhere[other] = leader.applied
@@ -297,9 +303,9 @@ class MultileaderInvariants(Invariants):
             self._executed_on.setdefault((operation, machine.name), set()).add(machine.wipes)
             self.logged_at.setdefault(sibling, machine.now)
 
-    def _check_winners(self, machine: Machine, leader: Leader, known: KnownCommit) -> None:
+    def _check_winners(self, machine: Machine, leader: Leader, known: KnownChangeSet) -> None:
         for change in known.changes:
-            winner = self._commits[leader.partition_id].last_write(change.key, leader.applied)
+            winner = self._change_sets[leader.partition_id].last_write(change.key, leader.applied)
             if winner is change.sibling or change.sibling.value is None:
                 continue
             try:
@@ -334,7 +340,7 @@ class MultileaderInvariants(Invariants):
         receipt = answer.receipt
         partition_id = request.group
         batch = batch_of(request)
-        commits = self._commits[partition_id]
+        change_sets = self._change_sets[partition_id]
         results = decode_results(answer.results)
         if all(result.status != Status.WRITTEN for result in results):
             return
@@ -349,7 +355,7 @@ class MultileaderInvariants(Invariants):
         vectors = {name: self._applied_on_disk(self.machines[name], partition_id) for name in sets[-1].nodes}
         promised = min(receipt.on_disk, len(sets[-1].replicas))
         for command, result in zip(batch.commands, results, strict=True):
-            dots = commits.operations.get((batch.client, command.sequence, result.stamp), [])
+            dots = change_sets.operations.get((batch.client, command.sequence, result.stamp), [])
             if result.status != Status.WRITTEN or not dots:
                 continue
             have = max(({name for name, vector in vectors.items() if covers(vector, dot)} for dot in dots), key=len)
@@ -378,14 +384,14 @@ class MultileaderInvariants(Invariants):
 
     def check_ledgers(self) -> None:
         """Check that the values which last writer wins has dropped are in a ledger."""
-        for partition_id, commits in self._commits.items():
+        for partition_id, change_sets in self._change_sets.items():
             if partition_id in self.placement.splits.switched_at:
-                continue  # its children have inherited its commits
-            for changes in _by_key(commits.changes_in(self._applied_anywhere(partition_id))).values():
+                continue  # its children have inherited its change sets
+            for changes in _by_key(change_sets.changes_in(self._applied_anywhere(partition_id))).values():
                 self.excused.update(self._ledgers.check_key(changes, self.machines))
 
     def _applied_anywhere(self, partition_id: PartitionId) -> int:
-        """Return the commits that some leader has, as bits. A crash may have undone the first ones of an actor."""
+        """Return the change sets that some leader has, as bits. A crash may have undone the first ones of an actor."""
         return reduce(
             or_, (leader.applied for leader in self._open_leaders.values() if leader.partition_id == partition_id), 0
         )

@@ -31,7 +31,7 @@ from kvstore.core.errors import BackupError
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import RECORD_BYTES_MAX
 from kvstore.core.session_token import LOG
-from kvstore.replication.multileader.change_sets import Change, decode_commit
+from kvstore.replication.multileader.change_sets import Change, decode_change_set
 from kvstore.replication.multileader.conflict_policies import encode_record, policy_of
 
 CHUNK_BYTES: Final = 512 << 10
@@ -107,17 +107,19 @@ def expiry_of(row: Row) -> int:
 
 
 class MultileaderReplay(Replay):
-    """A leader's clock is beyond the stamps of all that it has applied. So the commits up to a stamp contain everything
-    that they depend on.
+    """A leader's clock is beyond the stamps of all that it has applied. So the change sets up to a stamp contain
+    everything that they depend on.
     """
 
     _BLOCK: Final = msgspec.msgpack.Decoder(list[list[bytes]])
     _CHANGE: Final = msgspec.msgpack.Decoder(Change)
 
     def writes_in(self, block: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for commit in (decode_commit(data) for commits in self._BLOCK.decode(block) for data in commits):
-            if all(change.sibling.stamp <= self._instant for change in commit.changes):
-                yield from ((change.key, _encode(change)) for change in commit.changes)
+        for change_set in (
+            decode_change_set(data) for change_sets in self._BLOCK.decode(block) for data in change_sets
+        ):
+            if all(change.sibling.stamp <= self._instant for change in change_set.changes):
+                yield from ((change.key, _encode(change)) for change in change_set.changes)
 
     def apply(self, key: bytes, row: Row | None, position: Context, writes: Iterator[bytes]) -> Row | None:
         policy = policy_of(self._conflicts)

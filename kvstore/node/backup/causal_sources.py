@@ -64,7 +64,7 @@ class MultileaderSource(Source):
         return records, upto
 
     def log(self, after: bytes) -> BackupAnswer:
-        """Return the commits that a vector does not cover, in causal order, and the vector with them."""
+        """Return the change sets that a vector does not cover, in causal order, and the vector with them."""
         log = self._partition.replica.log
         vector = decode_position(after)
 
@@ -75,24 +75,24 @@ class MultileaderSource(Source):
             raise FeedCompacted(f"the log of {self._me} does not reach back to the position of the backup")
         self._partition.reader_hold.on_read(index)
 
-        commits: list[bytes] = []
+        change_sets: list[bytes] = []
         size = 0
         count = 0
         stop = min(log.last, index + LOG_STEPS_MAX)
         while index < stop and size < PAGE_BYTES:
             # This loop also advances `index` for the outer one.
             for index, step in log.after(index, ENTRIES_AT_ONCE):  # noqa: B007, B020
-                for commit in step.commits:
-                    new_writes = commit.last - vector.get(commit.origin, 0)
+                for change_set in step.change_sets:
+                    new_writes = change_set.last - vector.get(change_set.origin, 0)
                     if new_writes > 0:
                         count += new_writes
-                        vector[commit.origin] = commit.last
-                        commits.append(commit.data)
-                        size += len(commit.data)
+                        vector[change_set.origin] = change_set.last
+                        change_sets.append(change_set.data)
+                        size += len(change_set.data)
                 if size >= PAGE_BYTES:
                     break
 
-        return BackupAnswer(encode_context(vector), self._stamp, encode(commits), count, more=index < log.last)
+        return BackupAnswer(encode_context(vector), self._stamp, encode(change_sets), count, more=index < log.last)
 
 
 class LeaderlessSource(Source):

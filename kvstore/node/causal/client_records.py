@@ -1,11 +1,11 @@
-"""Validates the finished records and commits that clients bring: in the restore of a backup, or as offline leaders.
+"""Validates the finished records and change sets that clients bring: in the restore of a backup, or as offline leaders.
 
 Usually a replica builds these itself, and other replicas store them without checks. So the server's access rules and
 the loading of backups call this first, lest a number out of range make a record unreadable later.
 
-A *record* has the concurrent values of a key, its *siblings*. A *commit* is a batch of one leader's writes. Each write
-has a *dot*, which is the id of its writer (*actor*) and a counter, and a *stamp*, its time by the hybrid clock.
-`merges` says that the values are CRDTs, whose encoding is checked, too.
+A *record* has the concurrent values of a key, its *siblings*. Each write has a *dot*, which is the id of its writer
+(*actor*) and a counter, and a *stamp*, its time by the hybrid clock. `merges` says that the values are CRDTs, whose
+encoding is checked, too.
 """
 
 from typing import Final
@@ -21,7 +21,7 @@ from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import VALUE_BYTES_MAX
-from kvstore.replication.multileader.change_sets import Commit, decode_commit
+from kvstore.replication.multileader.change_sets import ChangeSet, decode_change_set
 
 ROWS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
 _KEYS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, msgspec.Raw]])
@@ -57,11 +57,11 @@ def checked_record(key: bytes, record: bytes, *, merges: bool) -> Versions:
     return versions
 
 
-def checked_commit(data: bytes, *, merges: bool) -> Commit:
-    """Decode and check a commit. Raises Corruption or InvalidRequest."""
-    commit = decode_commit(data)
-    _check_dot(commit.origin, commit.last)
-    for change in commit.changes:
+def checked_change_set(data: bytes, *, merges: bool) -> ChangeSet:
+    """Decode and check a change set. Raises Corruption or InvalidRequest."""
+    change_set = decode_change_set(data)
+    _check_dot(change_set.origin, change_set.last)
+    for change in change_set.changes:
         check_key(change.key)
         siblings = (change.sibling, *change.renewed)
         for sibling in siblings:
@@ -74,7 +74,7 @@ def checked_commit(data: bytes, *, merges: bool) -> Commit:
             deltas.decode(change.sibling.value or b"")
         elif any(len(each.value or b"") > VALUE_BYTES_MAX for each in siblings):
             raise Corruption(f"a value has more than {VALUE_BYTES_MAX} bytes")
-    return commit
+    return change_set
 
 
 def _check_context(versions: Versions) -> None:

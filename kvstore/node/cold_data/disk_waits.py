@@ -1,7 +1,7 @@
 """Holds requests and messages of peers back until the rows that they read are in memory.
 
 They wait before any replica has seen them, so for the protocols the wait is a delay in the network. Others pass them,
-except within a *lane*: the writes of one client to one key, and the commits of one peer for one partition.
+except within a *lane*: the writes of one client to one key, and the change sets of one peer for one partition.
 
 The disk may be slower than the arrivals. A request that has waited for `WAIT_MS_MAX`, or finds too many waiting, is
 answered with Overloaded. Such a message is dropped, and its sender repeats it. The next attempt finds the pages that

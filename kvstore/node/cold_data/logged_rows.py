@@ -41,8 +41,8 @@ class _ChangedKey(msgspec.Struct, array_like=True, gc=False):
     key: bytes
 
 
-class _CommitKeys(msgspec.Struct, array_like=True, gc=False):
-    """A multileader `Commit`, of which only the keys are decoded."""
+class _ChangeSetKeys(msgspec.Struct, array_like=True, gc=False):
+    """A multileader `ChangeSet`, of which only the keys are decoded."""
 
     origin: int
     first: int
@@ -51,15 +51,15 @@ class _CommitKeys(msgspec.Struct, array_like=True, gc=False):
     changes: list[_ChangedKey]
 
 
-_COMMIT_KEYS = msgspec.msgpack.Decoder(_CommitKeys)
+_CHANGE_SET_KEYS = msgspec.msgpack.Decoder(_ChangeSetKeys)
 
 
-def keys_of_commits(commits: Iterable[bytes]) -> list[bytes]:
-    """Return the keys that encoded multileader commits change. Raises Corruption."""
+def keys_of_change_sets(change_sets: Iterable[bytes]) -> list[bytes]:
+    """Return the keys that encoded multileader change sets write. Raises Corruption."""
     try:
-        return [change.key for commit in map(_COMMIT_KEYS.decode, commits) for change in commit.changes]
+        return [change.key for change_set in map(_CHANGE_SET_KEYS.decode, change_sets) for change in change_set.changes]
     except msgspec.DecodeError as error:
-        raise Corruption(f"invalid commit: {error}") from error
+        raise Corruption(f"invalid change set: {error}") from error
 
 
 def rows_of_causal_log(
@@ -113,7 +113,7 @@ def _entries(replica_set_id: ReplicaSetId, after: int, upto: int) -> tuple[bytes
 
 def _records_of_step(prefix: bytes, key: bytes, row: bytes) -> Iterable[bytes]:
     step = decode_step(entry_log.decode_row(key, row).payload)
-    return map(prefix.__add__, keys_of_commits(commit.data for commit in step.commits))
+    return map(prefix.__add__, keys_of_change_sets(change_set.data for change_set in step.change_sets))
 
 
 class _LookUps(NamedTuple):

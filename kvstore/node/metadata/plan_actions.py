@@ -5,7 +5,7 @@ replicas), and then *commits* them together. A commit only records the goal and 
 allows the moves that the goal requires, BALANCE also those that even out the nodes. *Newcomers* are nodes that have
 joined and have no data yet.
 
-`PlanCoordinator` calls `command_for`; `plan_commit` also serves the preview. All functions are pure.
+`PlanCoordinator` calls `command_for`; `preview_commit` also serves the preview. All functions are pure.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -53,7 +53,7 @@ Measure = Callable[[PlanState], Goal]
 """Returns the goal of a plan, with the sizes and the free disk space that the nodes have last reported."""
 
 
-class Commit(NamedTuple):
+class CommitPreview(NamedTuple):
     """The commit of the staged changes that are valid, the metadata after it, and what stands against it."""
 
     command: SetPlan
@@ -211,16 +211,16 @@ def _regrouping(metadata: Metadata, action: SetGrouping, measure: Measure) -> Se
 def _checked_commit(metadata: Metadata, action: CommitPlan, down: Collection[NodeId], measure: Measure) -> SetPlan:
     if action.version not in (0, metadata.plan.version):
         raise InvalidRequest("the staged changes have changed since the plan was shown: review `cluster plan` again")
-    commit = plan_commit(metadata, down)
-    goal = measure(commit.result.plan)
-    if refusals := commit.refusals or too_little_room(goal, plan_cluster(commit.result.ring(), goal)):
+    preview = preview_commit(metadata, down)
+    goal = measure(preview.result.plan)
+    if refusals := preview.refusals or too_little_room(goal, plan_cluster(preview.result.ring(), goal)):
         raise InvalidRequest(f"nothing was committed: {'; '.join(refusals)}")
-    if commit.needs_force and not action.force:
-        raise InvalidRequest(f"nothing was committed; use --force to accept this: {'; '.join(commit.needs_force)}")
-    return commit.command
+    if preview.needs_force and not action.force:
+        raise InvalidRequest(f"nothing was committed; use --force to accept this: {'; '.join(preview.needs_force)}")
+    return preview.command
 
 
-def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
+def preview_commit(metadata: Metadata, down: Collection[NodeId]) -> CommitPreview:
     """Return what a commit would do now. The staged changes are checked again, because the cluster may have changed."""
     plan = metadata.plan
     ring = metadata.ring()
@@ -258,7 +258,7 @@ def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
         for each in valid
         if isinstance(each, Leave) and each.node in dying and each.node in holders(ring)
     ]
-    return Commit(command, result, refusals, needs_force + losses(result.ring(), dying))
+    return CommitPreview(command, result, refusals, needs_force + losses(result.ring(), dying))
 
 
 def _plan_after_commit(metadata: Metadata, valid: list[StagedChange]) -> PlanState:

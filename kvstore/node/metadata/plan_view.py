@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from kvstore.core.ids import NodeId
-from kvstore.node.metadata.plan_actions import plan_commit
+from kvstore.node.metadata.plan_actions import preview_commit
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_state import Activity
 from kvstore.node.metadata.state import Metadata
@@ -51,7 +51,7 @@ def show_plan(
 ) -> ClusterPlan:
     """Return the plan. `progress` is that of the changes, by their numbers; a node copies `bytes_per_s`."""
     state = metadata.plan
-    commit = plan_commit(metadata, down) if state.staged else None
+    commit = preview_commit(metadata, down) if state.staged else None
     future = metadata if commit is None else commit.result
     will_balance = state.is_balancing and state.awaits_balancing
     goal = executor.goal(

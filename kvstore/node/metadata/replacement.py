@@ -19,7 +19,7 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.core.limits import REPLICAS_DEFAULT
 from kvstore.core.text_format import format_names
 from kvstore.node.metadata.commands.plans import SetPlan
-from kvstore.node.metadata.plan_actions import Commit, Measure, plan_commit
+from kvstore.node.metadata.plan_actions import CommitPreview, Measure, preview_commit
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import Outage
 from kvstore.placement.cluster_plan import Leave
@@ -117,8 +117,8 @@ class AutoReplacement:
         return last.obstacle
 
 
-def _forced_leave(metadata: Metadata, node: NodeId) -> Commit:
-    return plan_commit(replace(metadata, plan=metadata.plan.with_staged((Leave(node),))), [node])
+def _forced_leave(metadata: Metadata, node: NodeId) -> CommitPreview:
+    return preview_commit(replace(metadata, plan=metadata.plan.with_staged((Leave(node),))), [node])
 
 
 def _manual_command(metadata: Metadata, node: NodeId) -> str:
@@ -202,13 +202,13 @@ def _weak_result(metadata: Metadata, node: NodeId, measure: Measure) -> str:
     """Return why the other nodes cannot make the cluster as safe as it was."""
     if not _has_spare_node(metadata, node):
         return "too few nodes would remain; add one"
-    commit = _forced_leave(metadata, node)
-    ring = commit.result.ring()
+    preview = _forced_leave(metadata, node)
+    ring = preview.result.ring()
     if losses(ring, [node]):
         return "a keyspace with fewer than three replicas would lose its quorum for good"
-    goal = measure(commit.result.plan)
+    goal = measure(preview.result.plan)
     plan = plan_cluster(ring, goal)
-    reasons = commit.refusals or too_little_room(goal, plan)
+    reasons = preview.refusals or too_little_room(goal, plan)
     return reasons[0] if reasons else _shared_domains(ring, node, plan)
 
 

@@ -2,7 +2,7 @@
 
 When a node finds that its disk was restored from an older copy, its replicas begin empty and fetch the records of the
 others. The old log is *kept* under another id, because it may have writes that no other leader got. Afterwards the
-partition reads its *commits* (encoded batches of writes) here, some in each step, and applies those that are new.
+partition reads its change sets here, some in each step, and applies those that are new.
 
 Where the last writer wins, an old put may have lost to a delete whose tombstone is gone by now. Such a value must not
 come back, so it goes to the conflict ledger instead.
@@ -32,25 +32,27 @@ class KeptLogReader:
         self._replica = replica
         self._read_up_to = Index(0)
 
-    def next_commits(self, out: StepOutput, kept: ReplicaSetId, begins_after: Index) -> list[bytes] | None:
-        """Return the commits of the next entries of the log `kept`; None at its end, or where it is damaged."""
+    def next_change_sets(self, out: StepOutput, kept: ReplicaSetId, begins_after: Index) -> list[bytes] | None:
+        """Return the change sets of the next entries of the log `kept`; None at its end, or where it is damaged."""
         try:
             entries = entry_log.load(self._engine, kept, max(self._read_up_to, begins_after), RESTORED_PER_STEP)
-            commits = [commit.data for entry in entries for commit in decode_step(entry.payload).commits]
+            change_sets = [
+                change_set.data for entry in entries for change_set in decode_step(entry.payload).change_sets
+            ]
             if self._replica.settings.policy is LAST_WRITER_WINS:
-                commits = self._without_deleted_values(out, commits)
+                change_sets = self._without_deleted_values(out, change_sets)
         except Corruption as error:
             out.damaged.append((self._partition, str(error)))
             return None
         if not entries:
             return None
         self._read_up_to = entries[-1].index
-        return commits
+        return change_sets
 
-    def _without_deleted_values(self, out: StepOutput, commits: list[bytes]) -> list[bytes]:
+    def _without_deleted_values(self, out: StepOutput, change_sets: list[bytes]) -> list[bytes]:
         replica = self._replica
         lost: list[DroppedValue] = []
         stamp = replica.tombstone_collector.collected_stamp
-        commits = [without_deleted_values(data, replica.table, replica.vector, stamp, lost) for data in commits]
+        change_sets = [without_deleted_values(data, replica.table, replica.vector, stamp, lost) for data in change_sets]
         out.lost += [(self._partition, value) for value in lost]
-        return commits
+        return change_sets

@@ -29,7 +29,7 @@ from kvstore.node.requests.messages import DataRequest, WriteRequest
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.replication.multileader.messages import Commits, StateFetched
-from kvstore.replication.multileader.needed_levels import level_of_commit, level_of_record
+from kvstore.replication.multileader.needed_levels import level_of_change_set, level_of_record
 
 REMEMBERED_MINUTES: Final = 15
 """For this long after the end of its connection, a client may be about to connect again."""
@@ -71,7 +71,7 @@ def check_offline_message(keyspace: Keyspace, message: object, level: int) -> No
     merges = keyspace.settings.merges
     levels = []
     if isinstance(message, Commits):
-        levels = [level_of_commit(commit, merges=merges) for commit in message.commits]
+        levels = [level_of_change_set(change_set, merges=merges) for change_set in message.change_sets]
     elif isinstance(message, StateFetched):
         levels = [level_of_record(record, merges=merges) for _, record in message.records]
 
@@ -94,7 +94,7 @@ def check_backup_data(keyspace: Keyspace, data: bytes, level: int, *, is_log: bo
 
     items = msgspec.msgpack.decode(data)
     if is_log and settings.mode == "multileader":
-        levels = (level_of_commit(commit, merges=settings.merges) for commit in items)
+        levels = (level_of_change_set(change_set, merges=settings.merges) for change_set in items)
     else:
         levels = (level_of_record(record, merges=settings.merges) for _, record in items)
     if any(map(Feature.RENEWALS.is_at, levels)):

@@ -43,5 +43,5 @@ def create_children(
 
 def first_entry(vector: Context) -> Entry:
     """Return the log entry of a multileader child that has applied these writes, and has no actor yet."""
-    step = LoggedStep(actor=0, vector=vector, position=0, whole_from=CHILD_START.index, commits=[])
+    step = LoggedStep(actor=0, vector=vector, position=0, whole_from=CHILD_START.index, change_sets=[])
     return Entry(CHILD_START.term, CHILD_START.index, encode_step(step))

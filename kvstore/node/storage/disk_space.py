@@ -156,7 +156,7 @@ def needs_disk_space(message: PeerMessage) -> bool:
     if isinstance(message, Pulled):
         return any(map(_has_value, filter(None, message.records)))
     if isinstance(message, Commits):
-        return bool(message.commits)  # an empty one asks for the vector, without which no tombstone is collected
+        return bool(message.change_sets)  # an empty one asks for the vector, without which no tombstone is collected
     return isinstance(message, StateFetched)
 
 

@@ -1,23 +1,23 @@
-"""Commits of other leaders that wait: for commits that they depend on, or for the next fsync of a busy leader.
+"""Change sets of other leaders that wait: for change sets that they depend on, or for the next fsync of a busy leader.
 
-A commit has the writes `first` to `last` of one actor, its `origin`. A *vector* has, for each actor, the number of the
-last write that a leader has applied (`change_sets.py`).
+A change set has the writes `first` to `last` of one actor, its `origin`. A *vector* has, for each actor, the number of
+the last write that a leader has applied (`change_sets.py`).
 """
 
 from typing import Final
 
 from kvstore.core.causality import Context
-from kvstore.replication.multileader.change_sets import Commit, is_ready
+from kvstore.replication.multileader.change_sets import ChangeSet, is_ready
 
 BYTES_PER_STEP: Final = 64 << 10
-"""Commits applied in one step. Under overload or after a state transfer megabytes may wait, which take seconds."""
+"""Change sets applied in one step. Under overload or after a state transfer megabytes may wait, which take seconds."""
 
-_Arrived = tuple[Commit, bytes]
-"""A commit and its encoded bytes."""
+_Arrived = tuple[ChangeSet, bytes]
+"""A change set and its encoded bytes."""
 
 
 class CausalBuffer:
-    """Commits that cannot be applied yet, up to a size limit. Commits beyond it are dropped, and sent again by
+    """Change sets that cannot be applied yet, up to a size limit. Change sets beyond it are dropped, and sent again by
     leaders that notice that they are missing.
     """
 
@@ -32,15 +32,15 @@ class CausalBuffer:
     def __len__(self) -> int:
         return sum(map(len, self._waiting.values()))
 
-    def put(self, commit: Commit, data: bytes) -> None:
-        """Add a commit that cannot be applied yet."""
-        waiting = self._waiting.setdefault(commit.origin, {})
-        if commit.first in waiting:
+    def put(self, change_set: ChangeSet, data: bytes) -> None:
+        """Add a change set that cannot be applied yet."""
+        waiting = self._waiting.setdefault(change_set.origin, {})
+        if change_set.first in waiting:
             return
         if self.size_bytes + len(data) > self._bytes_max:
             self.dropped += 1
             return
-        waiting[commit.first] = (commit, data)
+        waiting[change_set.first] = (change_set, data)
         self.size_bytes += len(data)
 
     def clear(self) -> None:
@@ -48,13 +48,13 @@ class CausalBuffer:
         self.size_bytes = 0
 
     def keep_only(self, actors: set[int]) -> None:
-        """Drop the commits of all other actors."""
+        """Drop the change sets of all other actors."""
         for origin in self._waiting.keys() - actors:
             dropped = self._waiting.pop(origin)
             self.size_bytes -= sum(len(data) for _, data in dropped.values())
 
     def pop_ready(self, vector: Context) -> _Arrived | None:
-        """Remove and return a commit that can be applied now; None if there is none."""
+        """Remove and return a change set that can be applied now; None if there is none."""
         for origin, waiting in self._waiting.items():
             found = waiting.get(vector.get(origin, 0) + 1)
             if found is not None and is_ready(found[0], vector):
@@ -66,7 +66,7 @@ class CausalBuffer:
         return None
 
     def drop_applied(self, vector: Context) -> None:
-        """Drop commits that were applied meanwhile because they also arrived another way. Only changed actors are
+        """Drop change sets that were applied meanwhile because they also arrived another way. Only changed actors are
         checked.
         """
         before, self._dropped_up_to = self._dropped_up_to, vector

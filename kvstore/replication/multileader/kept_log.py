@@ -14,21 +14,21 @@ from msgspec.structs import replace
 from kvstore.core.causality import Context, Sibling, write_order
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption
-from kvstore.replication.multileader.change_sets import RecordTable, decode_commit, encode_commit
+from kvstore.replication.multileader.change_sets import RecordTable, decode_change_set, encode_change_set
 
 
 def without_deleted_values(
     data: bytes, table: RecordTable, applied: Context, collected_stamp: int, lost: list[DroppedValue]
 ) -> bytes:
-    """Return an encoded commit in which no put can undo a delete. Append the values of such puts to `lost`.
+    """Return an encoded change set in which no put can undo a delete. Append the values of such puts to `lost`.
 
     `collected_stamp` is the largest stamp of a collected tombstone. Raises Corruption.
     """
-    commit = decode_commit(data)
-    if commit.last <= applied.get(commit.origin, 0):
+    change_set = decode_change_set(data)
+    if change_set.last <= applied.get(change_set.origin, 0):
         return data
     changes = []
-    for change in commit.changes:
+    for change in change_set.changes:
         written = change.sibling
         present = _present_version(table, change.key)
         if written.value is not None and _may_undo_delete(written, present, collected_stamp):
@@ -36,7 +36,7 @@ def without_deleted_values(
             lost.append(DroppedValue(change.key, Reason.LAST_WRITER_WINS, written, winner))
             written = replace(written, value=None, expires=0)
         changes.append(replace(change, sibling=written))
-    return encode_commit(replace(commit, changes=changes))
+    return encode_change_set(replace(change_set, changes=changes))
 
 
 def _may_undo_delete(put: Sibling, present: Sibling | None, collected_stamp: int) -> bool:

@@ -2,7 +2,7 @@
 
 Under a bulk load, a leader may write faster than its peer applies or fetches. The peer then falls behind the log, and
 each state transfer is outdated when it ends. Two rules prevent that. Both rest on the peer's *progress*: the bytes of
-commits that it has applied and of records that it has fetched, which it reports with its vector.
+change sets that it has applied and of records that it has fetched, which it reports with its vector.
 
 * While a peer is far behind and makes progress, the log may grow by only half of that progress. Beyond that, the node
   delays its answers to large writes (`node/multileader/delayed_answers.py`).

@@ -16,19 +16,19 @@ odd, so the receiver keeps its tombstones as for an offline leader that it does 
 
 
 class Commits(msgspec.Struct, frozen=True, gc=False):
-    """Commits to apply. All of them are on the sender's disk. `id` counts up during an incarnation of the sender.
+    """Change sets to apply. All of them are on the sender's disk. `id` counts up during an incarnation of the sender.
 
     `proof`: that of the sender's present or former actor that wrote them (`actors.py`); 0: it has none.
     """
 
     id: int
-    commits: list[bytes]
+    change_sets: list[bytes] = msgspec.field(name="commits")
     proof: int = 0
     is_deferred: bool = False
-    """Whether no client waits for them, so that they need no acknowledgement (`deferred_commits.py`)."""
+    """Whether no client waits for them, so that they need no acknowledgement (`deferred_change_sets.py`)."""
 
     def __repr__(self) -> str:
-        return f"Commits(id={self.id}, commits={self.commits})"  # the proof is secret
+        return f"Commits(id={self.id}, change_sets={self.change_sets})"  # the proof is secret
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):
@@ -39,7 +39,7 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     consistent yet, see `state_transfer.py`. `actor`: the actor as which the sender writes. `stable`, for an offline
     leader: once it has applied `vector`, it can receive no more writes whose leaders had not applied `stable`.
 
-    Between nodes, the vector that acknowledges commits may be short (`core/short_vectors.py`).
+    Between nodes, the vector that acknowledges change sets may be short (`core/short_vectors.py`).
     """
 
     id: int

@@ -1,4 +1,4 @@
-"""Finds the format level that a program must read to understand a record or a commit.
+"""Finds the format level that a program must read to understand a record or a change set.
 
 Backups, restores and the streams to offline leaders need it, because their other side may be an older version. The
 records of leaderless mode have the same form. `merges` says that the values are CRDTs. Both functions raise Corruption.
@@ -8,7 +8,7 @@ from kvstore.core import causality
 from kvstore.core.crdt import deltas, state
 from kvstore.core.crdt.causal_records import level_of
 from kvstore.core.format_levels import FIRST_LEVEL, Feature
-from kvstore.replication.multileader.change_sets import decode_commit
+from kvstore.replication.multileader.change_sets import decode_change_set
 
 
 def level_of_record(record: bytes, *, merges: bool) -> int:
@@ -21,8 +21,8 @@ def level_of_record(record: bytes, *, merges: bool) -> int:
     return max((level_of(state.decode(each.value).fields) for each in siblings if each.value), default=FIRST_LEVEL)
 
 
-def level_of_commit(commit: bytes, *, merges: bool) -> int:
-    changes = decode_commit(commit).changes
+def level_of_change_set(change_set: bytes, *, merges: bool) -> int:
+    changes = decode_change_set(change_set).changes
     if not merges:
         return Feature.RENEWALS.level if any(change.renewed for change in changes) else FIRST_LEVEL
 

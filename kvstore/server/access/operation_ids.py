@@ -23,7 +23,7 @@ from kvstore.core.transaction_messages import (
     decode_lock_request,
 )
 from kvstore.node.requests.messages import DataRequest, OutcomeRequest, ReadRequest, WriteRequest
-from kvstore.replication.multileader.change_sets import decode_commit, encode_commit
+from kvstore.replication.multileader.change_sets import decode_change_set, encode_change_set
 
 _PLAIN_HEADS: Final = frozenset(bytes([0x90 + size, tag, 0xCF]) for size in range(2, 16) for tag in (0, 1))
 """MessagePack: a short array, the tag of CommandBatch or PutBatch, and the marker of a client id of 8 bytes."""
@@ -65,16 +65,16 @@ def with_ids_of(user: str, request: DataRequest) -> DataRequest:
     return request
 
 
-def commit_with_ids_of(user: str, data: bytes) -> bytes:
-    """Return a commit of an offline leader with the client ids of this user. Raises Corruption."""
-    commit = decode_commit(data)
+def change_set_with_ids_of(user: str, data: bytes) -> bytes:
+    """Return a change set of an offline leader with the client ids of this user. Raises Corruption."""
+    change_set = decode_change_set(data)
     changes = [
         replace(each, sibling=replace(each.sibling, client=client_id_of(user, each.sibling.client)))
         if each.sibling.client
         else each
-        for each in commit.changes
+        for each in change_set.changes
     ]
-    return encode_commit(replace(commit, changes=changes))
+    return encode_change_set(replace(change_set, changes=changes))
 
 
 def _encoded_with_ids(user: str, data: bytes) -> bytes:

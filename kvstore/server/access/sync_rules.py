@@ -16,13 +16,13 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import PartitionId
 from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.text_format import quoted
-from kvstore.node.causal.client_records import checked_commit, checked_record
+from kvstore.node.causal.client_records import checked_change_set, checked_record
 from kvstore.node.replicas.registry import Replicas
 from kvstore.replication.multileader.actors import actor_of
-from kvstore.replication.multileader.change_sets import Commit
+from kvstore.replication.multileader.change_sets import ChangeSet
 from kvstore.replication.multileader.messages import Applied, Commits, FetchState, Message, StateFetched, Truncated
 from kvstore.server.access.caller import Caller
-from kvstore.server.access.operation_ids import commit_with_ids_of
+from kvstore.server.access.operation_ids import change_set_with_ids_of
 from kvstore.server.access.stamps import ms_ahead
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ def _with_own_ids(caller: Caller, replicas: Replicas, partition_id: PartitionId,
     """Give the writes the operation ids of the user. A leader of all keys may forward the writes of others."""
     if not isinstance(message, Commits) or caller.has_all_keys(replicas.place_of(partition_id).keyspace.name):
         return message
-    return replace(message, commits=[commit_with_ids_of(caller.name, data) for data in message.commits])
+    return replace(message, change_sets=[change_set_with_ids_of(caller.name, data) for data in message.change_sets])
 
 
 def _checked_siblings(caller: Caller, replicas: Replicas, partition_id: PartitionId, message: Message) -> list[Sibling]:
@@ -84,12 +84,12 @@ def _checked_siblings(caller: Caller, replicas: Replicas, partition_id: Partitio
     """
     settings = replicas.place_of(partition_id).keyspace.settings
     if isinstance(message, Commits):
-        commits = [checked_commit(data, merges=settings.merges) for data in message.commits]
+        change_sets = [checked_change_set(data, merges=settings.merges) for data in message.change_sets]
         if not caller.has_all_keys(settings.name):
-            for commit in commits:
-                _check_commit(caller, settings.name, commit)
-                _check_actor(caller, settings.name, commit, message.proof)
-        return [change.sibling for commit in commits for change in commit.changes]
+            for change_set in change_sets:
+                _check_change_set(caller, settings.name, change_set)
+                _check_actor(caller, settings.name, change_set, message.proof)
+        return [change.sibling for change_set in change_sets for change in change_set.changes]
 
     if not isinstance(message, Applied | Truncated | FetchState):
         check_offline_leader(caller, settings.name, b"")
@@ -98,19 +98,22 @@ def _checked_siblings(caller: Caller, replicas: Replicas, partition_id: Partitio
     return [sibling for versions in checked for sibling in versions.siblings]
 
 
-def _check_commit(caller: Caller, keyspace: str, commit: Commit) -> None:
-    if commit.left_out:  # it would take the place of writes to other keys
+def _check_change_set(caller: Caller, keyspace: str, change_set: ChangeSet) -> None:
+    if change_set.left_out:  # it would take the place of writes to other keys
         check_offline_leader(caller, keyspace, b"")
-    for change in commit.changes:
+    for change in change_set.changes:
         caller.require(Right.WRITE, keyspace, change.key)
 
 
-def _check_actor(caller: Caller, keyspace: str, commit: Commit, proof: int) -> None:
-    """Check that all dots of a commit belong to the actor of the proof."""
-    if commit.origin != actor_of(proof):
+def _check_actor(caller: Caller, keyspace: str, change_set: ChangeSet, proof: int) -> None:
+    """Check that all dots of a change set belong to the actor of the proof."""
+    if change_set.origin != actor_of(proof):
         raise caller.denied(
             f"read and write on all keys of keyspace {quoted(keyspace)} to send writes without the proof of their "
             "actor. If an older version wrote them, open the database once as a user with these rights and call sync"
         )
-    if any(each.sibling.dot != (commit.origin, number) for number, each in enumerate(commit.changes, commit.first)):
-        raise MalformedFrame("a write has a dot that does not belong to its commit")
+    if any(
+        each.sibling.dot != (change_set.origin, number)
+        for number, each in enumerate(change_set.changes, change_set.first)
+    ):
+        raise MalformedFrame("a write has a dot that does not belong to its change set")

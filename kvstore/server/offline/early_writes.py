@@ -1,7 +1,7 @@
 """Writes that an offline leader has stamped with a clock that was far ahead. They wait there until their time.
 
-A node drops such commits, and reports how early they are. The offline leader then pauses the commits of that partition,
-and sends them again like lost ones. The stream stays open, so the writes of the cluster keep arriving.
+A node drops such change sets, and reports how early they are. The offline leader then pauses the change sets of that
+partition, and sends them again like lost ones. The stream stays open, so the writes of the cluster keep arriving.
 """
 
 from math import inf
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import ClockTooFarAhead
 from kvstore.core.ids import PartitionId
-from kvstore.replication.multileader.change_sets import decode_commit
+from kvstore.replication.multileader.change_sets import decode_change_set
 from kvstore.replication.multileader.messages import Applied, Commits
 from kvstore.server.access.sync_rules import Messages, ms_until_due
 
@@ -19,18 +19,22 @@ if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
 
 PAUSE_S_MAX: Final = 60.0
-"""After this time the commits are offered again: the first of them may be due before the last."""
+"""After this time the change sets are offered again: the first of them may be due before the last."""
 VECTOR_REQUEST_S: Final = 2.0
-"""During a pause, the interval of the requests for a node's vector. A replica repeats them until its commits arrive."""
+"""During a pause, the interval of the requests for a node's vector. A replica repeats them until its change sets
+arrive.
+"""
 
 
-def without_early_commits(runtime: "NodeRuntime", messages: Messages) -> tuple[Messages, dict[PartitionId, int]]:
-    """Return valid messages without the commits that are far ahead, and by partition their milliseconds until due."""
+def without_early_change_sets(runtime: "NodeRuntime", messages: Messages) -> tuple[Messages, dict[PartitionId, int]]:
+    """Return valid messages without the change sets that are far ahead, and by partition their milliseconds
+    until due.
+    """
     early_ms: dict[PartitionId, int] = {}
 
     def is_due(partition_id: PartitionId, data: bytes) -> bool:
         try:
-            ms_until_due(runtime, partition_id, [change.sibling for change in decode_commit(data).changes])
+            ms_until_due(runtime, partition_id, [change.sibling for change in decode_change_set(data).changes])
         except ClockTooFarAhead as error:
             early_ms[partition_id] = int(error.facts["ahead_ms"])
         return partition_id not in early_ms
@@ -38,13 +42,13 @@ def without_early_commits(runtime: "NodeRuntime", messages: Messages) -> tuple[M
     due: Messages = []
     for partition_id, message in messages:
         if isinstance(message, Commits):
-            message = replace(message, commits=[data for data in message.commits if is_due(partition_id, data)])
+            message = replace(message, change_sets=[data for data in message.change_sets if is_due(partition_id, data)])
         due.append((partition_id, message))
     return due, early_ms
 
 
-class CommitPauses:
-    """The partitions whose commits an offline leader does not send to a node. Times are those of the event loop."""
+class ChangeSetPauses:
+    """The partitions whose change sets an offline leader does not send to a node. Times are those of the event loop."""
 
     def __init__(self) -> None:
         self.due_at = -inf

@@ -20,7 +20,7 @@ from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeade
 from kvstore.node.requests.older_clients import check_offline_message
 from kvstore.placement.nodes import HomeTable
 from kvstore.server.access.sync_rules import Messages
-from kvstore.server.offline.early_writes import CommitPauses
+from kvstore.server.offline.early_writes import ChangeSetPauses
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.wire.multileader_messages import decode_sync, encode_sync, encode_table
 
@@ -63,7 +63,7 @@ class SyncStream:
         self._admit = admit
         self._level = level
         self._refusal: KvError | None = None
-        self.pauses = CommitPauses()
+        self.pauses = ChangeSetPauses()
         self._waiting: deque[pb.SyncMessage] = deque()
         self._waiting_bytes = 0
         self._has_output = asyncio.Event()
@@ -108,7 +108,7 @@ class SyncStream:
         self._runtime.sync_streams.announce(self.peer)
 
     def send_early(self, early_ms: dict[int, int]) -> None:
-        """Report by the numbers of partitions how early the dropped commits were, unless the queue is full."""
+        """Report by the numbers of partitions how early the dropped change sets were, unless the queue is full."""
         if not self._is_full:
             self._queue(pb.SyncMessage(early_ms=early_ms))
 
@@ -152,7 +152,7 @@ class SyncStream:
             keyspace = ring.keyspace(self._keyspace)
             for number, early_ms in message.early_ms.items():
                 if keyspace.home is None or number >= len(keyspace.partitions):
-                    raise MalformedFrame(f"unexpected report of early commits for partition {number}")
+                    raise MalformedFrame(f"unexpected report of early change sets for partition {number}")
                 self.pauses.on_early(self._runtime.loop.time(), keyspace.partitions[number].id, early_ms)
             messages = decode_sync(keyspace, message)
             if self._admit is not None:

@@ -58,7 +58,7 @@ def notes() -> tuple[SteppedCluster, PartitionId]:
     return made()
 
 
-def test_commits_that_arrive_together_are_applied_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_change_sets_that_arrive_together_are_applied_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication_backlog, "STEP_BYTES_MAX", 1)
     cluster, group = made()
     frames = []
@@ -72,9 +72,9 @@ def test_commits_that_arrive_together_are_applied_in_several_steps(monkeypatch: 
                 cluster.step(to, [event])
     replica = host(cluster, N3, group).replica
     cluster.step(N3, frames)
-    assert replica.applied_commits == 2
+    assert replica.applied_change_sets == 2
     cluster.run(50)
-    assert (replica.applied_commits, replica.repeated_commits) == (6, 0)
+    assert (replica.applied_change_sets, replica.repeated_change_sets) == (6, 0)
 
 
 def test_any_node_takes_writes_and_the_others_get_them(notes: tuple[SteppedCluster, PartitionId]) -> None:

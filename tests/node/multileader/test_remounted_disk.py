@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.causality import Sibling
 from kvstore.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
-from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
+from kvstore.replication.multileader.change_sets import Change, ChangeSet, decode_change_set, encode_change_set
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.replication.multileader.kept_log import without_deleted_values
 from kvstore.sim.machine import NullObserver
@@ -110,7 +110,7 @@ def test_an_unsent_put_is_applied_if_no_newer_tombstone_was_collected(cluster):
 def test_an_unsent_put_of_a_key_with_a_row(present, collected_stamp, is_kept):
     table = DictTable()
     table.put(b"k", encode_record(build_versions([present])))
-    data = encode_commit(Commit(5, 1, 1, {}, [Change(b"k", Sibling(5, 1, 20, b"unsent"))]))
+    data = encode_change_set(ChangeSet(5, 1, 1, {}, [Change(b"k", Sibling(5, 1, 20, b"unsent"))]))
     lost = []
-    (change,) = decode_commit(without_deleted_values(data, table, {}, collected_stamp, lost)).changes
+    (change,) = decode_change_set(without_deleted_values(data, table, {}, collected_stamp, lost)).changes
     assert (change.sibling.value, len(lost)) == ((b"unsent", 0) if is_kept else (None, 1))

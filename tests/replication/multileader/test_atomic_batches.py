@@ -1,4 +1,4 @@
-"""An atomic batch is written whole or not at all, and is one commit to the other leaders."""
+"""An atomic batch is written whole or not at all, and is one change set to the other leaders."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -8,7 +8,7 @@ from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.dropped_values import Reason
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import TimePassed
-from kvstore.replication.multileader.change_sets import decode_commit
+from kvstore.replication.multileader.change_sets import decode_change_set
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.multileader.messages import Commits
 from tests.support.multileader.cluster import MultileaderCluster
@@ -54,12 +54,12 @@ def test_if_one_write_is_refused_the_others_are_not_executed() -> None:
     assert reported(cluster, puts(*KEYS), atomic=False) == [WRITTEN, TOO_MANY, WRITTEN]
 
 
-def test_the_other_leaders_get_it_as_one_commit() -> None:
+def test_the_other_leaders_get_it_as_one_change_set() -> None:
     cluster = cluster_with([])
     assert reported(cluster, puts(*KEYS)) == [WRITTEN] * 3
     (message,) = [message for _, to, message in cluster.in_flight if to == N2 and isinstance(message, Commits)]
-    (commit,) = map(decode_commit, message.commits)
-    assert [change.key for change in commit.changes] == KEYS
+    (change_set,) = map(decode_change_set, message.change_sets)
+    assert [change.key for change in change_set.changes] == KEYS
 
 
 def test_a_retry_where_a_part_of_the_batch_is_known_completes_it() -> None:

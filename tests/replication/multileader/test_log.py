@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
-from kvstore.replication.multileader.change_sets import LoggedCommit
+from kvstore.replication.multileader.change_sets import LoggedChangeSet
 from kvstore.replication.multileader.log import EMPTY_STEP, Log, LoggedStep, Numbered
 
 ENTRY = b"x" * 100
@@ -32,7 +32,7 @@ def written(disk: Disk, count: int) -> Log:
 def write(log: Log, disk: Disk, count: int) -> None:
     for _ in range(count):
         number = log.last + 1
-        step = LoggedStep(7, {7: number}, log.step.position + len(ENTRY), 0, [LoggedCommit(7, number, ENTRY)])
+        step = LoggedStep(7, {7: number}, log.step.position + len(ENTRY), 0, [LoggedChangeSet(7, number, ENTRY)])
         disk.entries[log.append(step)] = step
 
 

@@ -35,7 +35,7 @@ def cluster_with_keys(count: int, **options) -> MultileaderCluster:
 
 def merge_ahead(cluster: MultileaderCluster, source: NodeId, changed: dict[NodeId, list[bytes]]) -> None:
     """Let these leaders fetch the state onto empty disks. All of them get the pages before their first key. Then, for
-    one after the other, the source changes the keys and sends the remaining pages, but no commits.
+    one after the other, the source changes the keys and sends the remaining pages, but no change sets.
     """
     held: list[tuple[NodeId, NodeId, Message]] = []
 

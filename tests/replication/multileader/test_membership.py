@@ -177,8 +177,8 @@ def test_each_record_is_sent_once():
     new, rows = cluster.replicas["n4"], cluster.tables["n1"].rows
     assert cluster.tables["n4"].rows == rows
     assert new.fetched_bytes == sum(len(key) + len(record) for key, record in rows.items())
-    assert new.applied_commits == new.repeated_commits == len(new.causal_buffer) == 0
-    assert not any(cluster.replicas[name].links["n4"].sent_commits for name in ("n1", "n2"))
+    assert new.applied_change_sets == new.repeated_change_sets == len(new.causal_buffer) == 0
+    assert not any(cluster.replicas[name].links["n4"].sent_change_sets for name in ("n1", "n2"))
 
 
 @pytest.mark.detects("copy-after-admission")

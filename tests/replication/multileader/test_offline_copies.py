@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.errors import Corruption
 from kvstore.replication.multileader.actors import actor_of
-from kvstore.replication.multileader.change_sets import decode_commit
+from kvstore.replication.multileader.change_sets import decode_change_set
 from kvstore.replication.multileader.messages import Commits
 from kvstore.server.offline.sync_barrier import SyncBarrier
 from tests.support.multileader.cluster import MultileaderCluster
@@ -31,14 +31,14 @@ def restart(cluster, *, is_copy):
     cluster.settle()
 
 
-def record_sent_commits(cluster, monkeypatch):
-    """Return a list that gets (proof, commit) of all that the offline leader sends from now on."""
+def record_sent_change_sets(cluster, monkeypatch):
+    """Return a list that gets (proof, change set) of all that the offline leader sends from now on."""
     sent, deliver = [], cluster.deliver
 
     def recording():
         sender, _, message = cluster.in_flight[0]
         if sender == SOME and isinstance(message, Commits):
-            sent.extend((message.proof, decode_commit(data)) for data in message.commits)
+            sent.extend((message.proof, decode_change_set(data)) for data in message.change_sets)
         deliver()
 
     monkeypatch.setattr(cluster, "deliver", recording)
@@ -54,11 +54,11 @@ def test_copies_of_copies_send_each_unsent_write_once_with_its_proof(prefix, mon
         cluster.write(SOME, key, b"unsent")
         cluster.settle()
     restart(cluster, is_copy=False)
-    sent = record_sent_commits(cluster, monkeypatch)
+    sent = record_sent_change_sets(cluster, monkeypatch)
     cluster.heal()
     cluster.settle()
     assert all(all_have(cluster, key, b"unsent") for key in (b"a1", b"a2", b"a3")) and len(sent) == 3 * 3
-    assert not prefix or all(commit.origin == actor_of(proof) for proof, commit in sent)
+    assert not prefix or all(change_set.origin == actor_of(proof) for proof, change_set in sent)
     check_once(cluster)
 
 
@@ -72,13 +72,13 @@ def test_a_copy_sends_no_write_that_the_original_made_later(monkeypatch):
     cluster.settle()
     cluster.crash(SOME)
     cluster.disks[SOME] = backup
-    sent = record_sent_commits(cluster, monkeypatch)
+    sent = record_sent_change_sets(cluster, monkeypatch)
     cluster.start(SOME, is_copy=True)
     cluster.run(3_000)
     assert cluster.tables[SOME].known(b"a1").values == [b"later"] and not sent
     cluster.heal_between(N3, SOME)
     cluster.settle()
-    assert [commit.last for _, commit in sent] == [1]
+    assert [change_set.last for _, change_set in sent] == [1]
     cluster.heal()
     cluster.run(3_000)
     assert all_have(cluster, b"a1", b"later")

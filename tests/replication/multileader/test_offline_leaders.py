@@ -12,7 +12,7 @@ from kvstore.placement.keyspaces import RING, STAR
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.multileader import log_shipping
 from kvstore.replication.multileader.actors import actor_of
-from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
+from kvstore.replication.multileader.change_sets import Change, ChangeSet, decode_change_set, encode_change_set
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
 from kvstore.replication.multileader.effects import HomeRefused, Refused
 from kvstore.replication.multileader.log_shipping import OfflineRelation
@@ -128,7 +128,7 @@ def carry_slowly(cluster, to, rows):
             cluster.sync(name)
         while cluster.in_flight:
             message = cluster.in_flight[0][2]
-            if getattr(message, "commits", None) or getattr(message, "records", None):
+            if getattr(message, "change_sets", None) or getattr(message, "records", None):
                 free_at = free_at or cluster.now + 5_000
                 if cluster.now < free_at:
                     break
@@ -189,14 +189,14 @@ def test_an_interrupted_state_transfer_allows_reads_only_after_a_refusal() -> No
 
 def test_a_leader_with_a_prefix_is_sent_only_its_keys() -> None:
     changes = [Change(key, Sibling(7, number, 1, b"v")) for number, key in enumerate((b"a1", b"b", b"a2"), 4)]
-    data = encode_commit(Commit(7, 4, 6, {8: 1}, changes))
-    part = decode_commit(OfflineRelation(b"a").filter_commit(data))
+    data = encode_change_set(ChangeSet(7, 4, 6, {8: 1}, changes))
+    part = decode_change_set(OfflineRelation(b"a").filter_change_set(data))
     assert (part.first, part.last, part.needs, part.left_out) == (4, 6, {8: 1}, 1)
     assert [change.key for change in part.changes] == [b"a1", b"a2"]
-    assert OfflineRelation(b"a").filter_commit(encode_commit(part)) == encode_commit(part)
+    assert OfflineRelation(b"a").filter_change_set(encode_change_set(part)) == encode_change_set(part)
     assert (
-        OfflineRelation().filter_commit(data) is data
-        and OfflineRelation(b"a", is_home=True).filter_commit(data) is data
+        OfflineRelation().filter_change_set(data) is data
+        and OfflineRelation(b"a", is_home=True).filter_change_set(data) is data
     )
 
 
@@ -276,15 +276,17 @@ def test_an_actor_without_a_proof_is_replaced_once_two_nodes_have_its_writes(has
 
 
 @pytest.mark.parametrize("at_n2", [[(1, 1)], [(1, 1), (2, 3)]])
-@pytest.mark.detects("overlapping-commits-apply")
-def test_overlapping_commits_of_an_offline_leader_do_not_stop_replication(at_n2, monkeypatch) -> None:
+@pytest.mark.detects("overlapping-change-sets-apply")
+def test_overlapping_change_sets_of_an_offline_leader_do_not_stop_replication(at_n2, monkeypatch) -> None:
     cluster = MultileaderCluster(3, 1, {"some": b"a"})
     monkeypatch.setattr(cluster, "check", lambda name: None)  # the model lacks these writes
     cluster.run(200)
     for node, ranges in ((N1, [(1, 2)]), (N2, at_n2)):
         for first, last in ranges:
             changes = [Change(b"a%d" % n, Sibling(8, n, 1, b"v")) for n in range(first, last + 1)]
-            cluster.handle_event(node, Received(SOME, Commits(1, [encode_commit(Commit(8, first, last, {}, changes))])))
+            cluster.handle_event(
+                node, Received(SOME, Commits(1, [encode_change_set(ChangeSet(8, first, last, {}, changes))]))
+            )
         cluster.write(node, node.encode(), b"after")
     cluster.run(5_000)
     assert all_have(cluster, b"n1", b"after") and all_have(cluster, b"n2", b"after")

@@ -1,7 +1,7 @@
 """Random runs of leaders in all topologies, with lost, repeated and reordered messages, crashes and partitions.
 
 At every step no leader shows a write without what its writer could see (`MultileaderCluster.check`), and no crash loses
-what another leader has received (`MultileaderCluster.crash`). Each log has each commit once. In the end all leaders
+what another leader has received (`MultileaderCluster.crash`). Each log has each change set once. In the end all leaders
 have the same bytes: all writes that no causally later write replaced.
 """
 

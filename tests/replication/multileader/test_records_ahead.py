@@ -26,21 +26,21 @@ def read(cluster, name, key):
     return None if isinstance(cluster.answers[handle], Refused) else cluster.found(handle).values
 
 
-def lose_commits(cluster, monkeypatch):
-    """Cut off n2, and lose the commits that n3 sends."""
+def lose_change_sets(cluster, monkeypatch):
+    """Cut off n2, and lose the change sets that n3 sends."""
     cluster.check = lambda name: None  # it compares the rows with the vector
     cluster.cut_off_pair(N2, N3)
     cluster.cut_off_pair(N1, N2)
     deliver = cluster.deliver
 
-    def without_commits():
+    def without_change_sets():
         sender, _, message = cluster.in_flight[0]
         if sender == N3 and isinstance(message, Commits):
             del cluster.in_flight[0]
         else:
             deliver()
 
-    monkeypatch.setattr(cluster, "deliver", without_commits)
+    monkeypatch.setattr(cluster, "deliver", without_change_sets)
 
 
 def leave_only_records_ahead(cluster, monkeypatch):
@@ -58,11 +58,11 @@ def leave_only_records_ahead(cluster, monkeypatch):
 
 @pytest.fixture
 def cluster(monkeypatch):
-    """Leader n1 has the record of `k` from n3, whose commits are lost until the patches are undone."""
+    """Leader n1 has the record of `k` from n3, whose change sets are lost until the patches are undone."""
     cluster = MultileaderCluster(3, 1)
     cluster.write(N3, b"k", b"old")
     cluster.run(500)
-    lose_commits(cluster, monkeypatch)
+    lose_change_sets(cluster, monkeypatch)
     cluster.write(N3, b"cause", b"1")
     cluster.write(N3, b"k", b"effect", dict(cluster.replicas[N3].vector))
     cluster.settle()
@@ -119,7 +119,7 @@ def test_the_applied_writes_of_such_records_are_kept(policy, monkeypatch):
         cluster.run(500)
 
     add(N1, b"applied")
-    lose_commits(cluster, monkeypatch)
+    lose_change_sets(cluster, monkeypatch)
     add(N3, b"ahead")
     damage(cluster, N1)
     cluster.run(1_500)

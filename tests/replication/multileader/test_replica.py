@@ -7,7 +7,7 @@ from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet, QuorumUnreachable
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.replication.events import Received, RowDamaged, TimePassed
-from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
+from kvstore.replication.multileader.change_sets import Change, ChangeSet, decode_change_set, encode_change_set
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.effects import PageDone, Refused, WriteRequested, WritesRequested
 from kvstore.replication.multileader.messages import Applied, Commits, StateFetched, Truncated
@@ -190,18 +190,18 @@ def test_a_slow_leader_needs_no_state_transfer_if_it_has_what_the_log_dropped() 
     assert cluster.tables[N3].rows == cluster.tables[N1].rows
 
 
-def test_early_commits_wait_and_repeated_ones_are_skipped(cluster: MultileaderCluster) -> None:
+def test_early_change_sets_wait_and_repeated_ones_are_skipped(cluster: MultileaderCluster) -> None:
     for value in (b"1", b"2", b"3"):
         cluster.write(N1, value, value)
         cluster.sync(N1)
-    commits = [each for each in cluster.in_flight if each[1] == N2 and isinstance(each[2], Commits)]
-    cluster.in_flight = commits[::-1] + commits
+    change_sets = [each for each in cluster.in_flight if each[1] == N2 and isinstance(each[2], Commits)]
+    cluster.in_flight = change_sets[::-1] + change_sets
     cluster.deliver()
     assert cluster.tables[N2].rows == {} and len(cluster.replicas[N2].causal_buffer) == 1
     while cluster.in_flight and cluster.in_flight[0][1] == N2:
         cluster.deliver()
     assert sorted(cluster.tables[N2].rows) == [b"1", b"2", b"3"] and len(cluster.replicas[N2].causal_buffer) == 0
-    assert cluster.replicas[N2].applied_commits == 3
+    assert cluster.replicas[N2].applied_change_sets == 3
 
 
 def test_a_leader_that_was_down_for_longer_than_the_log_gets_the_state_and_loses_nothing() -> None:
@@ -333,28 +333,32 @@ def test_unknown_nodes_are_ignored(cluster: MultileaderCluster) -> None:
     assert not cluster.in_flight
 
 
-def test_commits_have_a_repr(cluster: MultileaderCluster) -> None:
+def test_change_sets_have_a_repr(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
-    (logged,) = cluster.replicas[N1].log.step.commits
-    commit = decode_commit(logged.data)
-    assert (commit.first, commit.last, commit.needs) == (1, 1, {}) and commit.changes[0].key == b"k"
-    assert decode(cluster.tables[N1].record(b"k")).siblings == (commit.changes[0].sibling,)
+    (logged,) = cluster.replicas[N1].log.step.change_sets
+    change_set = decode_change_set(logged.data)
+    assert (change_set.first, change_set.last, change_set.needs) == (1, 1, {}) and change_set.changes[0].key == b"k"
+    assert decode(cluster.tables[N1].record(b"k")).siblings == (change_set.changes[0].sibling,)
     with pytest.raises(Corruption):
-        decode_commit(b"\xc1")
-    with pytest.raises(Corruption, match="a commit of 1 writes from 1 to 2"):
-        change = Change(b"k", commit.changes[0].sibling)
-        decode_commit(encode_commit(Commit(5, 1, 2, {}, [change])))
+        decode_change_set(b"\xc1")
+    with pytest.raises(Corruption, match="a change set of 1 writes from 1 to 2"):
+        change = Change(b"k", change_set.changes[0].sibling)
+        decode_change_set(encode_change_set(ChangeSet(5, 1, 2, {}, [change])))
 
 
-def test_commits_that_waited_for_one_write_are_applied_a_few_at_a_time(cluster: MultileaderCluster) -> None:
+def test_change_sets_that_waited_for_one_write_are_applied_a_few_at_a_time(cluster: MultileaderCluster) -> None:
     cluster.check = cluster._note_writes = lambda *_: None  # the model takes quadratic time
     for number in range(3_001):
         cluster.write(N1, b"%d" % number, b"v")
     cluster.sync(N1)
-    commits = [commit.data for _, step in cluster.replicas[N1].log.after(Index(0), 3_001) for commit in step.commits]
+    change_sets = [
+        change_set.data
+        for _, step in cluster.replicas[N1].log.after(Index(0), 3_001)
+        for change_set in step.change_sets
+    ]
     cluster.in_flight = []
-    cluster.handle_event(N2, Received(N1, Commits(1, commits[1:])))
-    cluster.handle_event(N2, Received(N1, Commits(2, commits[:1])))
+    cluster.handle_event(N2, Received(N1, Commits(1, change_sets[1:])))
+    cluster.handle_event(N2, Received(N1, Commits(2, change_sets[:1])))
     assert 1_000 < len(cluster.tables[N2].rows) < 1_200 and cluster.replicas[N2].wake_at == cluster.now
     for _ in range(3):
         cluster.handle_event(N2, TimePassed())

@@ -49,7 +49,7 @@ def test_a_leader_catches_up_while_others_write_more_than_their_logs_keep(topolo
 
 @pytest.mark.detects("compared-at-rest")
 def test_a_transfer_from_a_leader_that_went_down_is_discarded_for_one_from_another(monkeypatch) -> None:
-    monkeypatch.setattr(Link, "_copies_first_state", False)  # as nodes of the release, they send commits meanwhile
+    monkeypatch.setattr(Link, "_copies_first_state", False)  # as nodes of the release, they send change sets meanwhile
     cluster = MultileaderCluster(page_records=1)
     cluster.write(N2, b"a", b"old")
     cluster.write(N2, b"z", b"old")
@@ -363,7 +363,7 @@ def test_a_transfer_keeps_a_write_that_its_source_has_not_received() -> None:
 
 
 @pytest.mark.detects("applied-once")
-def test_a_commit_that_arrives_twice_does_not_restore_a_replaced_value() -> None:
+def test_a_change_set_that_arrives_twice_does_not_restore_a_replaced_value() -> None:
     cluster = MultileaderCluster()
     cluster.run(500)
     cluster.write(N1, b"k", b"old")

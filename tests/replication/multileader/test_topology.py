@@ -61,7 +61,7 @@ def known(cluster: MultileaderCluster) -> set[bytes]:
 def test_a_write_is_sent_once_to_each_and_all_acknowledge_it(topology: str, count: int) -> None:
     cluster = MultileaderCluster(count, topology=topology, hub="n2", stuck_ms=NEVER)
     cluster.run(1_000)
-    commits = 0
+    change_sets = 0
     for writer in cluster.names:
         handle = cluster.write(writer, b"k", writer.encode(), needed=count)
         while handle not in cluster.answers:
@@ -70,11 +70,11 @@ def test_a_write_is_sent_once_to_each_and_all_acknowledge_it(topology: str, coun
             ), "it waits"
             for name in cluster.names:
                 cluster.sync(name)
-            commits += sum(len(each.commits) for _, _, each in cluster.in_flight if isinstance(each, Commits))
+            change_sets += sum(len(each.change_sets) for _, _, each in cluster.in_flight if isinstance(each, Commits))
             for _ in list(cluster.in_flight):
                 cluster.deliver()
         assert cluster.wrote(handle).on_disk == count
-    assert commits == count * (count - 1)
+    assert change_sets == count * (count - 1)
     assert len(known(cluster)) == 1
 
 

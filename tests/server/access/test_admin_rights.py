@@ -22,10 +22,10 @@ from kvstore.core.errors import (
     Unauthenticated,
 )
 from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at, wall_of
-from kvstore.node.causal.client_records import checked_commit
+from kvstore.node.causal.client_records import checked_change_set
 from kvstore.node.status.document import NodeStatus
 from kvstore.replication.multileader.actors import actor_of
-from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
+from kvstore.replication.multileader.change_sets import Change, ChangeSet, encode_change_set
 from kvstore.server.access import admin_rules, views
 from kvstore.server.access.operation_ids import client_id_of
 from kvstore.server.admin.api import AdminApi
@@ -201,21 +201,21 @@ async def test_the_conflict_ledger_shows_only_allowed_keys(cluster):
 # ── offline leaders ──
 
 
-def commit(key, proof=99, left_out=0, stamp=1, origin=None, **fields):
+def change_set(key, proof=99, left_out=0, stamp=1, origin=None, **fields):
     origin = origin or actor_of(proof)
     change = Change(key, Sibling(origin, 1, stamp, b"offline", **fields))
     return {
         "commits": peer_pb2.Commits(
-            id=1, commits=[encode_commit(Commit(origin, 1, 1 + left_out, {}, [change], left_out))], proof=proof
+            id=1, commits=[encode_change_set(ChangeSet(origin, 1, 1 + left_out, {}, [change], left_out))], proof=proof
         )
     }
 
 
-@pytest.mark.detects("offline-commits-need-rights")
+@pytest.mark.detects("offline-change-sets-need-rights")
 async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     user, root = await add_user(cluster, *may("rw", "multileader", b"mine:")), cluster.root.keyspace("multileader")
     fetch = {"fetch_state": peer_pb2.FetchState(id=1, limit=100, bytes_max=1 << 20)}
-    stream = await lead(user, b"mine:", commit(b"mine:note"), fetch)
+    stream = await lead(user, b"mine:", change_set(b"mine:note"), fetch)
     pages = (
         each.state_fetched async for message in stream for each in message.messages if each.HasField("state_fetched")
     )
@@ -223,9 +223,9 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     stream.cancel()
     actor = cluster.one.node.replicas.multileader_partition(cluster.partition_id_of(b"k", "multileader")).replica.actor
     for message in (
-        commit(b"theirs:key", 101),
-        commit(b"mine:note", origin=actor),
-        commit(b"mine:note", 103, left_out=5),
+        change_set(b"theirs:key", 101),
+        change_set(b"mine:note", origin=actor),
+        change_set(b"mine:note", 103, left_out=5),
         {"fetch_tree": peer_pb2.FetchTree(id=1)},
         {"state_fetched": peer_pb2.StateFetched(id=1, vector=b"\x90")},
     ):
@@ -241,11 +241,11 @@ def latest_stamp(node):
 async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(cluster, prefix):
     user = await add_user(cluster, *may("rw", "multileader", prefix))
     refusals = [
-        (commit(b"mine:" + b"k" * 600, 201), KeyTooLarge),
-        (commit(b"mine:k", 202, client=-1), MalformedFrame),
-        (commit(b"mine:k", 203, expires=1 << 60), MalformedFrame),
-        (commit(b"mine:k", origin=-204), MalformedFrame),
-        (commit(b"mine:k", 205, stamp=STAMP_MAX), ClockTooFarAhead),
+        (change_set(b"mine:" + b"k" * 600, 201), KeyTooLarge),
+        (change_set(b"mine:k", 202, client=-1), MalformedFrame),
+        (change_set(b"mine:k", 203, expires=1 << 60), MalformedFrame),
+        (change_set(b"mine:k", origin=-204), MalformedFrame),
+        (change_set(b"mine:k", 205, stamp=STAMP_MAX), ClockTooFarAhead),
     ]
     if not prefix:
         page = peer_pb2.StateFetched(id=1, vector=b"\x90", keys=[b"k"], versions=[FUTURE_RECORD])
@@ -258,7 +258,7 @@ async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(c
 async def test_the_writes_of_an_offline_leader_with_a_fast_clock_wait_for_their_time(cluster):
     user, node = await add_user(cluster, *may("rw", "multileader", b"mine:")), cluster.one.node
     stamp = stamp_at(cluster.one.now().wall + 300)
-    stream = await lead(user, b"mine:", commit(b"mine:early", 301, stamp=stamp))
+    stream = await lead(user, b"mine:", change_set(b"mine:early", 301, stamp=stamp))
     await until(lambda: latest_stamp(node) >= stamp, "the write is not applied")
     assert wall_of(stamp) <= cluster.one.now().wall + 5
     stream.cancel()
@@ -272,7 +272,9 @@ async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user
         cluster.partition_id_of(b"theirs:new", "multileader"),
     )
     key = next(key for n in range(99) if cluster.partition_id_of(key := b"mine:%d" % n, "multileader") == partition_id)
-    forged = commit(key, 302, stamp=stamp_at(cluster.one.now().wall), client=client_id_of(other.name, 7), sequence=1)
+    forged = change_set(
+        key, 302, stamp=stamp_at(cluster.one.now().wall), client=client_id_of(other.name, 7), sequence=1
+    )
     stream = await lead(user, b"mine:", forged)
     replica = cluster.one.node.replicas.multileader_partition(partition_id).replica
     await until(lambda: actor_of(302) in replica.vector, "it is not applied")
@@ -282,11 +284,11 @@ async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user
 
 
 @pytest.mark.parametrize("value", [None, b"no delta"])
-async def test_a_commit_of_a_keyspace_with_crdts_has_only_deltas(value):
-    data = encode_commit(Commit(9, 1, 1, {}, [Change(b"k", Sibling(9, 1, 1, value))]))
-    assert checked_commit(data, merges=False)
+async def test_a_change_set_of_a_keyspace_with_crdts_has_only_deltas(value):
+    data = encode_change_set(ChangeSet(9, 1, 1, {}, [Change(b"k", Sibling(9, 1, 1, value))]))
+    assert checked_change_set(data, merges=False)
     with pytest.raises(Corruption):
-        checked_commit(data, merges=True)
+        checked_change_set(data, merges=True)
 
 
 async def test_the_administrator_of_a_keyspace_cannot_restore_writes_of_the_future(cluster):

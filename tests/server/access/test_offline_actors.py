@@ -9,7 +9,7 @@ import kvstore
 from kvstore.core.causality import Sibling
 from kvstore.core.errors import MalformedFrame, PermissionDenied
 from kvstore.replication.multileader.actors import actor_of
-from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
+from kvstore.replication.multileader.change_sets import Change, ChangeSet, encode_change_set
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.v1 import peer_pb2
 from tests.support.server.locked_cluster import PASSWORD, add_user, lock, may, shares_the_loop
@@ -40,11 +40,13 @@ def replica_of(runtime):
 
 
 async def refusal_of_write(cluster, origin, number, dot=None, seen=None):
-    """Send a commit as the offline leader of a new user, to a key of that user."""
+    """Send a change set as the offline leader of a new user, to a key of that user."""
     user = await add_user(cluster, *may("rw", KEYSPACE, b"eve:"))
     change = Change(b"eve:1", Sibling(*(dot or (origin, number)), 1, b"forged"), seen or {})
-    commits = peer_pb2.Commits(id=1, commits=[encode_commit(Commit(origin, number, number, {}, [change]))], proof=PROOF)
-    return await refusal_of(await lead(user, b"eve:", {"commits": commits}))
+    change_sets = peer_pb2.Commits(
+        id=1, commits=[encode_change_set(ChangeSet(origin, number, number, {}, [change]))], proof=PROOF
+    )
+    return await refusal_of(await lead(user, b"eve:", {"commits": change_sets}))
 
 
 @pytest.mark.detects("offline-actors-need-proofs")
@@ -78,7 +80,7 @@ async def test_the_former_actor_of_a_node_is_refused(cluster):
     assert replica.vector[former] == count
 
 
-async def test_a_write_has_the_dot_that_its_commit_names(cluster):
+async def test_a_write_has_the_dot_that_its_change_set_names(cluster):
     own = actor_of(PROOF)
     for dot in ((replica_of(cluster.one).actor, 1), (own, 2)):
         assert isinstance(await refusal_of_write(cluster, own, 1, dot), MalformedFrame)

@@ -18,7 +18,7 @@ from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
-from kvstore.replication.multileader.change_sets import Change, decode_commit
+from kvstore.replication.multileader.change_sets import Change, decode_change_set
 from kvstore.replication.multileader.effects import (
     Answer,
     Effects,
@@ -297,9 +297,9 @@ class MultileaderCluster:
         """What a leader writes was caused by what it shows."""
         changes = [
             change
-            for commit in step.commits
-            if commit.origin == self.replicas[name].actor
-            for change in decode_commit(commit.data).changes
+            for change_set in step.change_sets
+            if change_set.origin == self.replicas[name].actor
+            for change in decode_change_set(change_set.data).changes
         ]
         causes = self.seen(name) if changes else 0
         for change in changes:

@@ -170,7 +170,9 @@ def check_end(cluster: MultileaderCluster) -> None:
 
 
 def check_once(cluster: MultileaderCluster) -> None:
-    """Each log has each commit once."""
+    """Each log has each change set once."""
     for disk in cluster.disks.values():
-        commits = Counter((c.origin, c.last) for payload in disk.entries.values() for c in decode_step(payload).commits)
-        assert all(count == 1 for count in commits.values())
+        change_sets = Counter(
+            (c.origin, c.last) for payload in disk.entries.values() for c in decode_step(payload).change_sets
+        )
+        assert all(count == 1 for count in change_sets.values())

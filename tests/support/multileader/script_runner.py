@@ -18,7 +18,7 @@ Actors, which are random numbers, are shown by the name of their leader.
 from kvstore.core.causality import Context, decode_context
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import TimePassed
-from kvstore.replication.multileader.change_sets import decode_commit
+from kvstore.replication.multileader.change_sets import decode_change_set
 from kvstore.replication.multileader.effects import Answer, ReadDone, Refused, WriteDone
 from kvstore.replication.multileader.messages import Applied, Commits, FetchState, Message, StateFetched, Truncated
 from tests.support.multileader.cluster import MultileaderCluster
@@ -122,8 +122,8 @@ class ScriptRunner:
 
     def content(self, message: Message) -> str:
         match message:
-            case Commits(commits=commits):
-                found = [decode_commit(data) for data in commits]
+            case Commits(change_sets=change_sets):
+                found = [decode_change_set(data) for data in change_sets]
                 return ", ".join(
                     f"{self.vector({each.origin: each.last})} needs {self.vector(each.needs)}" for each in found
                 )

@@ -1,10 +1,10 @@
-"""Commits that have waited for another leader's write are applied in short steps."""
+"""Change sets that have waited for another leader's write are applied in short steps."""
 
 from kvstore.replication.multileader.causal_buffer import BYTES_PER_STEP
 from tests.support.multileader.cluster import MultileaderCluster
 
 
-def test_large_commits_leave_the_buffer_over_several_steps():
+def test_large_change_sets_leave_the_buffer_over_several_steps():
     cluster = MultileaderCluster()
     cluster.run(1_000)
     cluster.write("n1", b"cause", b"")

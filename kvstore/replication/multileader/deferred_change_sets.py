@@ -1,4 +1,4 @@
-"""Deferred commits: a busy leader replicates every few milliseconds, instead of after each fsync.
+"""Deferred change sets: a busy leader replicates every few milliseconds, instead of after each fsync.
 
 A message with one small write costs its receiver a step, an fsync and a reply, nearly as much as one with twenty. So
 while a node is busy, its leaders save each of these:
@@ -11,7 +11,7 @@ A node is *busy* when writes of several clients overlap, so a single client neve
 once whenever a client waits for that: if a write needs the disks of other leaders, and if another leader asks for this
 one's vector, which it does when a request there depends on writes that it lacks.
 
-Safety does not depend on this module: it acts like a network that delays commits and loses acknowledgements.
+Safety does not depend on this module: it acts like a network that delays change sets and loses acknowledgements.
 """
 
 from typing import Final
@@ -40,7 +40,7 @@ class WriteLoad:
         self._last_writes = writes
 
 
-class DeferredCommits:
+class DeferredChangeSets:
     """The timer of a leader, and the end of its log that is not shipped yet. With an interval of 0 nothing waits."""
 
     def __init__(self, interval_ms: int, load: WriteLoad) -> None:
@@ -49,7 +49,7 @@ class DeferredCommits:
         self.after: Index | None = None
         """The entries after this one are not shipped yet; None: each is shipped when it is on disk."""
         self.due_at = NEVER
-        """When the log is shipped, and received commits are applied."""
+        """When the log is shipped, and received change sets are applied."""
         self.is_awaited = False
         """Whether that is due early, because a client waits for it."""
 

@@ -79,7 +79,7 @@ def busy_receiver():
     return cluster
 
 
-def test_a_busy_leader_stores_deferred_commits_with_its_next_write():
+def test_a_busy_leader_stores_deferred_change_sets_with_its_next_write():
     cluster = busy_receiver()
     entries = cluster.replica("n3").state.applied.index
     cluster.write(b"b", clients=[3], at="n3")

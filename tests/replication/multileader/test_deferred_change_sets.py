@@ -1,10 +1,10 @@
-"""Deferred commits that are overtaken, lost or repeated."""
+"""Deferred change sets that are overtaken, lost or repeated."""
 
 import pytest
 from msgspec.structs import replace
 
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS
-from kvstore.replication.multileader.deferred_commits import DeferredCommits
+from kvstore.replication.multileader.deferred_change_sets import DeferredChangeSets
 from tests.support.multileader.cluster import MultileaderCluster
 from tests.support.multileader.random_run import RandomRun, check_end, check_once
 from tests.support.multileader.steps import N1, N2, N3
@@ -12,14 +12,14 @@ from tests.support.multileader.steps import N1, N2, N3
 
 @pytest.fixture(autouse=True)
 def always_busy(monkeypatch):
-    monkeypatch.setattr(DeferredCommits, "is_busy", lambda deferred, now: deferred._interval_ms > 0)
+    monkeypatch.setattr(DeferredChangeSets, "is_busy", lambda deferred, now: deferred._interval_ms > 0)
 
 
-def test_a_write_to_all_leaders_is_answered_when_the_deferred_commit_that_it_overtook_arrives():
+def test_a_write_to_all_leaders_is_answered_when_the_deferred_change_set_that_it_overtook_arrives():
     cluster = MultileaderCluster(defer_ms=10)
     cluster.run(1_000)
     cluster.write(N2, b"question", b"v")
-    cluster.replicas[N2].deferred_commits.expire()
+    cluster.replicas[N2].deferred_change_sets.expire()
     cluster.sync(N2)
 
     ((position, late),) = [(nth, message) for nth, (_, to, message) in enumerate(cluster.in_flight) if to == N3]
