@@ -28,7 +28,7 @@ ENTRIES = b"index/"
 CATALOG = b"indexes"
 ENTRY_BYTES = len(ENTRIES) + 16 + 32  # with the id of the index and a term
 OBJECT_TYPES = StructType, DataclassType, TypedDictType, DictType
-PATHS_MARK = "p"
+PATHS_PREFIX = "p"
 """Begins the id of an index whose entries cover nested fields. Released clients read a path as one name."""
 
 
@@ -43,7 +43,7 @@ class Index(Struct, forbid_unknown_fields=True):
 
     @property
     def may_lack_nested_values(self) -> bool:
-        return "." in self.field and not self.id.startswith(PATHS_MARK)
+        return "." in self.field and not self.id.startswith(PATHS_PREFIX)
 
     def entry(self, term: bytes, key: bytes = b"") -> bytes:
         return ENTRIES + self.id.encode() + term + (b"" if self.is_unique(term) else key)

@@ -54,7 +54,7 @@ from kvstore.core.token_text import token_bytes, token_text
 
 COMMANDS_OF_NEXT: Final = 1
 """Leader mode: the actor under which a position holds the number of delivered commands of the next entry."""
-EXPIRY_MARK: Final = COMMANDS_OF_NEXT + 1
+EXPIRY_WATERMARK: Final = COMMANDS_OF_NEXT + 1
 """Leader mode: the first actor with the position among expirations (`node/feeds/expiry_feed.py`)."""
 ACTOR_KEY: Final = COMMANDS_OF_NEXT
 """Entry of a position in the other modes: the actor of the replica whose log index is under LOG."""

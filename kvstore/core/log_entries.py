@@ -2,7 +2,7 @@
 
 The entries of a group that carries many partitions have this payload, which needs format level 2:
 
-    GroupEntry      := mark, [first_stamp, next_stamp, closed_timestamp, [Subentry ...], [change ...]]
+    GroupEntry      := level prefix, [first_stamp, next_stamp, closed_timestamp, [Subentry ...], [change ...]]
     Subentry        := [partition, first_stamp, [batch bytes ...], transaction_number, [[partition, count] ...]]
     OpenPartitions  := [0, first, count, settings]
     DropPartitions  := [1, first, count]
@@ -183,32 +183,32 @@ class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 _ENCODER = msgspec.msgpack.Encoder()
 _ENTRIES = msgspec.msgpack.Decoder(GroupEntry)
-_MARK: Final = format_levels.mark(Feature.SHARED_GROUPS.level, b"")
-CONFIGURATION_MARK: Final = _MARK + _MARK[:1]
+_LEVEL_PREFIX: Final = format_levels.add_level_prefix(Feature.SHARED_GROUPS.level, b"")
+CONFIGURATION_PREFIX: Final = _LEVEL_PREFIX + _LEVEL_PREFIX[:1]
 """Begins the payload of a configuration. No MessagePack value begins with its last byte."""
 
 
 def has_commands(payload: bytes) -> bool:
     """Return whether a log entry is for the state machine: not a leader's first entry, and not a configuration."""
-    return bool(payload) and not payload.startswith(CONFIGURATION_MARK)
+    return bool(payload) and not payload.startswith(CONFIGURATION_PREFIX)
 
 
 def encode_entry(entry: GroupEntry) -> bytes:
-    return _MARK + _ENCODER.encode(entry)
+    return _LEVEL_PREFIX + _ENCODER.encode(entry)
 
 
 def is_group_entry(payload: bytes) -> bool:
     """Return whether a log entry is a `GroupEntry`, and not the `EntryPayload` of a single partition."""
-    return payload.startswith(_MARK) and not payload.startswith(CONFIGURATION_MARK)
+    return payload.startswith(_LEVEL_PREFIX) and not payload.startswith(CONFIGURATION_PREFIX)
 
 
 def decode_entry(payload: bytes) -> GroupEntry:
     """Decode a log entry whose checksum was verified. Raises VersionSkew."""
-    if not payload.startswith(_MARK) or not Feature.SHARED_GROUPS.is_at(format_levels.NEWEST_LEVEL):
-        format_levels.unmark(payload)  # names the level, if it is unknown
+    if not payload.startswith(_LEVEL_PREFIX) or not Feature.SHARED_GROUPS.is_at(format_levels.NEWEST_LEVEL):
+        format_levels.split_level_prefix(payload)  # names the level, if it is unknown
         raise VersionSkew("a log entry of a single partition is in the log of a group that carries many")
     try:
-        return _ENTRIES.decode(memoryview(payload)[len(_MARK) :])
+        return _ENTRIES.decode(memoryview(payload)[len(_LEVEL_PREFIX) :])
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise VersionSkew.of_entry(error) from error
 
@@ -225,7 +225,7 @@ def _logged_subentries(payload: bytes, group: RaftGroupId) -> tuple[int, list[Su
     if is_group_entry(payload):
         entry = decode_entry(payload)
         return entry.first_stamp, entry.subentries
-    if payload.startswith(CONFIGURATION_MARK):
+    if payload.startswith(CONFIGURATION_PREFIX):
         return 0, []
     single = decode_payload(payload)
     return single.first_stamp, [

@@ -1,8 +1,8 @@
 """Hashes and sets that are stored as one value, and the strings that could be mistaken for them.
 
-    hash    := MARK "h" (0xFF name 0xFE value)…
-    set     := MARK "s" (0xFF member 0xFE)…
-    string  := its bytes, or MARK "t" and its bytes if they begin like a hash, a set or a CRDT
+    hash    := MAGIC "h" (0xFF name 0xFE value)…
+    set     := MAGIC "s" (0xFF member 0xFE)…
+    string  := its bytes, or MAGIC "t" and its bytes if they begin like a hash, a set or a CRDT
 
 Names and values contain neither separator: 0xFD, 0xFE and 0xFF are written as 0xFD and one more byte. So one search
 finds an entry, and a change of a few entries does not decode the others. Entries are in the order of insertion.
@@ -18,14 +18,14 @@ import msgspec
 from kvstore.core.crdt import state as crdt
 from kvstore.core.errors import WrongType
 
-MARK: Final = b"\xc1kvstore\x9e\x07type\xc1\x01"
+MAGIC: Final = b"\xc1kvstore\x9e\x07type\xc1\x01"
 """No text and no MessagePack begins like this. The last byte is the version of the encoding."""
 
 Container = Literal["hash", "set"]
 ValueType = Literal["string", "hash", "set", "crdt"]
 
-_ESCAPED: Final = MARK + b"t"
-_HEADS: Final[dict[Container, bytes]] = {"hash": MARK + b"h", "set": MARK + b"s"}
+_ESCAPED: Final = MAGIC + b"t"
+_HEADS: Final[dict[Container, bytes]] = {"hash": MAGIC + b"h", "set": MAGIC + b"s"}
 _TYPES: Final = {head: kind for kind, head in _HEADS.items()}
 _HEAD_BYTES: Final = len(_ESCAPED)
 _ENTRY = b"\xff"
@@ -53,20 +53,20 @@ def check_type(stored: bytes | None, wanted: ValueType) -> None:
 def escape(plain: bytes) -> bytes:
     """Return the stored form of a string.
 
-    >>> escape(b"Ada"), type_of(escape(MARK + b"h"))
+    >>> escape(b"Ada"), type_of(escape(MAGIC + b"h"))
     (b'Ada', 'string')
     """
-    return _ESCAPED + plain if plain.startswith((MARK, crdt.MAGIC)) else plain
+    return _ESCAPED + plain if plain.startswith((MAGIC, crdt.MAGIC)) else plain
 
 
 def escape_marked(plain: bytes) -> bytes:
     """Return the stored form for a put of the client or of gRPC, where the bytes of a CRDT restore that CRDT."""
-    return _ESCAPED + plain if plain.startswith(MARK) else plain
+    return _ESCAPED + plain if plain.startswith(MAGIC) else plain
 
 
 def string_of(stored: bytes) -> bytes:
     """Return the bytes of a string, or a CRDT as JSON. Raises WrongType for a hash or a set."""
-    if stored.startswith(MARK):
+    if stored.startswith(MAGIC):
         check_type(stored, "string")
     return to_plain_value(stored)
 
@@ -76,7 +76,7 @@ def to_plain_value(stored: bytes) -> bytes:
 
     A hash with a name that is not UTF-8 is a list of pairs, because the names of a JSON object are text.
     """
-    if not stored.startswith(MARK):
+    if not stored.startswith(MAGIC):
         return crdt.to_plain_value(stored)
     match type_of(stored):
         case "set":

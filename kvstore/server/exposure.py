@@ -1,7 +1,7 @@
 """Refuses to start a node that anyone on the network could use: one that listens beyond loopback without TLS and users.
 
-The rule holds for new data directories, which get a mark. A directory of an earlier version has none: its node starts
-with a warning, and the directory gets the mark when the node starts with both.
+The rule holds for new data directories, which get a marker file. A directory of an earlier version has none: its node
+starts with a warning, and the directory gets the marker file when the node starts with both.
 """
 
 import logging
@@ -32,7 +32,9 @@ def check_new_node(config: NodeConfig) -> None:
 
 
 def check_protected_node(config: NodeConfig) -> None:
-    """Check a node whose directory has the mark, without opening its data to look for users. Raises ConfigError."""
+    """Check a node whose directory has the marker file, without opening its data to look for users.
+    Raises ConfigError.
+    """
     _refuse(config, _exposed_address(config), has_users=True)
 
 

@@ -1,8 +1,8 @@
 """Metadata of a replica on this node: the storage id of its state, the start of its log, and a snapshot being received.
 
     row g(replica_set) := record(msgpack [storage_id, [term, index], voter_status, staging, [term, index], cursor, disk,
-                                          joined, configuration, missing_keys, collected_stamp, stop_mark, retained_log,
-                                          confirmed_writes, is_watched])
+                                          joined, configuration, missing_keys, collected_stamp, shutdown_record,
+                                          retained_log, confirmed_writes, is_watched])
 
 A snapshot is received under a new storage id (`staging`, 0: none). When it is complete, one small write points the
 replica at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete
@@ -134,7 +134,7 @@ BEHIND = "behind"
 KEPT_BIT = 1 << 31
 
 
-class StopMark(NamedTuple):
+class ShutdownRecord(NamedTuple):
     """The actor of a replica at an orderly stop (`node/storage/orderly_stops.py`)."""
 
     boot: int
@@ -163,7 +163,7 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     log_start: LogPosition = LOG_START
     voter_status: VoterStatus = VoterStatus.VOTER
     staging: int = 0
-    staging_mark: LogPosition = LOG_START
+    staging_last_included: LogPosition = LOG_START
     """The log position of the snapshot being received."""
     staging_cursor: bytes = b""
     """All parts before this one are on disk. A new leaderless replica continues its copy at this key."""
@@ -179,7 +179,7 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     """Multileader mode: keys that are refused until they are repaired (`replication/multileader/row_repair.py`)."""
     collected_stamp: int = 0
     """Multileader mode: the largest stamp of a collected tombstone (`replication/multileader/kept_log.py`)."""
-    stop_mark: StopMark | None = None
+    shutdown_record: ShutdownRecord | None = None
     retained_log: tuple[LogSegment, ...] = ()
     """Leaderless mode: the entries that are kept for watches. They may begin before `log_start`."""
     confirmed_writes: dict[int, int] = {}
@@ -213,8 +213,8 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_confirmed_writes(self, confirmed: dict[int, int]) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, confirmed_writes=confirmed)
 
-    def with_stop_mark(self, mark: StopMark | None) -> "ReplicaMetadata":
-        return msgspec.structs.replace(self, stop_mark=mark)
+    def with_shutdown_record(self, record: ShutdownRecord | None) -> "ReplicaMetadata":
+        return msgspec.structs.replace(self, shutdown_record=record)
 
     def as_watched(self) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, is_watched=True)
@@ -228,15 +228,19 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_configuration(self, configuration: bytes) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, configuration=configuration)
 
-    def with_staging(self, storage_id: int, mark: LogPosition = LOG_START, cursor: bytes = b"") -> "ReplicaMetadata":
+    def with_staging(
+        self, storage_id: int, last_included: LogPosition = LOG_START, cursor: bytes = b""
+    ) -> "ReplicaMetadata":
         """Record that a snapshot is being received, up to `cursor`; with 0 and no other arguments it is dropped."""
-        return msgspec.structs.replace(self, staging=storage_id, staging_mark=mark, staging_cursor=cursor)
+        return msgspec.structs.replace(
+            self, staging=storage_id, staging_last_included=last_included, staging_cursor=cursor
+        )
 
-    def with_installed_snapshot(self, mark: LogPosition) -> "ReplicaMetadata":
+    def with_installed_snapshot(self, last_included: LogPosition) -> "ReplicaMetadata":
         """Replace the state by the snapshot, which is complete; the log starts after it."""
         assert self.staging, "installing a snapshot that was never received"
         return ReplicaMetadata(
-            self.staging, mark, self.voter_status, joined=self.joined, configuration=self.configuration
+            self.staging, last_included, self.voter_status, joined=self.joined, configuration=self.configuration
         )
 
 

@@ -317,7 +317,7 @@ def test_only_entries_with_tags_need_level_3(hash_tags, levels):
         keyspaces.CreateInGroups(settings, ()),
         keyspaces.AlterKeyspace(1, 0, settings),
     ]
-    assert [format_levels.unmark(encode_change(change))[0] for change in changes] == levels
+    assert [format_levels.split_level_prefix(encode_change(change))[0] for change in changes] == levels
 
 
 # ── backups ──────────────────────────────────────────────────────────────────────────────────────────────────────────

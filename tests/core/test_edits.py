@@ -107,6 +107,6 @@ def test_a_hash_behaves_like_a_dict_with_any_bytes():
 
 @pytest.mark.detects("marked-strings-are-escaped")
 def test_a_string_is_never_taken_for_another_type():
-    for plain in (HASH, typed_values.escape(HASH), typed_values.MARK, b"\xc1crdt\x01"):
+    for plain in (HASH, typed_values.escape(HASH), typed_values.MAGIC, b"\xc1crdt\x01"):
         stored = apply_edit(None, 0, NOW, Assign(plain), bytes_max=100).value
         assert typed_values.type_of(stored) == "string" and typed_values.string_of(stored) == plain

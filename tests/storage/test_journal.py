@@ -242,10 +242,11 @@ def test_a_truncated_journal_is_reported() -> None:
     assert read_records(data, JournalPosition(0, 100, SALT)) == [operations(1)]
 
 
-# ── the mark ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── the position
+# ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_the_mark_is_a_row() -> None:
+def test_the_position_is_a_row() -> None:
     engine = MemoryEngine()
     assert load_position(engine) is None
     batch = DiskBatch()
@@ -256,7 +257,7 @@ def test_the_mark_is_a_row() -> None:
 
 
 @pytest.mark.parametrize("row", [b"", b"\0" * 24, with_checksum(b"12345678")])
-def test_a_damaged_mark_is_reported(row: bytes) -> None:
+def test_a_damaged_position_is_reported(row: bytes) -> None:
     engine = MemoryEngine()
     engine.commit(batch_of((JOURNAL_POSITION, row, None)))
     with pytest.raises(Corruption, match="the journal's position"):

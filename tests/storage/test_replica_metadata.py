@@ -29,9 +29,9 @@ from kvstore.storage.replica_metadata import (
     put_metadata,
 )
 
-MARK = LogPosition(Term(3), Index(400))
+LAST_INCLUDED = LogPosition(Term(3), Index(400))
 PLAIN = ReplicaMetadata(1)
-BUSY = ReplicaMetadata(2, LogPosition(Term(2), Index(17)), 1).with_staging(9, MARK, b"vkey")
+BUSY = ReplicaMetadata(2, LogPosition(Term(2), Index(17)), 1).with_staging(9, LAST_INCLUDED, b"vkey")
 
 
 def engine_with(places: dict[int, ReplicaMetadata]) -> MemoryEngine:
@@ -56,19 +56,19 @@ def test_a_group_that_left() -> None:
     assert list(load_all_metadata(engine)) == [(2, BUSY)]
 
 
-@pytest.mark.detects("image-has-its-mark")
+@pytest.mark.detects("snapshot-starts-the-log")
 def test_the_steps_of_a_snapshot() -> None:
     metadata = BUSY.with_voter_status(VoterStatus.VOTER).with_log_start(LogPosition(Term(2), Index(20)))
     assert (metadata.voter_status, metadata.log_start.index, metadata.staging) == (0, 20, 9)
-    installed = metadata.with_installed_snapshot(MARK)
-    assert installed == ReplicaMetadata(9, MARK)
+    installed = metadata.with_installed_snapshot(LAST_INCLUDED)
+    assert installed == ReplicaMetadata(9, LAST_INCLUDED)
     assert metadata.with_staging(0) == ReplicaMetadata(2, LogPosition(Term(2), Index(20)))
-    assert PLAIN.log_start == PLAIN.staging_mark == LOG_START
+    assert PLAIN.log_start == PLAIN.staging_last_included == LOG_START
 
 
 def test_what_was_never_received_cannot_be_installed() -> None:
     with pytest.raises(AssertionError, match="never received"):
-        PLAIN.with_installed_snapshot(MARK)
+        PLAIN.with_installed_snapshot(LAST_INCLUDED)
 
 
 @pytest.mark.parametrize("seed", range(10))

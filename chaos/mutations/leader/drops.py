@@ -41,7 +41,7 @@ RULES = (
     ),
     Rule(
         "drops-name-the-revision",
-        "A drop whose mark was removed begins again.",
+        "A drop whose flag was removed begins again.",
         wrap_with(MetadataGroup, "_plan", _drop_any_revision),
         mode="transactions",
     ),

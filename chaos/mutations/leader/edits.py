@@ -77,7 +77,7 @@ RULES = (
     Rule(
         "replaced-values-expire-first",
         "A value that expired before the next write of its key has an event, also for a watch that lags.",
-        replace_with(ExpiryFeed, "_expired_before", lambda self, row, mark: ()),
+        replace_with(ExpiryFeed, "_expired_before", lambda self, row, watermark: ()),
     ),
     Rule(
         "removed-expirations-are-reported",

@@ -65,12 +65,12 @@ RULES = (
     ),
     Rule(
         "chunks-roll-on-in-order",
-        "A chunk raises the mark of a rolling snapshot only if it is the next one.",
+        "A chunk raises the last included entry of a rolling snapshot only if it is the next one.",
         replace_with(snapshot, "_rolls_on", lambda chunk, cursor: bool(chunk.cursor)),
     ),
     Rule(
         "new-snapshots-replace-staged-ones",
-        "The first chunk of a rolling snapshot replaces a staged one, also if their marks are equal.",
+        "The first chunk of a rolling snapshot replaces a staged one, also if their last included entries are equal.",
         replace_with(snapshot, "_begins_rolling", return_false),
     ),
     Rule(

@@ -42,7 +42,9 @@ def _save_latest_stamp(flush_slice: Callable[..., int]) -> Callable[..., int]:
 
 def _discard_for_any_snapshot(discard: Callable[..., bool]) -> Callable[..., bool]:
     def broken(self: SharedGroup, out: StepOutput, chunk: SnapshotChunk) -> bool:
-        return discard(self, out, replace(chunk, mark=LogPosition(chunk.term, Index(self.raft.last.index + 1))))
+        return discard(
+            self, out, replace(chunk, last_included=LogPosition(chunk.term, Index(self.raft.last.index + 1)))
+        )
 
     return broken
 

@@ -13,7 +13,7 @@ from operator import attrgetter
 
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.ids import Index, NodeId, RaftGroupId
-from kvstore.core.log_entries import CONFIGURATION_MARK, Entry
+from kvstore.core.log_entries import CONFIGURATION_PREFIX, Entry
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import LoggedConfiguration, decode_configuration
 from kvstore.replication.raft.replica import RaftReplica
@@ -28,7 +28,7 @@ class ConfigurationInvariants:
     def add_committed(self, group: RaftGroupId, entries: Iterable[Entry]) -> None:
         """Add entries that no node has applied before. Raises Violation."""
         for entry in entries:
-            if not entry.payload.startswith(CONFIGURATION_MARK):
+            if not entry.payload.startswith(CONFIGURATION_PREFIX):
                 continue
             known = self._committed.setdefault(group, [])
             new = decode_configuration(entry.index, entry.payload)

@@ -96,7 +96,7 @@ class AsyncDocuments(Generic[V]):
 
         A path such as `user.email` names a field of a nested object, or of each object in a list.
         """
-        index_id = f"{form.PATHS_MARK}{self._view.runtime.rng.getrandbits(60):015x}"
+        index_id = f"{form.PATHS_PREFIX}{self._view.runtime.rng.getrandbits(60):015x}"
         new = Index(*self._field(field), bool(unique), index_id)
         index = await self._change_catalog(lambda catalog: catalog.setdefault(new.field, new))
         if index.unique != new.unique:

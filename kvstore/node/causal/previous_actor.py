@@ -2,55 +2,57 @@
 
 A replica numbers its writes under an id, its *actor*. A number must never be used twice, so a replica that may have
 lost writes takes a new actor. But each actor makes version vectors longer. So at an orderly stop the partition stores a
-`StopMark` with its actor and counter. After the next start the mark is *pending* until enough other nodes, its
+`ShutdownRecord` with its actor and counter. After the next start the record is *pending* until enough other nodes, its
 *witnesses*, have recorded that start. Then it is *confirmed*: no copy of the disk can use it again, and the actor may
-continue. `OrderlyStops` knows the witnesses; this class holds one partition's mark until that is decided.
+continue. `OrderlyStops` knows the witnesses; this class holds one partition's record until that is decided.
 """
 
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.node.storage.orderly_stops import OrderlyStops
-from kvstore.storage.replica_metadata import StopMark
+from kvstore.storage.replica_metadata import ShutdownRecord
 
 
 class PreviousActor:
-    """The mark that the previous process left for one replica."""
+    """The record that the previous process left for one replica."""
 
     def __init__(self, me: NodeId, stops: OrderlyStops) -> None:
         self._me = me
         self._stops = stops
-        self._mark: StopMark | None = None
+        self._record: ShutdownRecord | None = None
 
-    def load(self, partition: PartitionId, stored: StopMark | None, log_end: Index, now: Millis) -> None:
-        """Take the stored mark, if nothing has run on this disk since it was made."""
-        self._mark = self._stops.take(partition, stored, log_end, now)
+    def load(self, partition: PartitionId, stored: ShutdownRecord | None, log_end: Index, now: Millis) -> None:
+        """Take the stored record, if nothing has run on this disk since it was made."""
+        self._record = self._stops.take(partition, stored, log_end, now)
 
     @property
     def is_undecided(self) -> bool:
-        return self._mark is not None
+        return self._record is not None
 
     def abandon(self) -> None:
         """Give the actor up, because the replica may have lost some of its writes."""
-        self._mark = None
+        self._record = None
 
-    def pop_confirmed(self) -> StopMark | None:
-        """Return the mark, once, if its actor may continue. Raises NotReady while it is pending."""
-        mark = self._mark
-        if mark is None:
+    def pop_confirmed(self) -> ShutdownRecord | None:
+        """Return the record, once, if its actor may continue. Raises NotReady while it is pending."""
+        record = self._record
+        if record is None:
             return None
-        if self._stops.is_pending(mark):
+        if self._stops.is_pending(record):
             raise NotReady(f"{self._me} has just started and waits until that is recorded; nothing was done")
-        self._mark = None
-        return mark if self._stops.is_confirmed(mark) else None
+        self._record = None
+        return record if self._stops.is_confirmed(record) else None
 
-    def next_mark(self, actor: int, counter: int, log_end: Index, replicas: tuple[NodeId, ...]) -> StopMark | None:
-        """Return the mark for the next process, given the replica's present actor; None if that has never written.
+    def next_record(
+        self, actor: int, counter: int, log_end: Index, replicas: tuple[NodeId, ...]
+    ) -> ShutdownRecord | None:
+        """Return the record for the next process, given the replica's present actor; None if that has never written.
 
-        A mark that this process has not used is passed on instead. It keeps its witnesses unless it is confirmed.
+        A record that this process has not used is passed on instead. It keeps its witnesses unless it is confirmed.
         """
-        if self._mark is not None:
-            if not self._stops.is_confirmed(self._mark):
-                return self._stops.renewed(self._mark)
-            actor = self._mark.actor
-            counter = self._mark.counter
-        return self._stops.mark(actor, counter, log_end, replicas) if counter else None
+        if self._record is not None:
+            if not self._stops.is_confirmed(self._record):
+                return self._stops.renewed(self._record)
+            actor = self._record.actor
+            counter = self._record.counter
+        return self._stops.new_record(actor, counter, log_end, replicas) if counter else None

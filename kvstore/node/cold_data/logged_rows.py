@@ -18,7 +18,7 @@ from kvstore.core.session_token import LOG
 from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_logged, keys_written
 from kvstore.node.cold_data.old_versions import OldVersions
 from kvstore.node.feeds.change_search import EXAMINED_MAX, EXPIRY_COST
-from kvstore.node.feeds.expiry_mark import ExpiryMark
+from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.log_reader import MANY_PARTITIONS, STRETCH_BYTES
 from kvstore.node.feeds.multileader_feed import VectorFeed
@@ -103,7 +103,10 @@ def expired_rows(group: PartitionGroup, partition: PartitionId, position: Contex
     if (storage_id := group.data_of(partition)) is None or group.state is None:
         return
     now = group.state.log_time
-    expired = expiry_key(storage_id, *ExpiryMark.of(position, now)), expiry_key(storage_id, now + EXPIRY_WAIT_MS_MAX)
+    expired = (
+        expiry_key(storage_id, *ExpiryWatermark.of(position, now)),
+        expiry_key(storage_id, now + EXPIRY_WAIT_MS_MAX),
+    )
     yield expiry_span(storage_id, *expired, EXAMINED_MAX // EXPIRY_COST, PAGE_BYTES_MAX)
 
 

@@ -15,7 +15,7 @@ Reading changes from a log:
 
     feed.py               the interface of all feeds, and its terms
     leader_feed.py        leader mode, with `log_reader.py` and `later_removals.py`
-    expiry_feed.py        adds the values that expire, with `expiry_mark.py`
+    expiry_feed.py        adds the values that expire, with `expiry_watermark.py`
     causal_feeds.py       the base of `leaderless_feed.py` and `multileader_feed.py`
     decoded_entries.py    a cache of decoded entries
 

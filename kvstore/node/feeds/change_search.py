@@ -19,7 +19,7 @@ from kvstore.core.ids import Millis
 from kvstore.core.session_token import decode_position
 from kvstore.node.feeds.examined_keys import ExaminedKeys, ExpiryRange, Span
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
-from kvstore.node.feeds.expiry_mark import without_foreign_key
+from kvstore.node.feeds.expiry_watermark import without_foreign_key
 from kvstore.node.feeds.feed import Feed, KeyFilter, LogOffset
 from kvstore.node.requests.messages import FeedFound
 
@@ -164,8 +164,8 @@ class ExpirySearch(ChangeSearch):
     def _skip(self, position: Context, start: LogOffset, key_filter: KeyFilter) -> Context:
         later = super()._skip(position, start, key_filter)
         offset = self._feed.offset_in_log(later) or start
-        mark = self._feed.mark_of(position)
-        return self.examined_keys.skip_expired(offset, mark, key_filter).added_to(later)
+        watermark = self._feed.watermark_of(position)
+        return self.examined_keys.skip_expired(offset, watermark, key_filter).added_to(later)
 
     def _expirations_between(self, position: Context, reached: Context) -> ExpiryRange:
-        return ExpiryRange(self._feed.mark_of(position), self._feed.mark_of(reached))
+        return ExpiryRange(self._feed.watermark_of(position), self._feed.watermark_of(reached))

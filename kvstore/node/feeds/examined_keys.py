@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from kvstore.core.causality import Context
 from kvstore.core.ids import Millis
-from kvstore.node.feeds.expiry_mark import ExpiryMark
+from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
 from kvstore.node.feeds.feed import KeyFilter, LogOffset
 
 SPANS_MAX: Final = 32
@@ -27,8 +27,8 @@ KEPT_MS: Final = 5_000
 class ExpiryRange(NamedTuple):
     """The expirations after `start`, up to `end`."""
 
-    start: ExpiryMark
-    end: ExpiryMark
+    start: ExpiryWatermark
+    end: ExpiryWatermark
 
 
 class Span(NamedTuple):
@@ -74,14 +74,16 @@ class ExaminedKeys:
                 position = span.end_position
         return position
 
-    def skip_expired(self, offset: LogOffset, mark: ExpiryMark, key_filter: KeyFilter) -> ExpiryMark:
-        """Return how far a watch can jump that has read the log up to `offset`, and the expirations up to `mark`."""
+    def skip_expired(self, offset: LogOffset, watermark: ExpiryWatermark, key_filter: KeyFilter) -> ExpiryWatermark:
+        """Return how far a watch can jump that has read the log up to `offset`, and the expirations up
+        to `watermark`.
+        """
         for span in self.spans:
             if span.expirations is None or offset < span.end:
                 continue
-            if span.expirations.start <= mark < span.expirations.end and not span.has_match(key_filter):
-                mark = span.expirations.end
-        return mark
+            if span.expirations.start <= watermark < span.expirations.end and not span.has_match(key_filter):
+                watermark = span.expirations.end
+        return watermark
 
     def would_drop(self, offset: LogOffset) -> bool:
         """Return whether one more span would replace one that other watches at this offset still need."""

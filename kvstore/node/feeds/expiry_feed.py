@@ -7,8 +7,9 @@ a version expires if it is current when the log's time reaches its expiry. The f
 * It is still current: its event comes after all applied entries, in the order of (time, key).
 
 `Feeds` uses this feed for a watch that asks for expirations. Its *position*, which says how far it has read the log,
-then also has a *mark*: the time and key up to which expirations were delivered. Both ways need the old versions that
-the keyspace keeps. If the row of a value that expired after the mark was removed, the feed ends with FeedCompacted.
+then also has an `ExpiryWatermark`, up to which expirations were delivered. Both ways need the old versions that
+the keyspace keeps. If the row of a value that expired after the watermark was removed, the feed ends with
+FeedCompacted.
 """
 
 from collections.abc import Iterator
@@ -21,7 +22,7 @@ from kvstore.core.change_feed import UNKNOWN_CHANGE, ChangeBatch, FeedChange, en
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Millis
-from kvstore.node.feeds.expiry_mark import ExpiryMark
+from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
 from kvstore.node.feeds.leader_feed import LogFeed
 
 _CHANGES: Final = msgspec.msgpack.Decoder(FeedChange)
@@ -45,33 +46,33 @@ class ExpiryFeed(LogFeed):
 
     @property
     def end_position(self) -> Context:
-        return ExpiryMark(self._state.rows.log_time).added_to(super().end_position)
+        return ExpiryWatermark(self._state.rows.log_time).added_to(super().end_position)
 
-    def mark_of(self, position: Context) -> ExpiryMark:
+    def watermark_of(self, position: Context) -> ExpiryWatermark:
         """Raises InvalidRequest."""
-        return ExpiryMark.of(position, self._state.rows.log_time)
+        return ExpiryWatermark.of(position, self._state.rows.log_time)
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         state = self._state
-        mark = self.mark_of(position)
-        if mark < ExpiryMark(state.rows.removed_expiry):
+        watermark = self.watermark_of(position)
+        if watermark < ExpiryWatermark(state.rows.removed_expiry):
             raise FeedCompacted("values have expired since the cursor, and are older than the keyspace's history")
         for batch in super().after(position):
-            expired = [row for _, change in batch.rows for row in self._expired_before(change, mark)]
-            reached = mark.added_to(decode_context(batch.position))
+            expired = [row for _, change in batch.rows for row in self._expired_before(change, watermark)]
+            reached = watermark.added_to(decode_context(batch.position))
             yield batch._replace(position=encode_context(reached), rows=expired + batch.rows)
         end = super().end_position
-        for expires, key, stamp in state.rows.expired_after(*mark):
-            reached = ExpiryMark(expires, key).added_to(end)
+        for expires, key, stamp in state.rows.expired_after(*watermark):
+            reached = ExpiryWatermark(expires, key).added_to(end)
             yield ChangeBatch(encode_context(reached), expires << COUNTER_BITS, [_row_of(key, stamp, expires)])
 
-    def _expired_before(self, row: msgspec.Raw, mark: ExpiryMark) -> Iterator[tuple[bytes, msgspec.Raw]]:
-        """Yield the expiration of the version that a write has replaced, if it had expired after the mark."""
+    def _expired_before(self, row: msgspec.Raw, watermark: ExpiryWatermark) -> Iterator[tuple[bytes, msgspec.Raw]]:
+        """Yield the expiration of the version that a write has replaced, if it had expired after the watermark."""
         if row is UNKNOWN_CHANGE:
             return
         change = _CHANGES.decode(row)
         stamp, _, expires = self._state.rows.version_before(change.key, change.stamp) or (0, None, 0)
-        if 0 < expires <= change.stamp >> COUNTER_BITS and ExpiryMark(expires, change.key) > mark:
+        if 0 < expires <= change.stamp >> COUNTER_BITS and ExpiryWatermark(expires, change.key) > watermark:
             yield _row_of(change.key, stamp, expires)
 
 

@@ -55,7 +55,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
     def _position_before(self, index: int) -> Context:
         return {LOG: index - 1, ACTOR_KEY: self.partition.log.id_at(index)}
 
-    def _mark(self, position: Context, *, ends_answer: bool = False) -> ChangeBatch:
+    def _empty_batch(self, position: Context, *, ends_answer: bool = False) -> ChangeBatch:
         return ChangeBatch(encode_context(position), self.stamp, [], ends_answer)
 
     def history_sources(self, change: ReplicaChange) -> list[NodeId]:
@@ -104,15 +104,15 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         read_bytes = 0
         for entry in range(index + 1, self.end + 1):
             if read_bytes >= READ_BYTES_MAX:
-                yield self._mark(self._position(entry - 1), ends_answer=True)
+                yield self._empty_batch(self._position(entry - 1), ends_answer=True)
             if self._is_copy and not delivered and log.id_at(entry) != log.id_at(entry - 1):
-                yield self._mark(self._position_before(entry))
+                yield self._empty_batch(self._position_before(entry))
 
             try:
                 batches = self.decoded.get(Index(entry)) or self._read(entry)
             except Corruption as error:
                 if entry > index + 1:  # the next request gets the error
-                    yield self._mark(self._position(entry - 1), ends_answer=True)
+                    yield self._empty_batch(self._position(entry - 1), ends_answer=True)
                 lost = f"changes after the cursor are lost on {self._me}: {error}"
                 raise feed_gap(lost, self._position(entry)) from error
 
@@ -129,11 +129,11 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
     def _log_back_to(self, first: int) -> Iterator[ChangeBatch]:
         log = self.partition.log
         for entry in range(log.last, first, -1):
-            yield self._mark(self._position(entry))
+            yield self._empty_batch(self._position(entry))
             yield from reversed(self._read(entry))
             if log.id_at(entry) != log.id_at(entry - 1):
-                yield self._mark(self._position_before(entry))
-        yield self._mark(self._position(first))
+                yield self._empty_batch(self._position_before(entry))
+        yield self._empty_batch(self._position(first))
 
     def _read(self, entry: int) -> list[ChangeBatch]:
         """Decode an entry into a batch for each record. Raises Corruption."""

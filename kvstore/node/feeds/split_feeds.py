@@ -98,23 +98,23 @@ def _last_batches(feed: ReplicaFeed | VectorFeed, parents: int) -> list[ChangeBa
 def _divide(batches: list[ChangeBatch], keyspace: Keyspace, children: range) -> dict[int, list[ChangeBatch]]:
     """Return the batches of each child, by its number.
 
-    A batch has one row, or is a *mark* without any. Each child gets a mark for the first position of each log, because
-    positions of different logs may be incomparable. It also gets the next mark after a row of its own: the vectors of
-    other leaders can be compared only with the end of an entry.
+    A batch has one row, or is empty and only reports progress. Each child gets an empty batch for the first position of
+    each log, because positions of different logs may be incomparable. It also gets the next empty batch after a row of
+    its own: the vectors of other leaders can be compared only with the end of an entry.
     """
     divided: dict[int, list[ChangeBatch]] = {number: [] for number in children}
-    unmarked: set[int] = set()
+    awaiting_progress: set[int] = set()
     last_log = None
     for batch in [batches[0]._replace(rows=[]), *batches[1:]]:
         if batch.rows:
             ((key, _),) = batch.rows
             child = keyspace.partition_of(key)
             divided[child].append(batch)
-            unmarked.add(child)
+            awaiting_progress.add(child)
             continue
         log = decode_context(batch.position)[ACTOR_KEY]
-        for number in unmarked if log == last_log else children:
+        for number in awaiting_progress if log == last_log else children:
             divided[number].append(batch)
-        unmarked.clear()
+        awaiting_progress.clear()
         last_log = log
     return divided

@@ -14,7 +14,7 @@ What the leader decides:
     leader.py             passes requests and reports to the modules below
     request_planning.py   the command for a request about keyspaces or users
     keyspace_planning.py  the partitions of a new keyspace
-    abandoned_drops.py    when the mark of an unfinished drop is removed
+    abandoned_drops.py    when the flag of an unfinished drop is removed
     level_raise.py        when the format level of the cluster rises
     hand_over.py          when a partition moves to another group
     replica_changes.py    when a change of replicas advances

@@ -1,8 +1,9 @@
-"""Removes the mark from a keyspace whose drop was begun and never finished, for example because its node failed.
+"""Removes the flag from a keyspace whose drop was begun and never finished, for example because its node failed.
 
-A drop first marks the keyspace (`is_dropping`), so that it decides no more transactions of other keyspaces, and removes
-it once its partitions have confirmed that. The leader of the metadata group looks for old marks at every heartbeat.
-Removing one is safe at any time: the drop is then refused, and begins again (`server/admin/drop_keyspace.py`).
+A drop first sets the keyspace's flag `is_dropping`, so that it decides no more transactions of other keyspaces, and
+removes it once its partitions have confirmed that. The leader of the metadata group looks for old flags at every
+heartbeat. Removing one is safe at any time: the drop is then refused, and begins again
+(`server/admin/drop_keyspace.py`).
 """
 
 from typing import Final
@@ -26,15 +27,15 @@ class AbandonedDrops:
         """When this node first saw each marked revision of a keyspace."""
 
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
-        """Propose to remove a mark that is overdue. Return whether that was done."""
+        """Propose to remove a flag that is overdue. Return whether that was done."""
         if not group.can_propose:
             return False
         now = out.now.monotonic
         keyspaces = group.metadata.keyspaces.marked
         marked = {(each.id, each.revision): each for each in keyspaces if each.settings.is_dropping}
-        self._first_seen = {mark: self._first_seen.get(mark, now) for mark in marked}
-        for mark, keyspace in marked.items():
-            if now - self._first_seen[mark] >= DROP_MS_MAX:
+        self._first_seen = {flag: self._first_seen.get(flag, now) for flag in marked}
+        for flag, keyspace in marked.items():
+            if now - self._first_seen[flag] >= DROP_MS_MAX:
                 unmarked = replace(keyspace.settings, is_dropping=False)
                 group.propose(out, NO_HANDLE, AlterKeyspace(keyspace.id, keyspace.revision, unmarked))
                 return True

@@ -44,7 +44,7 @@ _KEYSPACES = msgspec.msgpack.Decoder(Keyspace)
 
 def level_of_row(record: bytes) -> int:
     """Return the format level of a metadata row. Raises VersionSkew if this version does not read it, or Corruption."""
-    level, _encoded = format_levels.unmark(verified_body(record, "metadata")[_POSITION.size :])
+    level, _encoded = format_levels.split_level_prefix(verified_body(record, "metadata")[_POSITION.size :])
     return level
 
 
@@ -72,7 +72,7 @@ class MetadataState:
         if record is not None:
             body = verified_body(record, "metadata")
             self.applied = LogPosition(*_POSITION.unpack_from(body))
-            _level, encoded = format_levels.unmark(body[_POSITION.size :])
+            _level, encoded = format_levels.split_level_prefix(body[_POSITION.size :])
             self.now = _STATES.decode(encoded)
 
         if self.now.level > format_levels.FIRST_LEVEL:
@@ -141,7 +141,9 @@ class MetadataState:
             body = _ENCODER.encode(self.now)
         else:
             rows = self._put_keyspaces(batch)
-            body = format_levels.mark(self.now.level, _ENCODER.encode(replace(self.now, keyspaces=NO_KEYSPACES)))
+            body = format_levels.add_level_prefix(
+                self.now.level, _ENCODER.encode(replace(self.now, keyspaces=NO_KEYSPACES))
+            )
         batch.put(meta_key(self.storage_id), with_checksum(_POSITION.pack(*self.applied) + body))
         self._is_damaged = False
         return rows + 1

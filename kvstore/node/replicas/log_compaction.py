@@ -104,10 +104,10 @@ class LogCompaction:
 
     def _needed_by_followers(self) -> Index | None:
         """A snapshot is of no use if the log is cut beyond it meanwhile."""
-        marks = [mark.index for mark in self._group.snapshot_marks]
+        ends = [end.index for end in self._group.snapshot_ends]
         start = self._raft.log_start.index
         matches = [each.match for each in self._raft.followers() if not each.down and each.match >= start]
-        return min(marks + matches, default=None)
+        return min(ends + matches, default=None)
 
     def _surplus_upto(self) -> int:
         """Return the index up to which entries are cut even within `_log_bytes_max`."""

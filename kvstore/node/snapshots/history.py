@@ -1,9 +1,10 @@
 """The *history* of a snapshot: the latest writes of each partition, which let watches continue at a new replica.
 
-A snapshot has only the state at one log entry, its *mark*, and the cursors of watches are older than that. So after the
-state, the leader sends the writes before the mark. `HistoryReader` takes them from the log, and then from the *feed
-archive*, which has the writes that were cut from the log. The follower collects them in `ReceivedHistory`, and begins
-its own archive with them. A snapshot is sent in *parts*; those of the history have this format:
+A snapshot has only the state at its last included entry, and the cursors of watches are older than that. So after the
+state, the leader sends the writes before the last included entry. `HistoryReader` takes them from the log, and then
+from the *feed archive*, which has the writes that were cut from the log. The follower collects them in
+`ReceivedHistory`, and begins its own archive with them. A snapshot is sent in *parts*; those of the history have this
+format:
 
     part := msgpack [[partition, after, [LoggedWrites ...]] ...]
 
@@ -75,7 +76,9 @@ class HistoryReader:
         state_bytes: int,
         cursors: Mapping[PartitionId, int],
     ) -> None:
-        """`upto` is the mark of the snapshot. `cursors` has the position of each partition's slowest watch."""
+        """`upto` is the last included entry of the snapshot. `cursors` has the position of each partition's slowest
+        watch.
+        """
         self._part_bytes = part_bytes
         self._watch_positions = cursors
         even_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))

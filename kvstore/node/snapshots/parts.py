@@ -28,9 +28,9 @@ OWN_ROWS: Final = PartitionId(0)
 
 
 class Part(NamedTuple):
-    """The `data` from one cursor to the next. `mark` is the last log entry that the snapshot includes."""
+    """The `data` from one cursor to the next. `last_included` is the last log entry that the snapshot includes."""
 
-    mark: LogPosition
+    last_included: LogPosition
     cursor: bytes
     data: bytes
     next_cursor: bytes

@@ -2,13 +2,14 @@
 
 A Raft group calls `store` for each chunk, and `install` after the last. Until then the rows are *staged*: they are
 stored under a new storage id, `ReplicaMetadata.staging`, beside the present state. So installing is one small atomic
-write, which switches the ids. The *mark* of a snapshot is the last log entry that it includes.
+write, which switches the ids.
 
 A chunk has one of three kinds of content:
 
 * Plain rows, from a fixed snapshot.
 * Instructions to put and delete rows, from a rolling snapshot. Its cursor is stored, so it continues after a restart.
-* *History*: the latest writes before the mark. They begin the feed archive, from which older watches continue.
+* *History*: the latest writes before the last included entry. They begin the feed archive, from which older watches
+  continue.
 """
 
 from kvstore.core.ids import PartitionId, RaftGroupId, level1_partition
@@ -45,7 +46,7 @@ class SnapshotReceiver:
     def store(self, batch: DiskBatch, metadata: ReplicaMetadata, chunk: SnapshotChunk) -> ReplicaMetadata:
         """Store a chunk. The first one of a snapshot replaces what was received before."""
         if not chunk.cursor or not metadata.staging:
-            metadata = self.discard(batch, metadata).with_staging(self._states.new_storage_id(), chunk.mark)
+            metadata = self.discard(batch, metadata).with_staging(self._states.new_storage_id(), chunk.last_included)
             put_metadata(batch, self._group, metadata)
 
         if chunk.cursor.startswith(HISTORY_CURSOR):
@@ -56,7 +57,7 @@ class SnapshotReceiver:
             self._store_items(batch, metadata.staging, chunk.data)
             # The history is in memory only. So after a restart the last part is sent again, and all history after it.
             cursor = chunk.next_cursor if chunk.next_cursor.startswith(ROLLING_CURSOR) else chunk.cursor
-            metadata = metadata.with_staging(metadata.staging, chunk.mark, cursor)
+            metadata = metadata.with_staging(metadata.staging, chunk.last_included, cursor)
             put_metadata(batch, self._group, metadata)
         else:
             put_rows(batch, metadata.staging, decode_part(chunk.data))
@@ -86,17 +87,17 @@ class SnapshotReceiver:
         self._states.schedule_deletion(batch, metadata.staging)
         return metadata.with_staging(0)
 
-    def install(self, batch: DiskBatch, metadata: ReplicaMetadata, mark: LogPosition) -> ReplicaMetadata:
+    def install(self, batch: DiskBatch, metadata: ReplicaMetadata, last_included: LogPosition) -> ReplicaMetadata:
         """Replace the state and the log with the complete snapshot."""
         if metadata.storage_id != NO_DATA:
             self._states.schedule_deletion(batch, metadata.storage_id)
-        entry_log.compact(batch, self._group, mark.index)
+        entry_log.compact(batch, self._group, last_included.index)
         partition = level1_partition(self._group)
         if self._own_archive is not None and self._history.has(partition):
             self._own_archive.discard(batch, partition)
-            self._history.begin_archive(batch, self._own_archive, partition, mark.index)
+            self._history.begin_archive(batch, self._own_archive, partition, last_included.index)
         self._history = ReceivedHistory()
-        metadata = metadata.with_installed_snapshot(mark)
+        metadata = metadata.with_installed_snapshot(last_included)
         put_metadata(batch, self._group, metadata)
         return metadata
 
@@ -112,7 +113,7 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         self._rows = rows
         self._archive = archive
 
-    def install(self, batch: DiskBatch, metadata: ReplicaMetadata, mark: LogPosition) -> ReplicaMetadata:
+    def install(self, batch: DiskBatch, metadata: ReplicaMetadata, last_included: LogPosition) -> ReplicaMetadata:
         for partition, row in self._rows.items():
             self._states.delete_partition(batch, partition, row, self._archive)
         received = self._states.keep_partitions(batch, metadata.staging)
@@ -121,6 +122,6 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         for partition, row in received.items():
             put_partition(batch, partition, row)
             if row.storage_id != NO_DATA:
-                start = max(mark.index, row.adopted_at - 1) + row.offset
+                start = max(last_included.index, row.adopted_at - 1) + row.offset
                 self._history.begin_archive(batch, self._archive, partition, start)
-        return super().install(batch, metadata, mark)
+        return super().install(batch, metadata, last_included)

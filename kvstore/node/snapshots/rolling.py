@@ -7,7 +7,7 @@ continues the copy. So neither a reader of the engine nor the log is kept for lo
     every row before `_State.uncopied` is equal at the receiver and in the round's snapshot, or it is due
 
 A row is *due* if it has to be sent again. When nothing is left, the receiver has exactly the rows of the last round.
-The last log entry that these include is the snapshot's *mark*.
+They determine the snapshot's last included entry.
 
 The leader calls `read` for each *part* that the receiver requests with a *cursor*. Parts are numbered, and only the
 last one can be repeated. A part has *items*, each of which puts or deletes rows, or adds or removes a partition.
@@ -32,7 +32,9 @@ from kvstore.storage.replica_metadata import NO_DATA, PartitionRow, encode_parti
 
 ROUND_MS: Final = 30_000
 ROUND_BYTES: Final = 16 << 20
-"""A round ends after this time, or when this much was written to the group's rows, or when its mark is too old."""
+"""A round ends after this time, or when this much was written to the group's rows, or when its last included entry is
+too old.
+"""
 DUE_ROWS_MAX: Final = 2_000_000
 """Limit for the keys in memory. It is reached only if rows are written faster than they can be sent."""
 CHANGES_SPEED: Final = 4
@@ -110,7 +112,7 @@ class RollingSnapshot:
         self._snapshot: Snapshot | None = None
         self._last: Part | None = None
 
-        self.mark = LOG_START
+        self.last_included = LOG_START
         self.copied_bytes = 0
         """The size of the rows that were sent for the first time."""
         self.changed_bytes = 0
@@ -136,7 +138,7 @@ class RollingSnapshot:
         else:
             self._size = PartSize(CHANGES_SPEED * new_bytes_max, delay_ms)
 
-    def read(self, now: Millis, cursor: bytes, mark_min: Index) -> Part | None:
+    def read(self, now: Millis, cursor: bytes, index_min: Index) -> Part | None:
         """Return the part at one of its cursors; None if the state on disk is too old yet. The first part is empty.
 
         Raises Corruption, after which the transfer cannot continue.
@@ -148,16 +150,18 @@ class RollingSnapshot:
         is_done = False
         self.changed_bytes = 0
         try:
-            if now >= self._round_ends_at or self._written_bytes >= ROUND_BYTES or self.mark.index < mark_min:
+            if now >= self._round_ends_at or self._written_bytes >= ROUND_BYTES or self.last_included.index < index_min:
                 self._begin_round(now)
-            is_done = bool(cursor) and self.mark.index >= mark_min and self._fill(items)
+            is_done = bool(cursor) and self.last_included.index >= index_min and self._fill(items)
         except Unavailable:  # the engine has closed its snapshot
             self._round_ends_at = 0
-        if self.mark.index < mark_min:
+        if self.last_included.index < index_min:
             return None
 
         self._number += 1
-        self._last = Part(self.mark, cursor, encode_items(items), b"%b:%d" % (self._prefix, self._number), is_done)
+        self._last = Part(
+            self.last_included, cursor, encode_items(items), b"%b:%d" % (self._prefix, self._number), is_done
+        )
         return self._last
 
     def is_next_part_loaded(self) -> bool:
@@ -186,10 +190,10 @@ class RollingSnapshot:
     def _begin_round(self, now: Millis) -> None:
         self.close()
         self._snapshot = snapshot = self._engine.snapshot()
-        mark = load_applied(snapshot, self._own.storage_id)
+        last_included = load_applied(snapshot, self._own.storage_id)
         found = load_partitions(snapshot, self._group) if self._with_partitions else ()
         self._follow_partitions(
-            {partition_id: row for partition_id, row in found if not 0 < row.dropped_at <= mark.index}
+            {partition_id: row for partition_id, row in found if not 0 < row.dropped_at <= last_included.index}
         )
         for operations in self._unfinished_writes():  # the snapshot may have them already
             self.on_written(operations)
@@ -197,7 +201,7 @@ class RollingSnapshot:
             self._make_due(key, end)
         self._written = {}
         self._written_bytes = 0
-        self.mark = mark
+        self.last_included = last_included
         self._round_ends_at = now + ROUND_MS
 
     def _follow_partitions(self, rows: dict[PartitionId, PartitionRow]) -> None:

@@ -1,7 +1,7 @@
 """Keeps the snapshots that a node is sending, and reads the fixed ones.
 
 A Raft leader sends a *snapshot*, a copy of its state, to a follower that needs entries which the log no longer has. The
-follower gets it in parts; a *cursor* says where the next part begins. The *mark* is the last entry that it includes.
+follower gets it in parts; a *cursor* says where the next part begins.
 
 A *fixed* snapshot is read from one snapshot of the storage engine, which stays open until the transfer is over. Its
 cursor is the last row sent. Only the metadata group and the voters of a group with a single partition get this kind.
@@ -29,7 +29,7 @@ from kvstore.storage.keys import STATE_TABLES
 
 
 class _FixedSnapshot(NamedTuple):
-    mark: LogPosition
+    last_included: LogPosition
     snapshot: Snapshot
     storage_id: int
 
@@ -60,7 +60,7 @@ class SnapshotStore:
         Raises Corruption if a row of it is damaged: nothing of this part may be sent, and the snapshot is closed.
         """
         outgoing = self._open.get((group, wanted.peer))
-        if outgoing is not None and outgoing.mark == wanted.mark:
+        if outgoing is not None and outgoing.last_included == wanted.last_included:
             try:
                 return self._part(outgoing, wanted.cursor)
             except Unavailable:  # the engine closed its snapshot: begin again
@@ -75,7 +75,7 @@ class SnapshotStore:
         snapshot = self.engine.snapshot()
         try:
             outgoing = _FixedSnapshot(load_applied(snapshot, storage_id), snapshot, storage_id)
-            part = self._part(outgoing, b"") if outgoing.mark.index >= max(1, wanted.mark_min) else None
+            part = self._part(outgoing, b"") if outgoing.last_included.index >= max(1, wanted.index_min) else None
         except Corruption:
             snapshot.close()
             raise
@@ -97,11 +97,16 @@ class SnapshotStore:
             rows.append((row, value))
             next_cursor = row
             size += len(row) + len(value)
-        return Part(outgoing.mark, cursor, msgspec.msgpack.encode(rows), next_cursor, is_done)
+        return Part(outgoing.last_included, cursor, msgspec.msgpack.encode(rows), next_cursor, is_done)
 
-    def marks(self, group: RaftGroupId) -> list[LogPosition]:
+    def ends(self, group: RaftGroupId) -> list[LogPosition]:
         """Return the log positions of the snapshots of a group that are being sent."""
-        return [sent.mark for kind in (self._open, self.rolling) for (each, _), sent in kind.items() if each == group]
+        return [
+            sent.last_included
+            for kind in (self._open, self.rolling)
+            for (each, _), sent in kind.items()
+            if each == group
+        ]
 
     def on_written(self, operations: list[Operation]) -> None:
         """Handle a batch that readers of the engine see from now on."""

@@ -1,14 +1,14 @@
 """Lets a replica keep its actor over an orderly restart, so that version vectors do not grow with each one.
 
-A leaderless or multileader replica numbers its writes under an id, its *actor*. It calls `mark` when it stops, `take`
-when it is opened, and `is_confirmed` before it uses the actor again. A *boot* is the random number of one start.
+A leaderless or multileader replica numbers its writes under an id, its *actor*. It calls `new_record` when it stops,
+`take` when it is opened, and `is_confirmed` before it uses the actor again. A *boot* is the random number of one start.
 
 An actor may continue only on a disk that has all its writes (`core/causality.py`). At an orderly stop the replica
-stores a `StopMark`, which is valid for the next start of the same folder. But a snapshot of the stopped disk has the
-mark, too, and may be restored after that start has written more.
+stores a `ShutdownRecord`, which is valid for the next start of the same folder. But a snapshot of the stopped disk has
+the record, too, and may be restored after that start has written more.
 
-So the mark names *witnesses*, the other replicas that were up. The actor continues when a quorum of them has recorded
-the present start (`rollback.py`). Two starts from one mark have a witness in common, which takes the second for an
+So the record names *witnesses*, the other replicas that were up. The actor continues when a quorum of them has recorded
+the present start (`rollback.py`). Two starts from one record have a witness in common, which takes the second for an
 older disk and never records it. A replica that was already down is no witness, and may stay down.
 
 So a crash, a lost disk or a start without a quorum can add an actor. So can any change of `manifest.json`, even by
@@ -21,14 +21,14 @@ from typing import Final
 
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.node.members.liveness import Liveness
-from kvstore.storage.replica_metadata import StopMark
+from kvstore.storage.replica_metadata import ShutdownRecord
 
 WAIT_MS_MAX: Final = 2_000
 """For this time after a start, requests wait for witnesses that are up. Then the replica takes a new actor."""
 
 
 class OrderlyStops:
-    """Creates the marks of a node's replicas, and checks those of its previous process."""
+    """Creates the records of a node's replicas, and checks those of its previous process."""
 
     def __init__(self, liveness: Liveness) -> None:
         self._liveness = liveness
@@ -37,20 +37,20 @@ class OrderlyStops:
 
     # ── stop ──
 
-    def mark(self, actor: int, counter: int, log_end: Index, replicas: Collection[NodeId]) -> StopMark:
-        """Return the mark of a replica whose log has all writes of its actor."""
+    def new_record(self, actor: int, counter: int, log_end: Index, replicas: Collection[NodeId]) -> ShutdownRecord:
+        """Return the record of a replica whose log has all writes of its actor."""
         peers = self._liveness.peers
         others = [name for name in replicas if name in peers]
         up = [name for name in others if peers[name].up]
         witnesses = {name: peers[name].incarnation for name in up or others}
-        return StopMark(self._liveness.identity.boot, self._disk, log_end, actor, counter, witnesses)
+        return ShutdownRecord(self._liveness.identity.boot, self._disk, log_end, actor, counter, witnesses)
 
-    def renewed(self, mark: StopMark) -> StopMark:
-        """Return a mark that this process has not used, for the next one."""
-        return mark._replace(boot=self._liveness.identity.boot)
+    def renewed(self, record: ShutdownRecord) -> ShutdownRecord:
+        """Return a record that this process has not used, for the next one."""
+        return record._replace(boot=self._liveness.identity.boot)
 
-    def is_of_this_process(self, mark: StopMark) -> bool:
-        return mark.boot == self._liveness.identity.boot
+    def is_of_this_process(self, record: ShutdownRecord) -> bool:
+        return record.boot == self._liveness.identity.boot
 
     @property
     def _disk(self) -> str:
@@ -64,39 +64,41 @@ class OrderlyStops:
         history = self._liveness.history
         return history is not None and boot == history.previous_boot and partition_id not in self._opened
 
-    def take(self, partition_id: PartitionId, mark: StopMark | None, log_end: Index, now: Millis) -> StopMark | None:
-        """Return the stored mark of a replica that is opened, if nothing has run on this folder since it was made."""
+    def take(
+        self, partition_id: PartitionId, record: ShutdownRecord | None, log_end: Index, now: Millis
+    ) -> ShutdownRecord | None:
+        """Return the stored record of a replica that is opened, if nothing has run on this folder since it was made."""
         history = self._liveness.history
         is_reopened = partition_id in self._opened
         self._opened.add(partition_id)
-        if mark is None or history is None or is_reopened:
+        if record is None or history is None or is_reopened:
             return None
         self._waits_until = Millis(now + WAIT_MS_MAX)
-        is_latest = mark.boot == history.previous_boot and mark.disk == self._disk
-        if is_latest and log_end >= mark.log_end:
-            return mark
+        is_latest = record.boot == history.previous_boot and record.disk == self._disk
+        if is_latest and log_end >= record.log_end:
+            return record
         return None
 
-    def is_confirmed(self, mark: StopMark) -> bool:
-        """Return whether the actor may continue: no later start can use the same mark."""
-        return self._is_start_on_disk and _is_quorum(mark, self._confirming(mark))
+    def is_confirmed(self, record: ShutdownRecord) -> bool:
+        """Return whether the actor may continue: no later start can use the same record."""
+        return self._is_start_on_disk and _is_quorum(record, self._confirming(record))
 
-    def is_pending(self, mark: StopMark) -> bool:
-        """Return whether the mark is not confirmed yet, but is expected to be in a moment."""
-        expected = {name for name in mark.witnesses if self._may_confirm_soon(name)}
-        return not self.is_confirmed(mark) and _is_quorum(mark, expected | self._confirming(mark))
+    def is_pending(self, record: ShutdownRecord) -> bool:
+        """Return whether the record is not confirmed yet, but is expected to be in a moment."""
+        expected = {name for name in record.witnesses if self._may_confirm_soon(name)}
+        return not self.is_confirmed(record) and _is_quorum(record, expected | self._confirming(record))
 
     @property
     def _is_start_on_disk(self) -> bool:
         history = self._liveness.history
         return history is not None and history.persisted > history.opened_at
 
-    def _confirming(self, mark: StopMark) -> set[NodeId]:
+    def _confirming(self, record: ShutdownRecord) -> set[NodeId]:
         """Return the witnesses that have recorded this start. One that has lost its disk has forgotten others."""
         peers = self._liveness.peers
         return {
             name
-            for name, incarnation in mark.witnesses.items()
+            for name, incarnation in record.witnesses.items()
             if name in peers and peers[name].knows_this_start and peers[name].incarnation == incarnation
         }
 
@@ -107,6 +109,6 @@ class OrderlyStops:
         return (peer.last_frame_at or 0) < self._waits_until
 
 
-def _is_quorum(mark: StopMark, nodes: set[NodeId]) -> bool:
+def _is_quorum(record: ShutdownRecord, nodes: set[NodeId]) -> bool:
     """Return whether these are most of the witnesses, or half of them with the first. Any two such sets overlap."""
-    return not mark.witnesses or 2 * len(nodes) + (min(mark.witnesses) in nodes) > len(mark.witnesses)
+    return not record.witnesses or 2 * len(nodes) + (min(record.witnesses) in nodes) > len(record.witnesses)

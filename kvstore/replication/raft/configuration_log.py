@@ -1,6 +1,6 @@
 """The configurations in a replica's log. The last one is in force, whether it is committed or not (thesis §4.1).
 
-    payload := CONFIGURATION_MARK msgpack [[voters, learners, outgoing, learners_next], version]
+    payload := CONFIGURATION_PREFIX msgpack [[voters, learners, outgoing, learners_next], version]
 
 A truncation takes a configuration back. The one at the start of the log is stored with the state, and sent with
 snapshots. Until a group's first change no record has one: the caller names the first members.
@@ -13,7 +13,7 @@ import msgspec
 
 from kvstore.core.errors import VersionSkew
 from kvstore.core.ids import Index
-from kvstore.core.log_entries import CONFIGURATION_MARK, Entry
+from kvstore.core.log_entries import CONFIGURATION_PREFIX, Entry
 from kvstore.replication.raft.configuration import Configuration
 
 _DECODER = msgspec.msgpack.Decoder(tuple[Configuration, int])
@@ -31,13 +31,13 @@ class LoggedConfiguration(NamedTuple):
 
 
 def encode_configuration(configuration: Configuration, version: int) -> bytes:
-    return CONFIGURATION_MARK + msgspec.msgpack.encode((configuration, version))
+    return CONFIGURATION_PREFIX + msgspec.msgpack.encode((configuration, version))
 
 
 def decode_configuration(since: Index, payload: bytes) -> LoggedConfiguration:
     """Raises VersionSkew."""
     try:
-        return LoggedConfiguration(since, *_DECODER.decode(payload[len(CONFIGURATION_MARK) :]), payload)
+        return LoggedConfiguration(since, *_DECODER.decode(payload[len(CONFIGURATION_PREFIX) :]), payload)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise VersionSkew.of_entry(error) from error
 
@@ -67,7 +67,7 @@ class ConfigurationLog:
         """Add the configurations among appended entries. Return whether there were any."""
         has_changed = False
         for entry in entries:
-            if entry.payload.startswith(CONFIGURATION_MARK):
+            if entry.payload.startswith(CONFIGURATION_PREFIX):
                 self._logged.append(decode_configuration(entry.index, entry.payload))
                 has_changed = True
         return has_changed

@@ -75,10 +75,10 @@ def check_append(replica: "RaftReplica", request: AppendRequest, out: Effects) -
 
 def check_snapshot(replica: "RaftReplica", chunk: SnapshotChunk, out: Effects) -> None:
     """Compare the last entry of a snapshot, and the landmarks of the leader, with the log."""
-    landmarks = [*chunk.landmarks, Landmark(chunk.mark, 0)]
+    landmarks = [*chunk.landmarks, Landmark(chunk.last_included, 0)]
     has_differed = replica.follower_state.checksum_differed_in == replica.term
     if has_differed or any(_contradicts(replica, each) for each in landmarks):
-        _begin(replica, None, chunk.mark, chunk.mark.index, out)
+        _begin(replica, None, chunk.last_included, chunk.last_included.index, out)
 
 
 def _contradicts(replica: "RaftReplica", landmark: Landmark) -> bool:

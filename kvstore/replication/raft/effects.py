@@ -8,9 +8,10 @@ The caller of `RaftReplica.step` must keep this order:
    the group* had to persist is on disk; in their order.
 3. `committed` goes to the state machine, in order. Entries at or below its applied index (after a restart) are skipped.
 4. When a step with `append` or `install` is on disk, the replica gets `Persisted(end)`: the last entry appended, or
-   else the mark installed. Of several steps in one transaction, the last one's is enough.
+   else the last included entry of the installed snapshot. Of several steps in one transaction, the last one's is
+   enough.
 
-A snapshot's *mark* is the last entry that its state contains. It is sent in chunks, and a *cursor* says where a chunk
+A snapshot is sent in chunks, and a *cursor* says where a chunk
 begins.
 """
 
@@ -119,11 +120,12 @@ class PeerDown(msgspec.Struct, frozen=True, gc=False):
 class ChunkRead(msgspec.Struct, frozen=True, gc=False):
     """The part of the state that `chunks_wanted` requested.
 
-    If that snapshot is closed by now, the node opens a new one and answers with its mark and from an empty cursor.
+    If that snapshot is closed by now, the node opens a new one and answers with its last included entry and from an
+    empty cursor.
     """
 
     peer: NodeId
-    mark: LogPosition
+    last_included: LogPosition
     cursor: bytes
     data: bytes
     next_cursor: bytes
@@ -162,16 +164,17 @@ Event = (
 
 
 class SnapshotChunkRequest(msgspec.Struct, frozen=True, gc=False):
-    """Read a part of the state for `peer`. `mark` None: open a snapshot at the durable applied index and begin.
+    """Read a part of the state for `peer`. `last_included` None: open a snapshot at the durable applied index and
+    begin.
 
-    The snapshot must be at least at `mark_min`; a newer one is fine. If the state is older, answer when it has got
+    The snapshot must be at least at `index_min`; a newer one is fine. If the state is older, answer when it has got
     there.
     """
 
     peer: NodeId
-    mark: LogPosition | None
+    last_included: LogPosition | None
     cursor: bytes
-    mark_min: Index = Index(0)
+    index_min: Index = Index(0)
     round_trip_ms: int = 0
     """How long the reply to the previous part took."""
     delay_ms: int = 0
@@ -202,7 +205,7 @@ class Effects(msgspec.Struct):
     store_chunk: SnapshotChunk | None = None
     """Write these rows to the staged snapshot; an empty cursor clears it first."""
     install: LogPosition | None = None
-    """Comes with the last chunk: point the group at the staged snapshot; the log restarts after this mark, entries
+    """Comes with the last chunk: point the group at the staged snapshot; the log restarts after this entry, entries
     up to it are deleted, entries after it stay (unless `truncate_from` says otherwise), all in the same
     transaction. So is the chunk's `configuration`, which is stored with the start of the log.
     """
@@ -211,7 +214,9 @@ class Effects(msgspec.Struct):
     send_after_fsync: list[tuple[NodeId, Message]] = []
 
     committed: list[Entry] = []
-    """Newly committed entries, in order, each exactly once; after an `install` again from its mark on."""
+    """Newly committed entries, in order, each exactly once; after an `install` again from its last included
+    entry on.
+    """
     contradiction: Contradiction | None = None
     """Save what the lost entries have written before any message leaves, and close the state: a snapshot follows."""
     accepted: tuple[Term, Index] | None = None

@@ -35,12 +35,12 @@ class LeaderState:
         "_configuration",
         "_counted",
         "_is_simple",
+        "awaited_index",
+        "awaited_since",
         "caught_up_index",
         "commit_sample",
         "commit_sampled_at",
         "deferred",
-        "disk_mark",
-        "disk_mark_at",
         "drain_at",
         "first_index",
         "followers",
@@ -87,8 +87,8 @@ class LeaderState:
         self.preferred_since = now  # since when the preferred leader has kept up
         self.preferred_upto = Index(0)  # index that it must reach to have kept up …
         self.preferred_upto_at = now  # … soon after this time
-        self.disk_mark = first_index  # an entry that this disk has not confirmed yet …
-        self.disk_mark_at = now  # … and since when it is being written
+        self.awaited_index = first_index  # an entry that this disk has not confirmed yet …
+        self.awaited_since = now  # … and since when it is being written
         self.drain_at = now  # a drained leader tries no transfer before
         self.has_tried_to_leave = False  # whether it began a transfer because it is not among the new voters
 
@@ -305,7 +305,7 @@ class Transfer:
         "cursor",
         "delay_ms",
         "is_sent",
-        "mark",
+        "last_included",
         "moved_at",
         "replied_at",
         "round_trip_ms",
@@ -313,8 +313,8 @@ class Transfer:
     )
 
     def __init__(self, now: Millis) -> None:
-        self.mark: LogPosition | None = None  # unknown until the node has opened the snapshot
-        self.configuration = b""  # the one at the mark; the log may be compacted beyond it meanwhile
+        self.last_included: LogPosition | None = None  # unknown until the node has opened the snapshot
+        self.configuration = b""  # the one at the last included entry; the log may be compacted beyond it meanwhile
         self.cursor = b""  # everything before it is on the follower's disk
         self.is_sent = False  # whether the chunk at the cursor was sent
         self.sent_at = Millis(0)  # when the latest chunk was first sent

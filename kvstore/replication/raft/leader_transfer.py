@@ -152,11 +152,11 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
 def _transfer_from_slow_disk(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
     """Transfer to a follower that is ahead of this disk: a leader with a slow disk delays all writes."""
     log = replica.log
-    if log.persisted >= leadership.disk_mark:
-        leadership.disk_mark = log.last.index
-        leadership.disk_mark_at = now
-    elif now - leadership.disk_mark_at >= replica.settings.slow_disk_ms and leadership.transfer is None:
-        leadership.disk_mark_at = now
+    if log.persisted >= leadership.awaited_index:
+        leadership.awaited_index = log.last.index
+        leadership.awaited_since = now
+    elif now - leadership.awaited_since >= replica.settings.slow_disk_ms and leadership.transfer is None:
+        leadership.awaited_since = now
         best = best_follower(replica, leadership)
         if best is not None and best not in replica.drained and leadership.progress[best].match > log.persisted:
             begin(replica, now, leadership, best, out)

@@ -285,21 +285,21 @@ class Log:
         except Corruption:
             return True
 
-    def install(self, mark: LogPosition) -> None:
-        """Replace everything up to the mark by a snapshot; later entries stay if the logs are equal at the mark."""
-        if self.has(mark):
-            self.compact(mark.index)
+    def install(self, last_included: LogPosition) -> None:
+        """Replace everything up to `last_included` by a snapshot; later entries stay if the logs are equal there."""
+        if self.has(last_included):
+            self.compact(last_included.index)
             # This write changes no entry that stays, so its first changed index lies beyond the log.
-            self._pending_writes.append((mark, Index(self.last.index + 1), self.last.index))
+            self._pending_writes.append((last_included, Index(self.last.index + 1), self.last.index))
         else:
-            self.restart_at(mark)
+            self.restart_at(last_included)
 
-    def restart_at(self, mark: LogPosition) -> None:
+    def restart_at(self, last_included: LogPosition) -> None:
         """Replace all entries by a snapshot."""
-        self.start = self.last = mark
+        self.start = self.last = last_included
         self.landmarks.clear()
-        self.evicted = mark.index
+        self.evicted = last_included.index
         self._evicted = []
         self.entries = []
         self.persisted = Index(0)
-        self._pending_writes.append((mark, Index(1), mark.index))
+        self._pending_writes.append((last_included, Index(1), last_included.index))

@@ -11,7 +11,9 @@ from kvstore.core.ids import Index, Millis, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 
 ROLLING_CURSOR = b"\xffr"
-"""Begins the cursors of a snapshot whose mark rises while it is sent. Each is used for only one chunk of a group."""
+"""Begins the cursors of a snapshot whose last included entry advances while it is sent. Each is used for only one chunk
+of a group.
+"""
 
 
 class VoteRequest(msgspec.Struct, frozen=True, gc=False):
@@ -130,14 +132,14 @@ class Landmark(msgspec.Struct, frozen=True, gc=False):
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
-    """A part of the state as of `mark`. An empty `cursor` begins a snapshot; `done` marks the last part.
+    """A part of the state as of `last_included`. An empty `cursor` begins a snapshot; `done` marks the last part.
 
-    `configuration` is the payload of the last configuration up to `mark`; empty if the members have never changed.
-    `is_on_quorum`: a quorum without the receiver is up, has a state, and has reached `mark`.
+    `configuration` is the payload of the last configuration up to `last_included`; empty if the members have never
+    changed. `is_on_quorum`: a quorum without the receiver is up, has a state, and has reached `last_included`.
     """
 
     term: Term
-    mark: LogPosition
+    last_included: LogPosition = msgspec.field(name="mark")
     cursor: bytes
     data: bytes
     next_cursor: bytes
@@ -150,10 +152,12 @@ class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
 
 
 class SnapshotReply(msgspec.Struct, frozen=True, gc=False):
-    """Everything of the snapshot `mark` before `cursor` is on disk; continue there. `done`: no more of it is needed."""
+    """Everything of the snapshot `last_included` before `cursor` is on disk; continue there. `done`: no more of it is
+    needed.
+    """
 
     term: Term
-    mark: LogPosition
+    last_included: LogPosition = msgspec.field(name="mark")
     cursor: bytes
     done: bool
     sent_at: Millis

@@ -69,7 +69,7 @@ class KeyspaceAlteration:
         return await self._set(keyspace, after)
 
     async def accept(self, request: pb.AcceptKeyspaceRequest) -> None:
-        """Remove the mark of a restore, even if this node lacks it: a snapshot from an older node has no marks."""
+        """Remove the flag of a restore, even if this node lacks it: a snapshot from an older node has no flags."""
         keyspace = self._find(request)
         settings = replace(keyspace.settings, is_incomplete=False)
         await self._commit(AlterKeyspaceRequest(keyspace.id, keyspace.revision, settings), self._left_ms)

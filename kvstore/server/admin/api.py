@@ -170,7 +170,7 @@ class AdminApi(AccessApi, BackupApi):
         check_founded(self._host.node.replicas.metadata)
         self._check_hash_tags(request)
         settings = _decode_settings(request, tuple(self._ring().nodes.values()), self._host.node.config.limits)
-        # At level 1 the mark could not be removed.
+        # At level 1 the flag could not be removed.
         if request.is_incomplete and Feature.ALTERING_KEYSPACES.is_at(self._ring().level):
             settings = msgspec.structs.replace(settings, is_incomplete=True)
         await self._submit(CreateKeyspaceRequest(settings, request.if_absent), deadline_ms)

@@ -6,7 +6,7 @@ another keyspace would abort its branch (`node/leader/txn/transaction_coordinato
 1. The keyspace is marked as dropping, in a new revision. Its partitions then decide no transactions of other keyspaces
    (`node/leader/txn/drop_fence.py`). Format level 1 has no revisions, and lacks this step.
 2. Each partition confirms that it has this revision, and that all participants have its earlier decisions.
-3. Group 0 drops the keyspace if it still has this revision. So the mark may be removed at any time: by a drop that is
+3. Group 0 drops the keyspace if it still has this revision. So the flag may be removed at any time: by a drop that is
    refused, or by the leader of group 0 if the drop's node has failed (`node/metadata/abandoned_drops.py`).
 """
 
@@ -59,26 +59,26 @@ class DropPreparation:
         every result. Raises ChangeIncomplete, or an error after which the drop can be repeated.
         """
         if Feature.SHARED_GROUPS.is_at(level) and not force:
-            await self.mark()
+            await self.set_flag()
         obstacle = await self.wait_for_decisions()
         if force:
             return None
         if obstacle:
-            await self.unmark()
+            await self.clear_flag()
             raise ChangeIncomplete(f"nothing was dropped: {obstacle}. {_FORCE}")
         return self._keyspace.revision
 
-    async def mark(self) -> int:
+    async def set_flag(self) -> int:
         """Return the marked revision."""
-        await self._mark(is_dropping=True)
+        await self._store_flag(is_dropping=True)
         return self._keyspace.revision
 
-    async def unmark(self) -> None:
-        """Does not raise, because the mark also expires."""
+    async def clear_flag(self) -> None:
+        """Does not raise, because the flag also expires."""
         with suppress(KvError):
-            await self._mark(is_dropping=False)
+            await self._store_flag(is_dropping=False)
 
-    async def _mark(self, *, is_dropping: bool) -> None:
+    async def _store_flag(self, *, is_dropping: bool) -> None:
         keyspace = self._keyspace
         if keyspace.settings.is_dropping == is_dropping:
             return

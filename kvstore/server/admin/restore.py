@@ -54,20 +54,20 @@ async def switch_keyspaces(
             preparations[switch.name] = DropPreparation(host, decider, commit, ends_at)
 
     try:
-        revisions = {name: await preparation.mark() for name, preparation in preparations.items()}
+        revisions = {name: await preparation.set_flag() for name, preparation in preparations.items()}
 
         obstacles = await asyncio.gather(*(each.wait_for_decisions() for each in preparations.values()))
         if obstacle := next(filter(None, obstacles), ""):
             raise ChangeIncomplete(f"{obstacle}, or first drop it with force (--force)")
 
-        # Removing a mark changes the revision, so a switch with the marked revision is safe whenever it commits.
+        # Removing a flag changes the revision, so a switch with the marked revision is safe whenever it commits.
         prepared = tuple(replace(switch, revision=revisions.get(switch.name)) for switch in switches)
         left_ms = max(1, int((ends_at - now()) * 1000))
         await commit(SwitchKeyspacesRequest(prepared), left_ms)
     except KvError:
         # The replaced keyspaces stay in use, so they must decide transactions again.
         for preparation in preparations.values():
-            await preparation.unmark()
+            await preparation.clear_flag()
         raise
 
 

@@ -219,7 +219,7 @@ class DataDirectory:
         return (self.path / PROTECTED_FILE).exists()
 
     def mark_protected(self) -> None:
-        """Create the mark, unless it exists. It is durable on return. Raises StorageFull."""
+        """Create the marker file, unless it exists. It is durable on return. Raises StorageFull."""
         if not self.is_protected:
             with translate_errors(self.path):
                 (self.path / PROTECTED_FILE).touch(0o600)

@@ -38,9 +38,9 @@ class Journal:
         self.copying = PendingRows()
         """Older rows that are being copied to the data file, or whose copy failed."""
         self._descriptor: int | None = descriptor
-        self._mark = position
+        self._position = position
         self._number = position.number
-        self._position = 0
+        self._offset = 0
         self.sync: Callable[[int], None] = _sync
         """Writes the file of a descriptor to disk. Raises OSError. Fault injection replaces it."""
 
@@ -56,34 +56,34 @@ class Journal:
             position = _take_over(file, engine, position)
         if size_bytes == 0:
             if position is not None:
-                engine.commit(_mark_removal_batch())
+                engine.commit(_position_removal_batch())
             file.unlink(missing_ok=True)
             return None
-        mark = (
+        new_position = (
             JournalPosition(0, size_bytes, secrets.randbits(32))
             if position is None
             else position._replace(size_bytes=size_bytes)
         )
         if position is not None and size_bytes < position.size_bytes:
             # before the file is truncated, or the next start would report it as too short
-            engine.commit(_mark_batch(mark))
+            engine.commit(_position_batch(new_position))
         descriptor = _create_file(file, size_bytes)
         try:
             if position is None or size_bytes > position.size_bytes:
-                engine.commit(_mark_batch(mark))  # from now on a missing file is reported
+                engine.commit(_position_batch(new_position))  # from now on a missing file is reported
         except BaseException:
             os.close(descriptor)
             raise
-        return cls(descriptor, mark)
+        return cls(descriptor, new_position)
 
     @property
     def size_bytes(self) -> int:
-        return self._mark.size_bytes
+        return self._position.size_bytes
 
     @property
     def used_bytes(self) -> int:
         """Bytes used since the last restart."""
-        return self._position
+        return self._offset
 
     @property
     def deferred_bytes(self) -> int:
@@ -95,22 +95,22 @@ class Journal:
 
         Raises TypeError for keys or values that are not bytes.
         """
-        record = encode_record(self._number + 1, operations, self._mark.salt)
-        return record if self._position + len(record) <= self._mark.size_bytes else None
+        record = encode_record(self._number + 1, operations, self._position.salt)
+        return record if self._offset + len(record) <= self._position.size_bytes else None
 
     def append(self, record: bytes, operations: Sequence[Operation]) -> None:
         """Write `next_record(operations)`; it is durable on return. Raises OutcomeUnknown: never call it again then."""
         if self._descriptor is None:
             raise OutcomeUnknown("the journal is closed")
         try:
-            _write(self._descriptor, record, self._position)
+            _write(self._descriptor, record, self._offset)
             self.sync(self._descriptor)
         except OSError as error:
             raise OutcomeUnknown(
                 f"writing the journal failed, whether the batch is on disk is unknown: {error}"
             ) from error
         self._number += 1
-        self._position += len(record)
+        self._offset += len(record)
         self.pending.add(operations)
 
     def begin_copy(self) -> DiskBatch:
@@ -139,12 +139,12 @@ class Journal:
         if before is not None:
             batch.extend(before)
             batch.urgent = before.urgent
-        put_position(batch, self._mark._replace(number=self._number))
+        put_position(batch, self._position._replace(number=self._number))
         return batch
 
     def restart(self) -> None:
         """Empty the journal, because the data file contains everything. The next record is written at the beginning."""
-        self._position = 0
+        self._offset = 0
         self.pending.clear()
         self.copying.clear()
 
@@ -169,25 +169,25 @@ def _take_over(file: Path, engine: LmdbEngine, position: JournalPosition) -> Jou
     pending = PendingRows()
     for operations in records:
         pending.add(operations)
-    mark = position._replace(number=position.number + len(records))
+    new_position = position._replace(number=position.number + len(records))
     batch = pending.as_batch()
-    put_position(batch, mark)
+    put_position(batch, new_position)
     try:
         engine.commit(batch)
     except StorageFull as error:
         raise StorageFull(
             f"the data file has no space for the content of {file}: raise storage.map_bytes_max or free space: {error}"
         ) from error
-    return mark
+    return new_position
 
 
-def _mark_batch(position: JournalPosition) -> DiskBatch:
+def _position_batch(position: JournalPosition) -> DiskBatch:
     batch = DiskBatch(urgent=True)
     put_position(batch, position)
     return batch
 
 
-def _mark_removal_batch() -> DiskBatch:
+def _position_removal_batch() -> DiskBatch:
     """Return a batch that removes the journal's position: there is no journal any more."""
     batch = DiskBatch()
     batch.delete(JOURNAL_POSITION)

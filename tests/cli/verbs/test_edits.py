@@ -5,7 +5,7 @@ import json
 import pytest
 
 import kvstore
-from kvstore.core.typed_values import MARK
+from kvstore.core.typed_values import MAGIC
 from tests.support.cli.fake_shell import ShellDriver
 from tests.support.cli.real_client import command_line_on
 
@@ -70,8 +70,8 @@ def test_hashes_and_sets_also_in_a_transaction(line):
 def test_export_and_import_keep_the_types(line, db):
     db.hash("x:hash").update({b"\xff": b"\xfe"})
     db.members("x:set").add("a")
-    db.put("x:string", MARK + b"h")
+    db.put("x:string", MAGIC + b"h")
     exported = line("export", "x:").out
     assert db.delete_range("x:") == 3 and line("import", "-", stdin=exported).code == 0
     assert (db.hash("x:hash").value(), db.members("x:set").value()) == ({b"\xff": b"\xfe"}, {b"a"})
-    assert db.get("x:string") == MARK + b"h"
+    assert db.get("x:string") == MAGIC + b"h"

@@ -206,14 +206,14 @@ def test_fences_grow_and_versions_end_at_the_switch(cluster, db, tmp_path, monke
     assert dict(db.keyspace("leaderless").scan()) == SAVED
 
 
-def test_a_switch_whose_mark_was_removed_waits_for_transactions_again(db, tmp_path, monkeypatch):
+def test_a_switch_whose_flag_was_removed_waits_for_transactions_again(db, tmp_path, monkeypatch):
     wait = DropPreparation.wait_for_decisions
     obstacles = []
 
     async def wait_and_unmark_once(self):
         obstacles.append(await wait(self))
         if len(obstacles) == 1:
-            await self.unmark()
+            await self.clear_flag()
         return obstacles[-1]
 
     monkeypatch.setattr(DropPreparation, "wait_for_decisions", wait_and_unmark_once)

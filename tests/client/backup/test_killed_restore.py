@@ -74,7 +74,7 @@ def test_the_restore_of_a_whole_cluster_can_be_repeated(cluster, tmp_path):
     assert dict(db.keyspace("orders").scan()) == ORDERS
 
 
-def test_only_accepting_the_keyspace_removes_its_mark(cluster, tmp_path):
+def test_only_accepting_the_keyspace_removes_its_flag(cluster, tmp_path):
     db = cluster.client()
     kill_a_restore(db, tmp_path)
     assert db.alter_keyspace("orders", acks="all").is_incomplete

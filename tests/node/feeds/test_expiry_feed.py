@@ -9,7 +9,7 @@ import pytest
 from kvstore.core import format_levels
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable, WrongMode
 from kvstore.node.feeds import change_search
-from kvstore.node.feeds.expiry_mark import ExpiryMark
+from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
 from kvstore.testing import SimCluster
 from tests.support.seeds import heavy_after
 
@@ -129,15 +129,15 @@ def test_keyspaces_that_cannot_have_expirations_refuse(monkeypatch):
         next(cluster.client().watch(expirations=True))
 
 
-def test_a_mark_survives_its_position():
-    for mark in (
-        ExpiryMark(5),
-        ExpiryMark(5, b"\0"),
-        ExpiryMark(5, b"\0" * 7 + b"\1\xff"),
-        ExpiryMark(5, b"\xff" * 480),
+def test_a_watermark_survives_its_position():
+    for watermark in (
+        ExpiryWatermark(5),
+        ExpiryWatermark(5, b"\0"),
+        ExpiryWatermark(5, b"\0" * 7 + b"\1\xff"),
+        ExpiryWatermark(5, b"\xff" * 480),
     ):
-        assert ExpiryMark.of(mark.added_to({0: 7, 1: 2}), now=9) == mark
-    assert ExpiryMark.of({0: 7}, now=9) == ExpiryMark.of({0: 7, 2: 2**64 - 1}, now=9) == ExpiryMark(9)
+        assert ExpiryWatermark.of(watermark.added_to({0: 7, 1: 2}), now=9) == watermark
+    assert ExpiryWatermark.of({0: 7}, now=9) == ExpiryWatermark.of({0: 7, 2: 2**64 - 1}, now=9) == ExpiryWatermark(9)
     for wrong in ({2: -1}, {2: 1, 3: -1}, dict.fromkeys(range(200), 257)):
         with pytest.raises(InvalidRequest):
-            ExpiryMark.of(wrong, now=9)
+            ExpiryWatermark.of(wrong, now=9)

@@ -129,12 +129,12 @@ def test_entries_that_are_committed_while_a_snapshot_is_written_are_applied(clus
     cluster.step = step_with_stalled_disk
     while not held:
         cluster.run(10)
-    mark = replica.installing
+    last_included = replica.installing
     cluster.answer(leader, TransferRequest(partition_id, successor))
     cluster.run(100)
     cluster.answer(successor, cluster.put(b"quiet", b"meanwhile"))
     cluster.run(300)
-    assert replica.last.index > mark.index
+    assert replica.last.index > last_included.index
     cluster.step = step
     step(follower, held)
     cluster.run(1_000)

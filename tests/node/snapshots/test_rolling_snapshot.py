@@ -36,7 +36,7 @@ SETTINGS = PartitionSettings(1, 1, 1, 1)
 
 
 @pytest.fixture(autouse=True)
-def plain_marks(monkeypatch):
+def plain_positions(monkeypatch):
     def load_applied(snapshot, data):
         return LogPosition(1, int(verified_body(snapshot.get(row_key(data, META)))))
 
@@ -125,7 +125,7 @@ class Receiver:
         batch = DiskBatch()
         metadata = self.receiver.store(batch, self.metadata, SnapshotChunk(1, *part, 0))
         if part.done:
-            self.receiver.install(batch, metadata, part.mark)
+            self.receiver.install(batch, metadata, part.last_included)
         while self.store.states.has_deletions:
             self.engine.commit(batch)
             self.store.states.delete_some(batch := DiskBatch())
@@ -159,7 +159,7 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
             sender.rolling._snapshot.close()
         if rng.random() < 0.1:
             receiver.restart()
-    assert part.done and part.mark == rolling_snapshot.load_applied(sender.rolling._snapshot, OWN)
+    assert part.done and part.last_included == rolling_snapshot.load_applied(sender.rolling._snapshot, OWN)
     assert content(receiver.engine, receiver.metadata.storage_id) == content(sender.rolling._snapshot, OWN)
     used = {receiver.metadata.storage_id, *(row.storage_id for _, row in load_partitions(receiver.engine, GROUP))}
     for table in (*STATE_TABLES, DELETING):

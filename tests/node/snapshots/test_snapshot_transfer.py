@@ -74,10 +74,10 @@ def source() -> Source:
     return source
 
 
-def wanted(part: Part | None = None, peer: NodeId = PEER, mark_min: int = 0) -> SnapshotChunkRequest:
+def wanted(part: Part | None = None, peer: NodeId = PEER, index_min: int = 0) -> SnapshotChunkRequest:
     if part is None:
-        return SnapshotChunkRequest(peer, None, b"", Index(mark_min))
-    return SnapshotChunkRequest(peer, part.mark, part.next_cursor, Index(mark_min))
+        return SnapshotChunkRequest(peer, None, b"", Index(index_min))
+    return SnapshotChunkRequest(peer, part.last_included, part.next_cursor, Index(index_min))
 
 
 def parts_of(sender: SnapshotStore, peer: NodeId = PEER) -> Iterator[Part]:
@@ -103,7 +103,7 @@ def test_the_copy_equals_the_state_for_any_size_of_parts(source: Source, chunk_b
     parts = list(parts_of(sender))
     assert (len(parts) == 1) is (chunk_bytes == 1 << 20)
     assert [part.done for part in parts] == [False] * (len(parts) - 1) + [True]
-    assert {part.mark for part in parts} == {LogPosition(Term(1), Index(40))}
+    assert {part.last_included for part in parts} == {LogPosition(Term(1), Index(40))}
     engine = copied(parts)
     assert bare(engine, COPY) == bare(source.engine, DATA)
     copy = SinglePartitionState(engine, COPY, HISTORY_KEPT)
@@ -131,7 +131,7 @@ def test_all_parts_show_the_instant_of_the_first(source: Source) -> None:
         source.write(b"key%02d" % len(parts), b"later")
     assert len(parts) > 3 and bare(copied(parts), COPY) == before
     [fresh, *_] = parts_of(sender, OTHER)
-    assert fresh.mark.index == 40 + len(parts)
+    assert fresh.last_included.index == 40 + len(parts)
 
 
 def test_a_part_can_be_read_repeatedly(source: Source) -> None:
@@ -150,16 +150,16 @@ def test_a_request_for_another_snapshot_than_the_open_one_restarts_it(
     sender.read(GROUP, wanted(), DATA)
     source.write(b"key", b"new")
     part = sender.read(GROUP, SnapshotChunkRequest(PEER, requested, b"vkey10"), DATA)
-    assert part is not None and part.cursor == b"" and part.mark.index == 41
+    assert part is not None and part.cursor == b"" and part.last_included.index == 41
     assert source.views == 1, "the older snapshot is closed"
 
 
 def test_a_snapshot_that_is_too_old_is_not_sent(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
-    assert sender.read(GROUP, wanted(mark_min=41), DATA) is None
+    assert sender.read(GROUP, wanted(index_min=41), DATA) is None
     assert source.views == 0
-    part = sender.read(GROUP, wanted(mark_min=40), DATA)
-    assert part is not None and part.mark.index == 40
+    part = sender.read(GROUP, wanted(index_min=40), DATA)
+    assert part is not None and part.last_included.index == 40
 
 
 def test_a_state_that_has_applied_nothing_has_no_snapshot() -> None:
@@ -173,7 +173,7 @@ def test_a_new_snapshot_begins_when_the_watchdog_has_closed_the_view(source: Sou
     sender._open[GROUP, PEER].snapshot.close()
     source.write(b"key", b"new")
     again = sender.read(GROUP, wanted(first), DATA)
-    assert again is not None and (again.cursor, again.mark.index) == (b"", 41)
+    assert again is not None and (again.cursor, again.last_included.index) == (b"", 41)
 
 
 @pytest.mark.parametrize("which", [0, -1], ids=["the first row", "the last row"])
@@ -274,5 +274,5 @@ def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatc
     assert [key for key, _ in source.rows(VALUE, COPY)] == [table_range(VALUE, COPY)[0] + b"kept"]
 
 
-def test_the_mark_of_a_snapshot_is_never_zero(source: Source) -> None:
-    assert all(part.mark != LOG_START for part in parts_of(SnapshotStore(source.engine, 300, 100)))
+def test_the_last_included_entry_of_a_snapshot_is_never_zero(source: Source) -> None:
+    assert all(part.last_included != LOG_START for part in parts_of(SnapshotStore(source.engine, 300, 100)))

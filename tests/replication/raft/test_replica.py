@@ -111,7 +111,7 @@ def test_every_event_and_message_is_handled_in_every_role(kind: type) -> None:
         "context": 0,
         "received": Index(0),
         "persisted": Index(0),
-        "mark": LogPosition(Term(1), Index(1)),
+        "last_included": LogPosition(Term(1), Index(1)),
         "cursor": b"",
         "data": b"\x90",
         "next_cursor": b"1",

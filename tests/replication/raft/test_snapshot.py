@@ -46,9 +46,9 @@ def behind(entries: int = 5, **settings: int) -> RaftCluster:
     return cluster
 
 
-def chunk(mark: LogPosition, first: int, stop: int, *, done: bool = False, term: int = 1) -> Received:
+def chunk(last_included: LogPosition, first: int, stop: int, *, done: bool = False, term: int = 1) -> Received:
     cursor = str(first).encode() if first else b""
-    return Received(N2, SnapshotChunk(Term(term), mark, cursor, b"\x90", str(stop).encode(), done, Millis(5)))
+    return Received(N2, SnapshotChunk(Term(term), last_included, cursor, b"\x90", str(stop).encode(), done, Millis(5)))
 
 
 def end(index: int, term: int = 1) -> LogPosition:
@@ -187,7 +187,7 @@ def test_a_newer_snapshot_is_sent_from_its_beginning() -> None:
     cluster.in_flight.clear()
     assert not cluster.step("n1", ChunkRead(N3, end(7), b"2", b"", b"4", False)).send, "not in the middle of it"
     ((_, message),) = cluster.step("n1", ChunkRead(N3, end(7), b"", b"\x90", b"2", False)).send
-    assert isinstance(message, SnapshotChunk) and message.mark == end(7) and message.cursor == b""
+    assert isinstance(message, SnapshotChunk) and message.last_included == end(7) and message.cursor == b""
 
 
 def test_a_snapshot_must_reach_the_log() -> None:
@@ -195,7 +195,7 @@ def test_a_snapshot_must_reach_the_log() -> None:
     cluster.in_flight.clear()
     cluster.now += 300
     effects = cluster["n1"].step(cluster.clock(cluster.nodes[N1]), TimePassed())
-    assert effects.chunks_wanted == [SnapshotChunkRequest(N3, end(6), b"", mark_min=Index(6))]
+    assert effects.chunks_wanted == [SnapshotChunkRequest(N3, end(6), b"", index_min=Index(6))]
 
 
 def test_chunks_are_accepted_in_order() -> None:
@@ -232,7 +232,7 @@ def rolling_chunk(index: int, series: int, number: int, *, done: bool = False) -
     return Received(N2, SnapshotChunk(Term(1), end(index), cursors[0], b"", cursors[1], done, Millis(0)))
 
 
-def test_the_next_chunk_of_a_rolling_snapshot_may_raise_the_mark() -> None:
+def test_the_next_chunk_of_a_rolling_snapshot_may_raise_the_last_included_entry() -> None:
     cluster = alone()
     assert replied(cluster, rolling_chunk(9, 1, 0)) == (rolling(1, 1), False)
     assert replied(cluster, rolling_chunk(12, 1, 1)) == (rolling(1, 2), False)
@@ -242,7 +242,7 @@ def test_the_next_chunk_of_a_rolling_snapshot_may_raise_the_mark() -> None:
 
 
 @pytest.mark.detects("new-snapshots-replace-staged-ones")
-def test_a_new_rolling_snapshot_replaces_one_with_the_same_mark() -> None:
+def test_a_new_rolling_snapshot_replaces_one_with_the_same_last_included_entry() -> None:
     cluster = alone()
     replied(cluster, rolling_chunk(9, 1, 0))
     assert replied(cluster, rolling_chunk(9, 2, 0)) == (rolling(2, 1), False)
@@ -262,11 +262,11 @@ def test_the_last_chunk_installs_the_snapshot() -> None:
     assert cluster["n1"].persisted == 5
 
 
-def test_a_log_that_reaches_the_mark_needs_no_snapshot() -> None:
+def test_a_log_that_reaches_the_last_included_entry_needs_no_snapshot() -> None:
     cluster = alone()
     append(cluster, 0, 1, 1, 1, 1, 1)
     assert replied(cluster, chunk(end(3), 0, 2)) == (b"", True)
-    assert cluster["n1"].commit == 3, "the mark is committed, and so is all of an equal log before it"
+    assert cluster["n1"].commit == 3, "the last included entry is committed, and so is all of an equal log before it"
 
 
 def test_a_state_that_is_further_needs_no_snapshot() -> None:
@@ -287,8 +287,10 @@ def damaged(committed: int = 4, persisted: bool = True) -> RaftCluster:
     return cluster
 
 
-def test_a_damaged_state_is_replaced_and_the_log_after_the_mark_kept() -> None:
-    """The entries after the mark were acknowledged. The committed ones are delivered again, to the new state."""
+def test_a_damaged_state_is_replaced_and_the_log_after_the_last_included_entry_kept() -> None:
+    """The entries after the last included entry were acknowledged. The committed ones are delivered again, to the new
+    state.
+    """
     cluster = damaged()
     now = cluster.clock(cluster.nodes[N1])
     effects = cluster["n1"].step(now, chunk(end(3), 0, 3, done=True))
@@ -305,8 +307,8 @@ def test_a_leader_delivers_nothing_while_a_snapshot_is_being_installed(suffix: b
     """It was elected in the meantime; what its followers have on disk is committed when there is a state again."""
     cluster = damaged() if suffix else alone()
     now = Millis(cluster.clock(cluster.nodes[N1]) + 5_000)
-    mark = end(3) if suffix else end(3, 2)
-    assert cluster["n1"].step(now, chunk(mark, 0, 3, done=True, term=2)).install == mark
+    last_included = end(3) if suffix else end(3, 2)
+    assert cluster["n1"].step(now, chunk(last_included, 0, 3, done=True, term=2)).install == last_included
     first = cluster["n1"].last.index + 1
     cluster["n1"].step(now, Received(N2, TimeoutNow(Term(2))))
     cluster["n1"].step(now, Received(N2, VoteReply(Term(3), granted=True)))
@@ -314,7 +316,7 @@ def test_a_leader_delivers_nothing_while_a_snapshot_is_being_installed(suffix: b
     for peer in (N2, N3):
         reply = AppendReply(Term(3), Index(first), now, Millis(1))
         assert not cluster["n1"].step(now, Received(peer, reply)).committed
-    delivered = cluster["n1"].step(now, Persisted(mark)).committed
+    delivered = cluster["n1"].step(now, Persisted(last_included)).committed
     assert [entry.index for entry in delivered] == list(range(4, first + 1))
 
 
@@ -330,7 +332,7 @@ def test_a_snapshot_from_before_the_start_of_the_log_is_not_installed() -> None:
 
 
 def test_a_snapshot_waits_for_the_own_disk() -> None:
-    """If the entry at the mark is not persisted yet, its completion could be mistaken for that of the snapshot."""
+    """If the last included entry is not persisted yet, its completion could be mistaken for that of the snapshot."""
     cluster = damaged(persisted=False)
     now = cluster.clock(cluster.nodes[N1])
     assert cluster["n1"].step(now, chunk(end(6), 0, 6, done=True)).install is None

@@ -32,7 +32,7 @@ from kvstore.core.transaction_messages import (
     Release,
 )
 from kvstore.node.feeds import change_search
-from kvstore.node.feeds.expiry_mark import ExpiryMark
+from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
 from kvstore.node.requests.messages import DataRequest, StatusRequest
 from kvstore.server.access import data_rules
 from kvstore.server.access.operation_ids import client_id_of
@@ -391,7 +391,7 @@ async def test_the_position_of_a_watch_of_expirations_contains_no_foreign_key(cl
     for _ in range(16):
         found = (await user.call(partition_id, feed=pb.Feed(after=position, **feed))).feed
         position = found.position
-        assert ExpiryMark.of(decode_context(position), 0).key not in (*keys[:2], *keys[4:])
+        assert ExpiryWatermark.of(decode_context(position), 0).key not in (*keys[:2], *keys[4:])
         expired += [row.key for _, rows in decode_changes(found.feed) for row in rows if row.value is None]
     assert expired == keys[2 : 3 if is_key else 4]
 

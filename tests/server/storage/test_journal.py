@@ -28,14 +28,14 @@ def data_folder(tmp_path: Path) -> DataFolder:
 # ── making, missing, resizing ────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_fresh_journal_has_its_length_and_its_mark(data_folder: DataFolder) -> None:
+def test_a_fresh_journal_has_its_length_and_its_position(data_folder: DataFolder) -> None:
     with data_folder.opened() as (engine, journal):
         assert (journal.size_bytes, journal.used_bytes, bool(journal.pending)) == (SIZE, 0, False)
         assert data_folder.file.stat().st_size == SIZE
         assert data_folder.file.stat().st_blocks * 512 >= SIZE, "its room is reserved"
         assert data_folder.file.stat().st_mode & 0o777 == 0o600
-        mark = load_position(engine)
-        assert mark is not None and (mark.number, mark.size_bytes) == (0, SIZE)
+        position = load_position(engine)
+        assert position is not None and (position.number, position.size_bytes) == (0, SIZE)
 
 
 def test_what_was_appended_is_there_at_the_next_start(data_folder: DataFolder) -> None:
@@ -45,8 +45,8 @@ def test_what_was_appended_is_there_at_the_next_start(data_folder: DataFolder) -
         assert journal.pending.size_bytes == 3 * (13 + 5)
     assert data_folder.entries() == [1, 2, 3]
     with data_folder.opened() as (engine, journal):
-        mark = load_position(engine)
-        assert mark is not None and mark.number == 3
+        position = load_position(engine)
+        assert position is not None and position.number == 3
         assert journal.used_bytes == 0 and not journal.pending
         append_all(journal, 4)
     assert data_folder.entries() == [1, 2, 3, 4]
@@ -57,9 +57,9 @@ def test_every_journal_has_its_own_salt(data_folder: DataFolder, tmp_path: Path)
     salts = set()
     for number in range(4):
         with DataFolder(tmp_path / f"{number}").opened() as (engine, _):
-            mark = load_position(engine)
-            assert mark is not None
-            salts.add(mark.salt)
+            position = load_position(engine)
+            assert position is not None
+            salts.add(position.salt)
     assert len(salts) == 4
 
 
@@ -87,7 +87,7 @@ def test_a_truncated_file_is_reported(data_folder: DataFolder) -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"rubbish", b"\0" * 24])
-def test_a_damaged_mark_is_reported(data_folder: DataFolder, value: bytes) -> None:
+def test_a_damaged_position_is_reported(data_folder: DataFolder, value: bytes) -> None:
     with data_folder.opened() as (engine, _):
         batch = DiskBatch()
         batch.put(JOURNAL_POSITION, value)
@@ -274,8 +274,8 @@ def test_the_batch_it_is_handed_over_with_comes_after_it(data_folder: DataFolder
         assert not whole.urgent, "as urgent as the batch: what is refused with it can be handed over alone"
         assert journal.take_over_batch().urgent
         engine.commit(whole)
-        mark = load_position(engine)
-        assert mark is not None and mark.number == 3
+        position = load_position(engine)
+        assert position is not None and position.number == 3
         assert rows_in(engine) == {log_key(G, Index(3)): b"another"}
 
 

@@ -310,7 +310,7 @@ def test_a_journal_that_is_missing_or_was_cut_off(killed: Path) -> None:
     ]
 
 
-def test_a_damaged_mark(killed: Path) -> None:
+def test_a_damaged_position(killed: Path) -> None:
     with DataDirectory.open_or_create(killed, ClusterId("c1"), NodeId("n1")) as directory:
         engine = directory.open_engine()
         batch = DiskBatch()

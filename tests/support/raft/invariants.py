@@ -6,7 +6,7 @@ guarantees of reads. The configuration in force must be the last one in a replic
 """
 
 from kvstore.core.ids import Index, NodeId, Term
-from kvstore.core.log_entries import CONFIGURATION_MARK, Entry, HardState, LogPosition
+from kvstore.core.log_entries import CONFIGURATION_PREFIX, Entry, HardState, LogPosition
 from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft.configuration import Configuration
@@ -55,7 +55,7 @@ class RaftInvariants(StepObserver):
         """Return the last configuration in a replica's log, or in the entries that it has compacted."""
         log = node.alive.log
         entries = [entry for entry in self.configurations if entry.index <= log.start.index] + log.entries
-        last = next((entry for entry in reversed(entries) if entry.payload.startswith(CONFIGURATION_MARK)), None)
+        last = next((entry for entry in reversed(entries) if entry.payload.startswith(CONFIGURATION_PREFIX)), None)
         return decode_configuration(0, last.payload).configuration if last else Configuration(cluster.first_voters)
 
     def left(self, cluster: RaftCluster, sender: NodeId, to: NodeId, message: Message) -> None:
@@ -117,7 +117,7 @@ class RaftInvariants(StepObserver):
                     is_majority = len(holders & set(voters)) >= majority(len(voters))
                     assert is_majority, f"{entry} is committed by {logged}, and only on the disks of {sorted(holders)}"
             self.committed.append(entry)
-            if entry.payload.startswith(CONFIGURATION_MARK):
+            if entry.payload.startswith(CONFIGURATION_PREFIX):
                 self.configurations.append(entry)
         if effects.committed:
             self.history.append((cluster.now, len(self.committed)))

@@ -88,11 +88,11 @@ class RaftDisk:
         if effects.store_chunk is not None:
             self._store(effects.store_chunk)
         if effects.install is not None:
-            mark = effects.install
-            self.entries = [entry for entry in self.entries if entry.index > mark.index]
-            self.state, self.log_start, self.staging = tuple(self.staging), mark, []
+            last_included = effects.install
+            self.entries = [entry for entry in self.entries if entry.index > last_included.index]
+            self.state, self.log_start, self.staging = tuple(self.staging), last_included, []
             self.configuration = effects.store_chunk.configuration
-            assert len(self.state) == mark.index, "the installed snapshot is not whole"
+            assert len(self.state) == last_included.index, "the installed snapshot is not whole"
 
     def _store(self, chunk: SnapshotChunk) -> None:
         if not chunk.cursor:
@@ -294,20 +294,20 @@ class RaftCluster:
 
     def read_chunk(self, node: RaftNode, wanted: SnapshotChunkRequest) -> None:
         """The node reads its own durable state for a follower."""
-        if wanted.mark is None or wanted.peer not in node.snapshots:
+        if wanted.last_included is None or wanted.peer not in node.snapshots:
             if not node.disk.queue and not node.disk.synced:
                 node.disk.state = tuple(node.applied)  # what follows from the log may be written once the log is
             state = node.disk.state
-            if not state or len(state) < wanted.mark_min:
+            if not state or len(state) < wanted.index_min:
                 return
             node.snapshots[wanted.peer] = LogPosition(state[-1].term, state[-1].index), state
-        mark, rows = node.snapshots[wanted.peer]
-        first = int(wanted.cursor or b"0") if mark == wanted.mark else 0
+        last_included, rows = node.snapshots[wanted.peer]
+        first = int(wanted.cursor or b"0") if last_included == wanted.last_included else 0
         stop = min(first + CHUNK_ROWS, len(rows))
         cursor = str(first).encode() if first else b""
         data = _encode(rows[first:stop])
         done = stop == len(rows)
-        self.step(node.name, ChunkRead(wanted.peer, mark, cursor, data, str(stop).encode(), done))
+        self.step(node.name, ChunkRead(wanted.peer, last_included, cursor, data, str(stop).encode(), done))
 
     def compact(self, name: str, upto: int | None = None) -> None:
         """The state machine is made durable, the log cut."""

@@ -92,11 +92,11 @@ def format_message(message: Message) -> str:
             return f"follows term {term}, has {received} on disk {persisted}{output}" + _condition(message)
         case TimeoutNow(term=term):
             return f"hands over, term {term}"
-        case SnapshotChunk(mark=mark, cursor=cursor, next_cursor=next_cursor, done=done):
+        case SnapshotChunk(last_included=last_included, cursor=cursor, next_cursor=next_cursor, done=done):
             part = f"{cursor.decode() or 0} to {next_cursor.decode()}"
-            return f"sends snapshot {mark} part {part}" + words((done, "the last"))
-        case SnapshotReply(mark=mark, cursor=cursor, done=done):
-            return f"snapshot {mark}: " + ("has it all" if done else f"continue at {cursor.decode() or 0}")
+            return f"sends snapshot {last_included} part {part}" + words((done, "the last"))
+        case SnapshotReply(last_included=last_included, cursor=cursor, done=done):
+            return f"snapshot {last_included}: " + ("has it all" if done else f"continue at {cursor.decode() or 0}")
         case TermQuery():
             return "asks for the term"
         case TermReply(term=term):

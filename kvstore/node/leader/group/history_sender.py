@@ -1,8 +1,7 @@
 """Sends the recent writes of each partition after a snapshot, so that watches can continue on its receiver.
 
 A follower requests a snapshot part by part, each with the *cursor* that the previous part has named. The sender of the
-state passes its parts through `follow`, which points the last one at this *history*; `read` serves these cursors. The
-*mark* is the log position that the snapshot has reached.
+state passes its parts through `follow`, which points the last one at this *history*; `read` serves these cursors.
 """
 
 from collections.abc import Callable
@@ -18,7 +17,7 @@ from kvstore.storage.feed_archive import FeedArchive
 
 
 class _History(NamedTuple):
-    mark: LogPosition
+    last_included: LogPosition
     prefix: bytes
     """Begins its cursors, so that parts of two readers are never mixed."""
     reader: HistoryReader
@@ -49,13 +48,13 @@ class HistorySender:
         group = self._group
         log = self._group.raft.log
         history = self._histories.get(peer)
-        if not part.done or part.mark.index < log.start.index:
+        if not part.done or part.last_included.index < log.start.index:
             return part
-        if history is None or history.mark != part.mark or history.reader.has_begun:
+        if history is None or history.last_included != part.last_included or history.reader.has_begun:
             reader = HistoryReader(
                 group.id,
                 log,
-                part.mark.index,
+                part.last_included.index,
                 self._spans(),
                 self._archive,
                 self._part_bytes,
@@ -63,7 +62,9 @@ class HistorySender:
                 cursors=self._oldest_cursors(group.id),
             )
             self._readers += 1
-            history = self._histories[peer] = _History(part.mark, b"%b%d" % (HISTORY_CURSOR, self._readers), reader)
+            history = self._histories[peer] = _History(
+                part.last_included, b"%b%d" % (HISTORY_CURSOR, self._readers), reader
+            )
         return part._replace(next_cursor=history.prefix + b":0", done=False)
 
     def read(self, wanted: SnapshotChunkRequest) -> Part | None:
@@ -73,12 +74,12 @@ class HistorySender:
         """
         if not wanted.cursor.startswith(HISTORY_CURSOR):
             return None
-        assert wanted.mark is not None, "a transfer that has a cursor has a mark"
+        assert wanted.last_included is not None, "a transfer that has a cursor has a last included entry"
         history = self._histories.get(wanted.peer)
         (prefix, _, number) = wanted.cursor.rpartition(b":")
         found = history.reader.part(int(number)) if history is not None and history.prefix == prefix else None
         data, is_last = found or (b"", True)
-        return Part(wanted.mark, wanted.cursor, data, b"%b:%d" % (prefix, int(number) + 1), is_last)
+        return Part(wanted.last_included, wanted.cursor, data, b"%b:%d" % (prefix, int(number) + 1), is_last)
 
     def close(self, peer: NodeId) -> None:
         self._histories.pop(peer, None)

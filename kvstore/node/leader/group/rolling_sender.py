@@ -1,7 +1,7 @@
 """Sends snapshots from a group's leader to replicas that lack its log, and reports the progress of moves.
 
 The snapshots are *rolling*: writes continue during the copy, and rows that change after they were sent are *due* to be
-sent again. So the *mark*, the log position that the snapshot stands for, advances, and the log may be cut meanwhile.
+sent again. So the snapshot's last included entry advances, and the log may be cut meanwhile.
 
 The group calls `read` for each part that Raft requests; the *cursor* says where the previous part has ended. A
 *learner* is a new replica that does not vote yet. Its copy is throttled, and the group repeats the `delayed` requests.
@@ -51,7 +51,7 @@ class RollingSender:
         self._restarts: dict[NodeId, str] = {}
         """Why the snapshot for each learner last began again."""
         self._installed: dict[NodeId, Index] = {}
-        """The mark of each learner's snapshot if its last part was sent, otherwise 0."""
+        """The last included entry of each learner's snapshot if its last part was sent, otherwise 0."""
         self._change = 0
         self._copied_bytes = 0
         """What this replica has sent to the learners of that change."""
@@ -105,7 +105,7 @@ class RollingSender:
                 return None
 
             rolling.on_reply(cursor, wanted.delay_ms, self._new_bytes_max(wanted))
-            found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
+            found = rolling.read(now, cursor, max(wanted.index_min, self._index_min))
             if found is None:
                 return None
 
@@ -117,8 +117,8 @@ class RollingSender:
             return part
         self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
         self._copied_bytes += len(part.data)
-        self._copied_upto[peer] = part.mark.index
-        self._installed[peer] = part.mark.index if part.done else Index(0)
+        self._copied_upto[peer] = part.last_included.index
+        self._installed[peer] = part.last_included.index if part.done else Index(0)
         return part
 
     def _new_bytes_max(self, wanted: SnapshotChunkRequest) -> int:
@@ -127,8 +127,8 @@ class RollingSender:
         return self._throttle.chunk_bytes(limit, wanted.round_trip_ms) if self._is_learner(wanted.peer) else limit
 
     @property
-    def _oldest_mark(self) -> Index:
-        """The mark of a snapshot stays within the entries that the log keeps anyway."""
+    def _index_min(self) -> Index:
+        """The last included entry of a snapshot stays within the entries that the log keeps anyway."""
         state = self._group.state
         entries_max = self._group.compaction.limits.entries_max
         assert state is not None, "only an open state is read"

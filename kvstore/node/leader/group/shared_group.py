@@ -265,7 +265,7 @@ class SharedGroup(PartitionGroup):
 
     def make_room_for_snapshot(self, out: StepOutput, chunk: SnapshotChunk) -> bool:
         """Discard the rows, unless they may be needed, or pending deletions make room. Return whether it did."""
-        if not chunk.is_on_quorum or chunk.mark.index <= self.raft.last.index or chunk.term < self.raft.term:
+        if not chunk.is_on_quorum or chunk.last_included.index <= self.raft.last.index or chunk.term < self.raft.term:
             return False
         if not self.rows or self._snapshots.states.has_deletions:
             return False

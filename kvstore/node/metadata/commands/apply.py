@@ -103,24 +103,24 @@ _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
 def encode_change(change: Change) -> bytes:
     body = _ENCODER.encode(change)
     if isinstance(change, CreateKeyspace | CreateInGroups | AlterKeyspace) and change.settings.hash_tags:
-        return format_levels.mark(Feature.HASH_TAGS.level, body)
+        return format_levels.add_level_prefix(Feature.HASH_TAGS.level, body)
     if isinstance(change, EnableTransactions):
-        return format_levels.mark(Feature.LEADERLESS_TRANSACTIONS.level, body)
+        return format_levels.add_level_prefix(Feature.LEADERLESS_TRANSACTIONS.level, body)
     if isinstance(change, SwitchKeyspaces):
-        return format_levels.mark(Feature.STAGED_RESTORES.level, body)
+        return format_levels.add_level_prefix(Feature.STAGED_RESTORES.level, body)
     if isinstance(change, SplitChange):
-        return format_levels.mark(Feature.SPLITS.level, body)
+        return format_levels.add_level_prefix(Feature.SPLITS.level, body)
     if isinstance(change, GroupChange):
-        return format_levels.mark(Feature.SHARED_GROUPS.level, body)
+        return format_levels.add_level_prefix(Feature.SHARED_GROUPS.level, body)
     if isinstance(change, RaiseLevel):
-        return format_levels.mark(change.level, body)
+        return format_levels.add_level_prefix(change.level, body)
     return body
 
 
 def decode_change(payload: bytes) -> Change:
     """Decode a change. Raises VersionSkew, because a node that skipped a change would differ from the others."""
     try:
-        _level, body = format_levels.unmark(payload)
+        _level, body = format_levels.split_level_prefix(payload)
         return _CHANGES.decode(body)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise VersionSkew.of_entry(error) from error

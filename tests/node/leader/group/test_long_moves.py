@@ -77,7 +77,7 @@ def test_the_history_reaches_back_to_the_cursor_of_a_running_watch():
 def test_a_move_outlasts_readers_and_the_log_while_clients_write_faster_than_the_throttle(single_groups):
     cluster, new = slow_move(single_groups=single_groups)
     (rolling,) = rolling_of(cluster)
-    first_mark, values = rolling.mark, {}
+    first_last_included, values = rolling.last_included, {}
     for number in range(400):
         key = b"%d" % (number * 7 % 50)
         values[key] = None if number % 5 == 0 else b"%1000d" % number
@@ -90,7 +90,7 @@ def test_a_move_outlasts_readers_and_the_log_while_clients_write_faster_than_the
             break
         assert rolling_of(cluster) == [rolling], "the snapshot never begins again"
         assert raft_of(cluster).last.index - raft_of(cluster).log_start.index < 50
-    assert raft_of(cluster, new).log_start.index > first_mark.index + 50
+    assert raft_of(cluster, new).log_start.index > first_last_included.index + 50
     finish(cluster)
     assert {key: read(cluster, new, key) for key in values} == values
     move(cluster, [new])

@@ -66,7 +66,7 @@ def test_a_drop_is_refused_while_a_participant_is_down(tmp_path):
             db.restore(tmp_path, replace=True, timeout=10)
         cluster.start(participant)
         cluster.sleep(3)
-        with db.transaction() as transaction:  # the refused drops have removed their marks
+        with db.transaction() as transaction:  # the refused drops have removed their flags
             for name in "ab":
                 transaction.keyspace(name).put("later", b"value")
         db.drop_keyspace("a", timeout=10)

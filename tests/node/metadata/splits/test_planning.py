@@ -80,7 +80,7 @@ def test_an_impossible_split_raises(cluster, name, partitions, options, words):
 
 def test_splits_need_format_level_3(cluster):
     _, command = cluster.plan_split("carts")
-    assert encode_change(command).startswith(format_levels.mark(3, b""))
+    assert encode_change(command).startswith(format_levels.add_level_prefix(3, b""))
     cluster.metadata = replace(cluster.metadata, level=2)
     with pytest.raises(NotYetAvailable):
         cluster.plan_split("carts")
