@@ -70,7 +70,7 @@ LOG_START = LogPosition(Term(0), Index(0))
 INITIAL_HARD_STATE = HardState(Term(0), None)
 
 
-Run = tuple[PartitionId, int]
+PartitionRun = tuple[PartitionId, int]
 """A partition, and how many adjacent commands of a batch belong to it."""
 
 
@@ -84,12 +84,12 @@ class Subentry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Adjacent subentries with the same number, which is not 0, are one transaction: all of them are written or none.
     Each has one `PrepareRequest`.
     """
-    runs: tuple[Run, ...] = ()
+    partition_runs: tuple[PartitionRun, ...] = ()
     """If set, the only batch spans these partitions. The subentry then means the same as one subentry for each run."""
 
     @property
     def partitions(self) -> list[PartitionId]:
-        return [partition for partition, _ in self.runs] or [self.partition]
+        return [partition for partition, _ in self.partition_runs] or [self.partition]
 
 
 class PartitionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -213,7 +213,7 @@ def decode_entry(payload: bytes) -> GroupEntry:
         raise VersionSkew.of_entry(error) from error
 
 
-def parts_of(batch: WriteBatch, runs: Iterable[Run]) -> Iterator[tuple[PartitionId, WriteBatch]]:
+def parts_of(batch: WriteBatch, runs: Iterable[PartitionRun]) -> Iterator[tuple[PartitionId, WriteBatch]]:
     """Yield the partition and the commands of each run of a batch."""
     start = 0
     for partition, count in runs:
@@ -244,13 +244,13 @@ def subentries_of(
     first_stamp, logged = _logged_subentries(payload, group)
     subentries: list[Subentry] = []
     for subentry in logged:
-        if not subentry.runs and is_wanted(subentry.partition):
+        if not subentry.partition_runs and is_wanted(subentry.partition):
             subentries.append(subentry)
 
         # A spanning batch is divided into its runs. It is decoded only if one of them is wanted.
         start = 0
         batch = None
-        for partition, count in subentry.runs:
+        for partition, count in subentry.partition_runs:
             if is_wanted(partition):
                 batch = batch or decode_batch(subentry.batches[0])
                 subentries.append(
@@ -277,8 +277,8 @@ class EntryByPartition:
         parts = defaultdict(list)
         for subentry in self._logged:
             start = 0
-            batch = decode_batch(subentry.batches[0]) if subentry.runs else None
-            for partition, count in subentry.runs or [(subentry.partition, 0)]:
+            batch = decode_batch(subentry.batches[0]) if subentry.partition_runs else None
+            for partition, count in subentry.partition_runs or [(subentry.partition, 0)]:
                 parts[partition].append((subentry, batch, start, start + count))
                 start += count
         return parts

@@ -5,10 +5,10 @@ from kvstore.core.ids import NodeId
 from kvstore.replication.leaderless.messages import (
     Collect,
     LeavesListed,
+    OperationRun,
     OperationsFetched,
     Propose,
     Pull,
-    Run,
     Store,
     Superseded,
 )
@@ -40,7 +40,7 @@ def _replaced_of(it: pb.Superseded) -> Superseded:
     return Superseded(list(it.digests), _runs_of(list(it.runs)), it.has_siblings)
 
 
-def _runs_of(numbers: list[int]) -> list[Run]:
+def _runs_of(numbers: list[int]) -> list[OperationRun]:
     if len(numbers) % 4:
         raise MalformedFrame(f"{len(numbers)} numbers do not encode runs of operations")
     return list(zip(*[iter(numbers)] * 4, strict=True))

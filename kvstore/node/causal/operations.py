@@ -16,7 +16,7 @@ from kvstore.core.commands import Status, StoredResult, WriteBatch, encode
 from kvstore.core.errors import Corruption
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import WINDOW_STAMPS, ClientTable, expired
-from kvstore.replication.leaderless.messages import Run
+from kvstore.replication.leaderless.messages import OperationRun
 
 _WRITTEN = int(Status.WRITTEN)
 
@@ -94,7 +94,7 @@ class RecentOperations:
         status, stamp = answer[:2]
         return (status, stamp) if stamp >= self.stamp - WINDOW_STAMPS else None
 
-    def runs_below(self, start: bytes, bound: int, limit: int) -> tuple[list[Run], bytes]:
+    def runs_below(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes]:
         """Return a page of the flushed operations below the stamp `bound`, and the `start` of the next page."""
         return self._client_table.written_runs(start, bound - WINDOW_STAMPS, bound, limit)
 

@@ -40,7 +40,7 @@ from kvstore.storage.prefetch import Keys, Span
 
 ROW_OVERHEAD_BYTES = 120
 """Memory that a record takes besides its key and content."""
-RUN_KEYS = 2_048
+SORTED_RUN_KEYS = 2_048
 """Keys are sorted for the flush in runs of this length, as they come."""
 PAGE_ROWS_MAX = 1_000
 """Rows in a page, at most, whatever limit was requested. They take some 3 ms."""
@@ -169,7 +169,7 @@ class CausalState:
         before = dirty.get(key)
         if before is None:
             self._fresh_keys.append(key)
-            if len(self._fresh_keys) >= RUN_KEYS:
+            if len(self._fresh_keys) >= SORTED_RUN_KEYS:
                 self._sort_keys()
             if self.tree is not None:
                 before = self._record_before(key)
@@ -187,7 +187,7 @@ class CausalState:
             self.tree.on_changes(keys, hashes, old, new)
         dirty = self._dirty
         self._fresh_keys += [key for key in keys if key not in dirty]
-        if len(self._fresh_keys) >= RUN_KEYS:
+        if len(self._fresh_keys) >= SORTED_RUN_KEYS:
             self._sort_keys()
         dirty.update(zip(keys, records, strict=True))
         self.dirty_rows += len(keys)

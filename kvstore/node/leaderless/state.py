@@ -18,7 +18,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.causal.state import CausalState
 from kvstore.node.leaderless.log import LoggedStep, log_payload, read_step
-from kvstore.replication.leaderless.messages import Operation, Record, Run
+from kvstore.replication.leaderless.messages import Operation, OperationRun, Record
 from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import rounds_key
 
@@ -46,7 +46,7 @@ class LeaderlessState(CausalState):
         """Encode a log entry for the protocol, which does not know its format."""
         return log_payload(records, operations, removed, rounds)
 
-    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[Run], bytes] | None:
+    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes] | None:
         """Return a page of the operations recorded below the stamp `bound`; None until all of them are flushed."""
         is_flushed = self._meta.stamp >= bound
         return self.operations.runs_below(start, bound, limit) if is_flushed else None

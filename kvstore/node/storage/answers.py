@@ -32,7 +32,7 @@ ROW_SEQUENCES = 256
 """A stored row of answers covers this many sequences."""
 _WRITTEN = Status.WRITTEN.value
 
-Run = tuple[int, int, int]
+AnswerRun = tuple[int, int, int]
 """The sequence of the last operation of a run, the number of its operations, and the stamp of the last one."""
 Part = tuple[int, int, int, int, int]
 """A run of answers, or one answer: the sequence of the first operation, the number of operations after it, their
@@ -51,7 +51,7 @@ class Recent:
         """Answers that are in no run, or were decided after it."""
         self.replaced: tuple[Part, ...] = ()
         """Earlier answers to operations in `single`."""
-        self.runs: list[Run] = []
+        self.runs: list[AnswerRun] = []
         """Sequences increase, and so do stamps."""
 
     def get(self, sequence: int) -> Answer | None:

@@ -58,7 +58,7 @@ from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage.amortized import DeferredFree
-from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, STAMP, Answer, Part, Recent, Run, Window
+from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, STAMP, Answer, AnswerRun, Part, Recent, Window
 from kvstore.placement.hashing import key_hash
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
@@ -164,7 +164,7 @@ class ClientTable:
         for client, sequence, stamp in zip(clients, sequences, stamps, strict=True):
             self._add_runs(client, [(sequence, 1, stamp)], sequence)
 
-    def _add_runs(self, client: int, runs: Iterable[Run], sequence_max: int) -> None:
+    def _add_runs(self, client: int, runs: Iterable[AnswerRun], sequence_max: int) -> None:
         if client not in self._windows:
             self._windows[client] = Window(0)  # the rows have no larger sequence, so they are not read
         window = self.window(client)

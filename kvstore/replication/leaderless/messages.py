@@ -15,7 +15,7 @@ Operation = tuple[int, int, int]
 """(client, sequence, stamp)."""
 
 
-Run = tuple[int, int, int, int]
+OperationRun = tuple[int, int, int, int]
 """Writes of one client: (client, first sequence, count, first stamp); sequences and stamps are consecutive."""
 
 
@@ -26,7 +26,7 @@ class Superseded(msgspec.Struct, frozen=True, gc=False):
 
     digests: list[int]
     """Digest of the sender's previous record of each key (`placement.hashing.record_digest`)."""
-    runs: list[Run]
+    runs: list[OperationRun]
     """The operations of the new writes."""
     has_siblings: bool = False
     """Whether a record has several siblings."""
@@ -127,7 +127,7 @@ class OperationsFetched(msgspec.Struct, frozen=True, gc=False):
     """
 
     id: int
-    runs: list[Run]
+    runs: list[OperationRun]
     upto: bytes
     stamp: int
     actor: int

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import FetchOperations, OperationsFetched, Run
+from kvstore.replication.leaderless.messages import FetchOperations, OperationRun, OperationsFetched
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
@@ -32,7 +32,7 @@ RUN_BYTES: Final = 8
 def on_fetch_operations(replica: "LeaderlessReplica", sender: NodeId, request: FetchOperations, out: Effects) -> None:
     """Answer a new replica. Operations are read from the rows, so the answer may have to wait for a flush."""
     table = replica.table
-    page: tuple[list[Run], bytes] | None = [], b""
+    page: tuple[list[OperationRun], bytes] | None = [], b""
     if not request.bound:
         replica.awaited_flush = replica.log_index
     elif request.bound <= table.stamp:  # otherwise the bound is from a lost disk, and the actor shows that
@@ -41,7 +41,7 @@ def on_fetch_operations(replica: "LeaderlessReplica", sender: NodeId, request: F
         out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.stamp, replica.log_id)))
 
 
-def remember_runs(replica: "LeaderlessReplica", runs: list[Run]) -> None:
+def remember_runs(replica: "LeaderlessReplica", runs: list[OperationRun]) -> None:
     """Remember and log those of these operations that are new to this replica."""
     table = replica.table
     for client, first, count, stamp in runs:

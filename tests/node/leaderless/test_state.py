@@ -159,7 +159,7 @@ class QuorumMachine(RuleBasedStateMachine):
     @initialize(lww=st.booleans(), few=st.integers(0, 3))
     def begin(self, lww: bool, few: int) -> None:
         self.patch.setattr(client_table, "WINDOWS_MAX", few)
-        self.patch.setattr(state_module, "RUN_KEYS", 1 + few)
+        self.patch.setattr(state_module, "SORTED_RUN_KEYS", 1 + few)
         self.patch.setattr(state_module, "CHUNK_KEYS_MAX", 1 + few)
         self.lww = lww
         self.replica = Replica(lww=lww)

@@ -29,7 +29,7 @@ from kvstore.replication.leaderless.effects import (
     WriteRequested,
 )
 from kvstore.replication.leaderless.hint_store import HintBudget, HintStore
-from kvstore.replication.leaderless.messages import Message, Operation, Record, Run, Store
+from kvstore.replication.leaderless.messages import Message, Operation, OperationRun, Record, Store
 from kvstore.replication.leaderless.record_store import LOG_TERM
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
@@ -124,7 +124,7 @@ class DictTable:
     def outcome(self, client: int, sequence: int) -> Sequence[int] | None:
         return self.operations.get((client, sequence))
 
-    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[Run], bytes]:
+    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes]:
         return [(*operation, 1, stamp) for operation, (_, stamp) in self.operations.items() if stamp < bound], b""
 
     def log_payload(

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvstore.core.commands import CommandBatch
 from kvstore.core.ids import Millis, PartitionId
-from kvstore.core.log_entries import Entry, Run, decode_entry, has_commands
+from kvstore.core.log_entries import Entry, PartitionRun, decode_entry, has_commands
 from kvstore.core.transaction_messages import PrepareRequest, decode_logged
 from kvstore.storage.keys import value_prefix, value_range
 from kvstore.storage.prefetch import Keys, Load, Prefetcher, Span
@@ -81,9 +81,11 @@ class ApplyWaits:
                 ):
                     yield from rows_of_branch(storage_id, batch)
                 elif isinstance(batch, CommandBatch) and not batch.is_unconditional_write:
-                    yield from self._rows_of_runs(batch.keys, subentry.runs or [(subentry.partition, len(batch))])
+                    yield from self._rows_of_runs(
+                        batch.keys, subentry.partition_runs or [(subentry.partition, len(batch))]
+                    )
 
-    def _rows_of_runs(self, keys: list[bytes], runs: Iterable[Run]) -> Iterator[Keys]:
+    def _rows_of_runs(self, keys: list[bytes], runs: Iterable[PartitionRun]) -> Iterator[Keys]:
         start = 0
         for partition, count in runs:
             if (storage_id := self._storage_id_of(partition)) is not None:

@@ -3,8 +3,8 @@
 `PartitionGroup` calls `propose_collected` at the end of a step, and `answer` when it has applied an entry. A write with
 `acks=leader` may be answered earlier, when this disk has it, and one with `acks=all` later. A *handle* identifies a
 request until it is answered through `out`, the output of the node's present step. A write with handle 0 needs no
-answer. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. A write with `runs` spans
-several partitions, and one with `commit` is part of a transaction.
+answer. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. A write with
+`partition_runs` spans several partitions, and one with `commit` is part of a transaction.
 
 Values expire by the log's time, which stands still without writes. So a leader proposes an entry without commands when
 a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a linearizable or snapshot
@@ -102,7 +102,7 @@ class ProposedEntry:
         if not self._partition_keys:
             for write in self.writes:
                 keys = iter(keys_written(write.batch))
-                for each, count in write.runs or [(write.partition.id, None)]:
+                for each, count in write.partition_runs or [(write.partition.id, None)]:
                     self._partition_keys.setdefault(each, []).extend(islice(keys, count))
         return self._partition_keys.get(partition, [])
 
@@ -163,7 +163,7 @@ class Proposals:
         group = self._group
         partitions = group.queues.take_writing()
         writes = [write for partition in partitions for write in partition.take_writes(out)]
-        if len(partitions) > 1 and any(write.runs for write in writes):
+        if len(partitions) > 1 and any(write.partition_runs for write in writes):
             writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
 
         # Writes beyond the budget go back to their partitions, and wait for a later entry.
@@ -271,7 +271,7 @@ class Proposals:
                 continue
 
             # A write without results waits for another entry, unless some of its partitions may have applied it.
-            if results is None and write.runs:
+            if results is None and write.partition_runs:
                 _fail(out, [write], OutcomeUnknown(PARTLY_APPLIED))
                 continue
             if results is None:
@@ -338,7 +338,7 @@ class Proposals:
                     out.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
                     proposed.writes[position] = write._replace(handle=0)
 
-                for partition, _ in write.runs or [(write.partition.id, 0)]:
+                for partition, _ in write.partition_runs or [(write.partition.id, 0)]:
                     seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)
                 stamp += len(batch)
 

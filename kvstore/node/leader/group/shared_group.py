@@ -183,9 +183,9 @@ class SharedGroup(PartitionGroup):
             if write.commit is not None:
                 transaction_number += bool(write.handle)  # only the first branch of a transaction has a handle
                 subentries.append(Subentry(write.partition.id, stamp, [write.data], transaction_number))
-            elif write.runs:
-                subentries.append(Subentry(write.partition.id, stamp, [write.data], 0, write.runs))
-            elif subentries and subentries[-1].partition == write.partition.id and not subentries[-1].runs:
+            elif write.partition_runs:
+                subentries.append(Subentry(write.partition.id, stamp, [write.data], 0, write.partition_runs))
+            elif subentries and subentries[-1].partition == write.partition.id and not subentries[-1].partition_runs:
                 subentries[-1].batches.append(write.data)
             else:
                 subentries.append(Subentry(write.partition.id, stamp, [write.data]))

@@ -64,7 +64,7 @@ def _first_heads(partitions: Sequence["PartitionRows"], start: bytes, end: bytes
     heads: list[Head] = []
     size = 0
     for rows in partitions:
-        for run in rows.runs_in_memory(start, end):
+        for run in rows.sorted_runs_in_memory(start, end):
             heads.append((next(run), len(heads), None, run, rows))
 
         on_disk = rows.rows_on_disk(start, end)

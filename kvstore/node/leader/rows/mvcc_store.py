@@ -70,7 +70,7 @@ DELETED_RUN_BYTES = 64 * ROW_EFFORT
 """After this effort for adjacent keys that are deleted or expired, a merged page looks for gaps in its partitions."""
 NEWER_VERSIONS_MAX = 1_000
 """The memory tables have more versions of a key than the history keeps. A read of the past passes at most this many."""
-RUN_WRITES = 2_048
+SORTED_RUN_WRITES = 2_048
 """Keys are sorted for scans and for the flush in runs of this length, as they come."""
 LARGE_VALUE_BYTES = 16 << 10
 DAMAGED_ROW_STAMP = 1
@@ -182,7 +182,7 @@ class PartitionRows:
 
     def sort_new_keys(self) -> None:
         """Sort the new keys of the memory table for scans and for its flush, if there are enough for a run."""
-        if len(self.dirty.keys) - self.dirty.sorted_writes >= RUN_WRITES:
+        if len(self.dirty.keys) - self.dirty.sorted_writes >= SORTED_RUN_WRITES:
             self.dirty.sort_keys()
             self._gaps.apply_puts(self.dirty)
 
@@ -351,7 +351,7 @@ class PartitionRows:
         """Return the engine's rows with the values of a range."""
         return self._engine.scan(*value_range(self.storage_id, start, end))
 
-    def runs_in_memory(self, start: bytes, end: bytes) -> list[Iterator[bytes]]:
+    def sorted_runs_in_memory(self, start: bytes, end: bytes) -> list[Iterator[bytes]]:
         """Return the keys that the memory tables have in a range, as sorted runs. No run is empty."""
         runs = self.flushing.runs.between(start, end) if self.flushing.keys else []
         if self.dirty.keys:
@@ -438,7 +438,7 @@ class PartitionRows:
         """Yield the same of the memory tables. The time depends on the keys that are read, not on all in the tables."""
         dirty = self.dirty
         flushing = self.flushing
-        for key, _ in groupby(merge(*self.runs_in_memory(start, end))):
+        for key, _ in groupby(merge(*self.sorted_runs_in_memory(start, end))):
             table = dirty if key in dirty.newest else flushing
             yield key, table.version_at(table.newest[key])
 

@@ -219,8 +219,8 @@ class LeaderPartition(LeaderPartitionReads):
                 if not isinstance(batch, PLAIN_BATCHES):
                     check_drop_fence(batch, self.keyspace, 0 if state is None else state.revision)
                     write = write if state is None else _with_writes(write, state, out.now.wall)
-                elif write.runs:
-                    check_spanning_write(self.raft_group, batch, write.runs, stamp_at(out.now.wall))
+                elif write.partition_runs:
+                    check_spanning_write(self.raft_group, batch, write.partition_runs, stamp_at(out.now.wall))
                 elif state is None:
                     pass  # the entry that opens it is not applied yet
                 elif batch.first <= state.client_table.new_after(batch.client):  # it may be a retry
@@ -384,7 +384,8 @@ class LeaderPartition(LeaderPartitionReads):
     def will_write(self, keys: KeySet) -> bool:
         if self.is_writing(keys, STAMP_MAX):
             return True
-        passed = (write.batch for write in self._collected_writes if not write.runs)  # spanning ones are checked later
+        # spanning ones are checked later
+        passed = (write.batch for write in self._collected_writes if not write.partition_runs)
         return bool(self._collected_writes) and any(not keys.isdisjoint(keys_written(batch)) for batch in passed)
 
     def on_validated(self, out: StepOutput, branch: PrepareRequest, answers: Answers) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.core.errors import OutcomeUnknown
-from kvstore.core.log_entries import Run
+from kvstore.core.log_entries import PartitionRun
 from kvstore.core.transaction_messages import LogBatch, keys_written
 from kvstore.node.leader.serving.admission import Admission
 from kvstore.node.leader.serving.spanning import refusal_of_locked
@@ -36,14 +36,18 @@ class QueuedWrite(NamedTuple):
     acks: int
     commit: "OnePhaseCommit | None" = None
     """The transaction of which this is one branch."""
-    runs: tuple[Run, ...] = ()
+    partition_runs: tuple[PartitionRun, ...] = ()
     """The partitions of a batch that spans several (`spanning.py`)."""
     is_divisible: bool = False
     """Whether its client sends the free keys again if it is refused because others are locked."""
 
     def concerns(self, partition: "LeaderPartition") -> bool:
         """Return whether it has commands for a partition."""
-        return any(each == partition.id for each, _ in self.runs) if self.runs else self.partition is partition
+        return (
+            any(each == partition.id for each, _ in self.partition_runs)
+            if self.partition_runs
+            else self.partition is partition
+        )
 
 
 def refuse(out: StepOutput, writes: list[QueuedWrite]) -> None:

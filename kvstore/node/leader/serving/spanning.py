@@ -1,7 +1,6 @@
 """Checks and serves *spanning* requests, which have keys of several partitions in the same group and keyspace.
 
-The `LeaderPartition` that has received one calls these functions at the leader. A *run* is a partition with the number
-of adjacent keys that a batch has for it.
+The `LeaderPartition` that has received one calls these functions at the leader.
 
 Such a request means the same as one request for each partition, and costs as much as a single one. It is addressed to
 one partition of the group, and waits in the queues of that one.
@@ -30,7 +29,7 @@ from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
-from kvstore.core.log_entries import Run, parts_of
+from kvstore.core.log_entries import PartitionRun, parts_of
 from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
 from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT, Row
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
@@ -77,12 +76,12 @@ def partition_ids_of(keyspace: Keyspace, keys: list[bytes]) -> list[PartitionId]
     return [partitions[number].id for number in keyspace.partitions_of(keys)]
 
 
-def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[Run, ...]:
+def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[PartitionRun, ...]:
     """Return the partitions of adjacent keys."""
     return tuple([(partition, len([*same])) for partition, same in groupby(partition_ids_of(keyspace, keys))])
 
 
-def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Sequence[Run], stamp: int) -> None:
+def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Sequence[PartitionRun], stamp: int) -> None:
     """Check that a leader, which has applied its log, may propose the batch at about this stamp.
 
     Raises WrongPartition or OperationExpired.

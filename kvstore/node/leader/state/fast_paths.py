@@ -24,7 +24,7 @@ further one has to gain 10 % end to end.
 from kvstore.core.commands import SEQUENCE_MAX, Command, Condition, Kind, PutBatch, StampRun, Status
 from kvstore.core.ids import Index
 from kvstore.core.transaction_messages import PrepareRequest
-from kvstore.node.leader.rows.mvcc_store import RUN_WRITES
+from kvstore.node.leader.rows.mvcc_store import SORTED_RUN_WRITES
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.put_buffer import BufferedPuts, columns_of
 from kvstore.node.storage.answers import Answer, Window
@@ -61,7 +61,7 @@ def apply_new_puts(state: PartitionState, index: Index, stamp: int, batch: PutBa
         table.put_all(batch.keys[start:end], batch.values[start:end], range(stamp, stamp + end - start))
     window.written(first, end - start, stamp)
     state.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this function
-    if len(table.keys) - table.sorted_writes >= RUN_WRITES:
+    if len(table.keys) - table.sorted_writes >= SORTED_RUN_WRITES:
         state.rows.sort_new_keys()
     return table.size_bytes - size_bytes
 

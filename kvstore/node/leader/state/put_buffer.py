@@ -4,8 +4,7 @@ If a batch has one put for each of many partitions, their memory tables cost fiv
 `SharedState` answers such puts at once, and only appends them to a list for each partition. The table gets them all
 together, before the partition is used or flushed.
 
-A client numbers its writes with a *sequence*, by which retries are recognized. A *run* is a partition with the number
-of adjacent puts that the batch has for it.
+A client numbers its writes with a *sequence*, by which retries are recognized.
 
 A put may be answered at once only if it is certainly written. So `SharedState.can_buffer` first *checks* each partition
 for the client: the partition has no prepared transaction that could lock a key, is not closed for a move to another
@@ -21,7 +20,7 @@ from typing import Any, NamedTuple
 
 from kvstore.core.commands import PutBatch
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import Run
+from kvstore.core.log_entries import PartitionRun
 
 BUFFERED_PUTS_MAX = 512
 BUFFERING_CLIENTS_MAX = 1_000
@@ -74,7 +73,7 @@ class PutBuffer:
     def count(self, partition: PartitionId) -> int:
         return len(self.puts.get(partition, ())) // 4
 
-    def unchecked(self, client: int, runs: Sequence[Run]) -> list[PartitionId]:
+    def unchecked(self, client: int, runs: Sequence[PartitionRun]) -> list[PartitionId]:
         """Return the partitions of the runs that have to be checked for this client."""
         checked = self._checked[client]
         if checked.issuperset(map(_PARTITION_OF, runs)):
@@ -96,7 +95,7 @@ class PutBuffer:
         """Return whether no checked partition has an operation of the batch."""
         return batch.first > self._sequence_max.get(batch.client, 0)
 
-    def add(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[Run]) -> None:
+    def add(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[PartitionRun]) -> None:
         """Add a new batch, whose partitions are checked."""
         puts = self.puts
         header = (stamp, batch.first, batch.client, index)

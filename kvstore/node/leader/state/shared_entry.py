@@ -4,7 +4,7 @@ An entry has *changes*, which open, drop, alter or hand over partitions, and the
 one of these:
 
     plain       batches of one partition
-    with runs   one batch for several partitions; each *run* is a partition and its number of adjacent commands
+    spanning    one batch for several partitions, which its `partition_runs` name
     numbered    a branch of a transaction; adjacent subentries with the same number commit together
 
 Each takes a shortcut of `fast_paths.py` if one fits, and otherwise the general way. A *stamp* is a timestamp of the
@@ -27,8 +27,8 @@ from kvstore.core.log_entries import (
     LogPosition,
     OpenPartitions,
     PartitionChange,
+    PartitionRun,
     RetainFeeds,
-    Run,
     SealPartition,
     Subentry,
     UnsealPartition,
@@ -108,16 +108,16 @@ class SharedEntry:
 
     def _apply_subentry(self, subentry: Subentry, batches: list[LogBatch]) -> None:
         self._count(subentry)
-        if not subentry.runs and not (len(batches) == 1 and isinstance(batches[0], PutBatch)):
+        if not subentry.partition_runs and not (len(batches) == 1 and isinstance(batches[0], PutBatch)):
             self._answers += self._apply_batches(subentry.partition, subentry.first_stamp, batches)
             return
 
         batch = batches[0]
         assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
-        runs = subentry.runs or [(subentry.partition, len(batch))]
+        runs = subentry.partition_runs or [(subentry.partition, len(batch))]
         shared = self._shared
         # Scattered puts that are certainly written get their answer now, and reach their partitions later.
-        if subentry.runs and type(batch) is PutBatch and shared.can_buffer(batch, runs):
+        if subentry.partition_runs and type(batch) is PutBatch and shared.can_buffer(batch, runs):
             shared.partitions.buffer.add(self._index, subentry.first_stamp, batch, runs)
             shared.dirty_rows += len(batch)
             shared.dirty_bytes += size_of(batch.keys, batch.values)
@@ -125,7 +125,7 @@ class SharedEntry:
         else:
             self._answers.append(self._apply_runs(subentry.first_stamp, batch, runs))
 
-    def _apply_runs(self, stamp: int, batch: WriteBatch, runs: Iterable[Run]) -> Answers | None:
+    def _apply_runs(self, stamp: int, batch: WriteBatch, runs: Iterable[PartitionRun]) -> Answers | None:
         """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
         shared = self._shared
         index = self._index
@@ -222,7 +222,7 @@ class SharedEntry:
         row = self._shared.partitions.rows.get(subentry.partition)
         if row is not None:
             logged = self._shared.logged[row.settings.keyspace]
-            logged.subentries += len(subentry.runs) or 1
+            logged.subentries += len(subentry.partition_runs) or 1
             for data in subentry.batches:
                 logged.size_bytes += len(data)
 

@@ -20,7 +20,7 @@ from kvstore.core.commands import PutBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
 from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
-from kvstore.core.log_entries import AdoptPartition, Entry, LogPosition, Run, decode_entry, has_commands
+from kvstore.core.log_entries import AdoptPartition, Entry, LogPosition, PartitionRun, decode_entry, has_commands
 from kvstore.core.transaction_messages import LogBatch
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.meta_rows import GroupMeta, load_group_meta
@@ -194,7 +194,7 @@ class SharedState:
         self.applied = position
         return answers
 
-    def can_buffer(self, batch: PutBatch, runs: Sequence[Run]) -> bool:
+    def can_buffer(self, batch: PutBatch, runs: Sequence[PartitionRun]) -> bool:
         """Return whether the puts are scattered over partitions, and the next entry would write them all.
 
         Raises Corruption.

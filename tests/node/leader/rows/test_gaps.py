@@ -29,7 +29,7 @@ def test_gaps_change_no_result(seed, monkeypatch):
     rng, partition, keys = Random(seed), Partition(), [b"%02d" % number for number in range(60)]
     monkeypatch.setattr(gaps, "GAP_KEYS_MIN", rng.choice((1, 3)))
     monkeypatch.setattr(gaps, "GAPS_MAX", rng.choice((4, 128)))
-    monkeypatch.setattr(mvcc_store, "RUN_WRITES", rng.choice((5, 2_048)))
+    monkeypatch.setattr(mvcc_store, "SORTED_RUN_WRITES", rng.choice((5, 2_048)))
     monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", rng.choice((2, 7, 100)) * mvcc_store.ROW_EFFORT)
     moments, most_gaps = [], 0
     for _ in range(300):

@@ -27,8 +27,8 @@ from kvstore.core.log_entries import (
     GroupEntry,
     OpenPartitions,
     PartitionChange,
+    PartitionRun,
     PartitionSettings,
-    Run,
     SealPartition,
     Subentry,
     decode_entry,
@@ -61,7 +61,7 @@ class Log:
         self.models: dict[int, PartitionModel] = {}
         self.opened = self.sequence = 0
         self.transactions: list[list[Subentry]] = []
-        self.spanning: list[tuple[PutBatch, tuple[Run, ...]]] = []
+        self.spanning: list[tuple[PutBatch, tuple[PartitionRun, ...]]] = []
         self.stamp = 1000 * SECOND
 
     def append(self) -> None:
@@ -107,7 +107,7 @@ class Log:
 
     def _apply_runs(self, subentry: Subentry) -> list[tuple[int, int, int]]:
         answers = []
-        for partition, part in parts_of(decode_batch(subentry.batches[0]), subentry.runs):
+        for partition, part in parts_of(decode_batch(subentry.batches[0]), subentry.partition_runs):
             model = self.models[partition]
             answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.stamp, [encode(part)]))))[0]
             self.stamp = model.stamp
@@ -311,7 +311,7 @@ def _apply(replica: Replica, *subentries: Subentry, changes: Sequence[PartitionC
     return replica.apply(Entry(Term(1), Index(index), encode_entry(entry)))
 
 
-def _puts(first: int) -> tuple[PutBatch, tuple[Run, ...]]:
+def _puts(first: int) -> tuple[PutBatch, tuple[PartitionRun, ...]]:
     return PutBatch(7, 0, first, [b"a", b"b"], [b"%d" % first] * 2), ((PartitionId(1), 1), (PartitionId(2), 1))
 
 

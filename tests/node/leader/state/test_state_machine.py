@@ -62,7 +62,7 @@ class PartitionMachine(RuleBasedStateMachine):
     def begin(self, history: tuple[int, int], windows: int, slack: int) -> None:
         self.history, self.purged = history, False
         self.patch.setattr(client_table, "WINDOWS_MAX", windows)  # so few clients are remembered between flushes
-        self.patch.setattr(mvcc_store, "RUN_WRITES", 2 + windows)
+        self.patch.setattr(mvcc_store, "SORTED_RUN_WRITES", 2 + windows)
         self.patch.setattr(flush, "SLACK", slack)
         self.patch.setattr("kvstore.node.leader.rows.mvcc_store.LARGE_VALUE_BYTES", 0)
         self.patch.setattr(flush, "SUPERSEDED_ROWS_AT_ONCE", slack)
