@@ -1,7 +1,7 @@
 """Hands the writes of a step to the disk, and tells the replicas when the disk has completed them.
 
 A step has up to two writes. Its *batch* has log entries and votes, and messages may wait for it. Its *rows* are a
-*slice* of a flush: applied values that are in the log already, for which no message waits. Each write gets a number,
+slice of a flush: applied values that are in the log already, for which no message waits. Each write gets a number,
 its *ticket*, which comes back in the event `Persisted` or `RowsWritten`. A replica that is notified is *touched*, so
 that the node completes the step for it. The `snapshot_groups` of a batch are the groups whose snapshots it changes.
 """

@@ -6,15 +6,15 @@ from contextlib import contextmanager
 import pytest
 
 from kvstore.faults import NetworkFaults, Partition, SlowDisk, Weather
-from kvstore.node.snapshots.throttle import PART_BYTES_MIN, MoveThrottle, PartSize
+from kvstore.node.snapshots.throttle import CHUNK_BYTES_MIN, ChunkSize, MoveThrottle
 from kvstore.testing import SimCluster
 
 
 def test_a_quorum_scan_does_not_fill_slow_links_with_repetitions():
     with SimCluster(seed=1, mode="leaderless", partitions=8) as cluster:
         db = cluster.client()
-        for part in range(10):
-            db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
+        for chunk in range(10):
+            db.put_many({f"{chunk}-{number}": bytes(4_000) for number in range(250)})
         cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_500_000)))
         began = cluster.now
         assert len(list(db.scan())) == 2_500
@@ -61,8 +61,8 @@ def test_a_lost_disk_is_rebuilt_over_a_slow_link(delay_us, bytes_per_s):
 def test_a_lost_disk_is_copied_over_a_slow_link():
     with SimCluster(seed=1, mode="multileader", partitions=8) as cluster:
         db = cluster.client()
-        for part in range(16):
-            db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
+        for chunk in range(16):
+            db.put_many({f"{chunk}-{number}": bytes(4_000) for number in range(250)})
         cluster.sleep(6)
         cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=1_250_000)))
         cluster.kill(1)
@@ -77,8 +77,8 @@ def test_lost_requests_do_not_slow_down_the_rest_of_a_copy():
     with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
         db = cluster.client(near="n2")
         (place,) = db.partitions()
-        for part in range(8):
-            db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
+        for chunk in range(8):
+            db.put_many({f"{chunk}-{number}": bytes(4_000) for number in range(250)})
         cluster.sleep(6)
         cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, loss_per_mille=200)))
         cluster.kill(1)
@@ -93,8 +93,8 @@ def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
         db, machines = cluster.client(), cluster._cluster.machines
         cluster.kill(1)
         cluster.sleep(3)
-        for part in range(8):
-            db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
+        for chunk in range(8):
+            db.put_many({f"{chunk}-{number}": bytes(4_000) for number in range(250)})
         cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_500_000)))
         cluster.start(1, wait=False)
         cluster.sleep(10)
@@ -125,8 +125,8 @@ def test_under_load_a_distant_preferred_leader_takes_over_and_one_with_a_slow_di
 def n3_needs_a_snapshot(rows, value_bytes):
     with SimCluster(seed=1, partitions=1, settings={"raft": {"log_entries_max": 16}}) as cluster:
         db = cluster.client()
-        for part in range(40):  # the log keeps only empty values
-            db.put_many({f"{part}-{number}": bytes(value_bytes * (part < 20)) for number in range(rows // 20)})
+        for chunk in range(40):  # the log keeps only empty values
+            db.put_many({f"{chunk}-{number}": bytes(value_bytes * (chunk < 20)) for number in range(rows // 20)})
         cluster.sleep(6)
         cluster.kill(3)
         cluster.wipe(3)
@@ -143,29 +143,29 @@ def test_a_raft_snapshot_crosses_a_slow_link_without_delaying_heartbeats():
         for _ in range(90):
             cluster.sleep(0.1)
             assert all(peer.up for peer in node.liveness.peers.values())
-        cluster.sleep(30)  # the recent writes of a partition follow in one part, which is repeated meanwhile
+        cluster.sleep(30)  # the recent writes of a partition follow in one chunk, which is repeated meanwhile
         assert not node.health.problems()
 
 
 @pytest.mark.parametrize(
     ("bytes_per_s", "delay_ms", "expected"),
-    [(10**9, -1_000, 1 << 20), (10**6, 100, 200_000), (10**4, 100, PART_BYTES_MIN), (10**9, 10**9, 1 << 20)],
+    [(10**9, -1_000, 1 << 20), (10**6, 100, 200_000), (10**4, 100, CHUNK_BYTES_MIN), (10**9, 10**9, 1 << 20)],
 )
-def test_parts_take_a_fifth_of_a_second_on_the_link(bytes_per_s, delay_ms, expected):
-    """The first part had a delay of 100. It was late in the first case; in the last, the receiver has restarted."""
-    size, sizes = PartSize(1 << 20, 100), []
+def test_chunks_take_a_fifth_of_a_second_on_the_link(bytes_per_s, delay_ms, expected):
+    """The first chunk had a delay of 100. It was late in the first case; in the last, the receiver has restarted."""
+    size, sizes = ChunkSize(1 << 20, 100), []
     for _ in range(20):
         size.on_reply(size.bytes, delay_ms + 1000 * size.bytes // bytes_per_s)
         sizes.append(size.bytes)
     assert min(sizes[-4:]) == pytest.approx(expected, rel=0.05)
 
 
-def test_a_move_to_a_distant_node_has_larger_parts():
+def test_a_move_to_a_distant_node_has_larger_chunks():
     throttle = MoveThrottle(16 << 20, burst_ms=100)
     assert [throttle.chunk_bytes(1 << 20, ms) >> 10 for ms in (1, 30, 100)] == [128, 491, 1024]
 
 
-def test_a_slow_disk_of_the_receiver_does_not_shrink_the_parts():
+def test_a_slow_disk_of_the_receiver_does_not_shrink_the_chunks():
     with n3_needs_a_snapshot(rows=100, value_bytes=50_000) as cluster:
         cluster.inject(Weather(NetworkFaults(delay_us_min=20_000, delay_us_max=20_000)))
         cluster.start(3, wait=False)

@@ -7,7 +7,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.snapshots import rolling as rolling_snapshot
-from kvstore.node.snapshots.parts import Action, Item
+from kvstore.node.snapshots.chunks import Action, Item
 from kvstore.node.snapshots.rolling import RollingSnapshot
 from kvstore.node.storage.state_store import StateStore
 from kvstore.replication.raft import snapshot

@@ -32,7 +32,7 @@ CHECK_S: Final = 0.5
 """Seconds between two checks of the caller's right while no key changes."""
 KEEP_ALIVE_S: Final = 15.0
 """Seconds without an event after which `progress` is sent, so that proxies keep the connection."""
-PIECE_BYTES: Final = 64 << 10
+CHUNK_BYTES: Final = 64 << 10
 _LINE_BREAKS: Final = {chr(code).encode(): b"\\u%04x" % code for code in (0x85, 0x2028, 0x2029)}
 """JSON allows these characters in a string, but readers that use `str.splitlines` end a line at them."""
 LastEventId = Annotated[str, Meta(description="The id of the last event that was received. It counts before `since`.")]
@@ -81,7 +81,7 @@ async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[by
             # A notice without news is sent only to keep the connection alive.
             is_repeated = event.kind == EventKind.PROGRESS or (event.kind == EventKind.LAGGING and is_lagging)
             if not is_repeated or monotonic() - sent_at >= KEEP_ALIVE_S:
-                yield _piece(watch, event)
+                yield _chunk(watch, event)
                 sent_at = monotonic()
             is_lagging = event.kind == EventKind.LAGGING
 
@@ -102,15 +102,15 @@ def _is_in_snapshot(watch: AsyncWatch[bytes]) -> bool:
     return Cursor.parse(watch.cursor).scanned is not None
 
 
-def _piece(watch: AsyncWatch[bytes], event: Event[bytes]) -> bytes:
+def _chunk(watch: AsyncWatch[bytes], event: Event[bytes]) -> bytes:
     """Format an event and those that wait behind it. Only the last has an id: a cursor grows with the partitions."""
-    piece = bytearray()
+    chunk = bytearray()
     text = _format(event.kind, _data_of(event))
-    while len(piece) + len(text) < PIECE_BYTES and (following := watch.pop_event()) is not None:
-        piece += text
+    while len(chunk) + len(text) < CHUNK_BYTES and (following := watch.pop_event()) is not None:
+        chunk += text
         event = following
         text = _format(following.kind, _data_of(following))
-    return bytes(piece) + f"id: {event.cursor}\n".encode() + text
+    return bytes(chunk) + f"id: {event.cursor}\n".encode() + text
 
 
 def _data_of(event: Event[bytes]) -> object:

@@ -1,7 +1,7 @@
 """Writes the changed records of a leaderless or multileader replica to their rows in the storage engine.
 
 `CausalState` freezes the records that it has in memory, and creates a `CausalFlush` for them. The rows are written in
-key order, a *slice* in each disk batch, so that the node stays responsive. A row is a record with a checksum.
+key order, a slice in each disk batch, so that the node stays responsive. A row is a record with a checksum.
 
 The *meta row* says up to which log entry the rows are complete, and is updated last. After a crash between two slices
 it still names the old entry, and some rows are newer than that. So the first slice notes the last entry of the flush in

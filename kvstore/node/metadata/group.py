@@ -37,7 +37,7 @@ from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult, Answer, ChangeRequest, CreateKeyspaceRequest, Failure
-from kvstore.node.snapshots.parts import decode_part
+from kvstore.node.snapshots.chunks import decode_chunk
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspaces import Settings
@@ -219,7 +219,7 @@ class MetadataGroup(RaftGroup):
 
     def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
         """Store a chunk. The manifest gets the level of the metadata in it before the row is written."""
-        levels = [level_of_row(value) for row, value in decode_part(chunk.data) if row.startswith(META)]
+        levels = [level_of_row(value) for row, value in decode_chunk(chunk.data) if row.startswith(META)]
         out.effects.level = max([out.effects.level, *levels])
         super()._store_chunk(out, chunk)
 

@@ -7,7 +7,7 @@ reflects. A snapshot is installed under a new storage id.
     row v(storage id, keyspace) := record(msgpack Keyspace)
 
 At format level 1 the first row has everything. From level 2 on each keyspace has a row, and a flush writes only those
-that have changed. Partitions flush in several *slices*, one disk write each. Here a flush is one slice, so the rows on
+that have changed. Partitions flush in several slices. Here a flush is one slice, so the rows on
 disk are always those of one index.
 """
 

@@ -3,13 +3,13 @@
 A snapshot has only the state at its last included entry, and the cursors of watches are older than that. So after the
 state, the leader sends the writes before the last included entry. `HistoryReader` takes them from the log, and then
 from the *feed archive*, which has the writes that were cut from the log. The follower collects them in
-`ReceivedHistory`, and begins its own archive with them. A snapshot is sent in *parts*; those of the history have this
+`ReceivedHistory`, and begins its own archive with them. The chunks of the history have this
 format:
 
-    part := msgpack [[partition, after, [LoggedWrites ...]] ...]
+    chunk := msgpack [[partition, after, [LoggedWrites ...]] ...]
 
 Each item extends the history of a partition backwards. The newest come first, so that the limits cut off the oldest. A
-part without bytes withdraws the history, if the sender cannot continue it.
+chunk without bytes withdraws the history, if the sender cannot continue it.
 """
 
 from collections import Counter
@@ -26,7 +26,7 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
 
 HISTORY_CURSOR: Final = b"\xffw"
-"""The transfer of a snapshot names each part by a cursor. Those of the history begin with this."""
+"""The transfer of a snapshot names each chunk by a cursor. Those of the history begin with this."""
 STATE_PER_HISTORY: Final = 64
 """The history that no running watch needs is this many times smaller than the state."""
 PARTITION_BYTES_MIN: Final = 16 << 10
@@ -34,7 +34,7 @@ PARTITION_BYTES_MAX: Final = 1 << 20
 """The bounds of that allowance for each partition."""
 GROUP_BYTES_MAX: Final = 16 << 20
 """Limit for all history that moves. The receiver keeps it in memory until it installs the snapshot."""
-WORK_PER_PART: Final = 256
+WORK_PER_CHUNK: Final = 256
 """Limit for the log entries or partitions that one step examines, which takes a few milliseconds."""
 SKIPPING_SPEED: Final = 4
 """An entry without wanted writes counts as this many times smaller."""
@@ -50,7 +50,7 @@ class Extension(NamedTuple):
     writes: list[LoggedWrites]
 
 
-_PARTS = msgspec.msgpack.Decoder(list[Extension])
+_CHUNKS = msgspec.msgpack.Decoder(list[Extension])
 
 
 class LogSpan(NamedTuple):
@@ -62,7 +62,7 @@ class LogSpan(NamedTuple):
 
 
 class HistoryReader:
-    """Reads the history of a group's partitions, part by part."""
+    """Reads the history of a group's partitions, chunk by chunk."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class HistoryReader:
         upto: Index,
         spans: Mapping[PartitionId, LogSpan],
         archive: FeedArchive,
-        part_bytes: int,
+        chunk_bytes: int,
         *,
         state_bytes: int,
         cursors: Mapping[PartitionId, int],
@@ -79,7 +79,7 @@ class HistoryReader:
         """`upto` is the last included entry of the snapshot. `cursors` has the position of each partition's slowest
         watch.
         """
-        self._part_bytes = part_bytes
+        self._chunk_bytes = chunk_bytes
         self._watch_positions = cursors
         even_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))
         self._partition_bytes_max = min(PARTITION_BYTES_MAX, max(PARTITION_BYTES_MIN, even_bytes))
@@ -92,30 +92,30 @@ class HistoryReader:
         self._sizes: Counter[PartitionId] = Counter()
         self._size_bytes = 0
         self._findings = self._read(log, upto)
-        self._part_number = -1
-        self._part = (b"", False)
-        """The part with that number, and whether it is the last."""
+        self._chunk_number = -1
+        self._chunk = (b"", False)
+        """The chunk with that number, and whether it is the last."""
 
     @property
     def has_begun(self) -> bool:
-        return self._part_number >= 0
+        return self._chunk_number >= 0
 
-    def part(self, number: int) -> tuple[bytes, bool] | None:
-        """Return the next part or the last one again, and whether it ends the history; None for any other number."""
-        if number == self._part_number + 1:
-            self._part_number = number
-            self._part = self._next_part()
-        if number == self._part_number:
-            return self._part
+    def chunk(self, number: int) -> tuple[bytes, bool] | None:
+        """Return the next chunk or the last one again, and whether it ends the history; None for any other number."""
+        if number == self._chunk_number + 1:
+            self._chunk_number = number
+            self._chunk = self._next_chunk()
+        if number == self._chunk_number:
+            return self._chunk
         return None
 
-    def _next_part(self) -> tuple[bytes, bool]:
+    def _next_chunk(self) -> tuple[bytes, bool]:
         items: list[Extension] = []
         examined_bytes = 0
         for count, (size_bytes, found) in enumerate(self._findings, 1):
             items += found
             examined_bytes += size_bytes
-            if count == WORK_PER_PART or examined_bytes >= self._part_bytes:
+            if count == WORK_PER_CHUNK or examined_bytes >= self._chunk_bytes:
                 return msgspec.msgpack.encode(items), False
         return msgspec.msgpack.encode(items), True
 
@@ -135,7 +135,7 @@ class HistoryReader:
         # Before the start of the log, the archive of each partition continues.
         for partition in list(self._unfinished):
             while not self._archive.is_stored(partition):
-                yield self._part_bytes, []  # ends the part; the disk has it by one of the next
+                yield self._chunk_bytes, []  # ends the chunk; the disk has it by one of the next
             before = self._size_bytes
             found = [self._in_archive(partition, self._position_of(partition, upto))]
             yield self._size_bytes - before, found
@@ -197,18 +197,18 @@ class ReceivedHistory:
         self._newest_first: dict[PartitionId, list[LoggedWrites]] = {}
         self.size_bytes = 0
 
-    def add(self, part: bytes) -> None:
+    def add(self, chunk: bytes) -> None:
         """Raises MalformedFrame."""
-        if not part:
+        if not chunk:
             self._after = {}
             self._newest_first = {}
             self.size_bytes = 0
             return
-        self.size_bytes += len(part)
+        self.size_bytes += len(chunk)
         try:
-            items = _PARTS.decode(part)
+            items = _CHUNKS.decode(chunk)
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
-            raise MalformedFrame(f"not a part of the history in a snapshot: {error}") from error
+            raise MalformedFrame(f"not a chunk of the history in a snapshot: {error}") from error
         for partition, after, writes in items:
             self._after[partition] = after
             self._newest_first.setdefault(partition, []).extend(reversed(writes))

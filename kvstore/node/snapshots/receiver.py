@@ -14,8 +14,8 @@ A chunk has one of three kinds of content:
 
 from kvstore.core.ids import PartitionId, RaftGroupId, level1_partition
 from kvstore.core.log_entries import LogPosition
+from kvstore.node.snapshots.chunks import ITEMS_TAG, Action, decode_chunk, decode_sections
 from kvstore.node.snapshots.history import HISTORY_CURSOR, ReceivedHistory
-from kvstore.node.snapshots.parts import ITEMS_TAG, Action, decode_part, decode_sections
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage.state_rows import put_rows, row_range
 from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
@@ -55,18 +55,18 @@ class SnapshotReceiver:
                 self._history = ReceivedHistory()  # it is written at once, and may exceed the reserve of the disk
         elif chunk.data.startswith(ITEMS_TAG):
             self._store_items(batch, metadata.staging, chunk.data)
-            # The history is in memory only. So after a restart the last part is sent again, and all history after it.
+            # The history is in memory only. So after a restart the last chunk is sent again, and all history after it.
             cursor = chunk.next_cursor if chunk.next_cursor.startswith(ROLLING_CURSOR) else chunk.cursor
             metadata = metadata.with_staging(metadata.staging, chunk.last_included, cursor)
             put_metadata(batch, self._group, metadata)
         else:
-            put_rows(batch, metadata.staging, decode_part(chunk.data))
+            put_rows(batch, metadata.staging, decode_chunk(chunk.data))
 
         return metadata
 
-    def _store_items(self, batch: DiskBatch, staging: int, part: bytes) -> None:
+    def _store_items(self, batch: DiskBatch, staging: int, chunk: bytes) -> None:
         states = self._states
-        for action, partition, items in decode_sections(part):
+        for action, partition, items in decode_sections(chunk):
             match action:
                 case Action.PUT:
                     put_rows(batch, states.staged_storage_id(staging, partition), items)

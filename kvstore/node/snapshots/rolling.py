@@ -9,8 +9,8 @@ continues the copy. So neither a reader of the engine nor the log is kept for lo
 A row is *due* if it has to be sent again. When nothing is left, the receiver has exactly the rows of the last round.
 They determine the snapshot's last included entry.
 
-The leader calls `read` for each *part* that the receiver requests with a *cursor*. Parts are numbered, and only the
-last one can be repeated. A part has *items*, each of which puts or deletes rows, or adds or removes a partition.
+The leader calls `read` for each chunk that the receiver requests with a *cursor*. Chunks are numbered, and only the
+last one can be repeated. A chunk has *items*, each of which puts or deletes rows, or adds or removes a partition.
 """
 
 from collections import deque
@@ -22,8 +22,8 @@ from typing import Final
 from kvstore.core.errors import Unavailable
 from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
 from kvstore.core.log_entries import LOG_START
-from kvstore.node.snapshots.parts import OWN_ROWS, Action, Item, Part, encode_items
-from kvstore.node.snapshots.throttle import PartSize
+from kvstore.node.snapshots.chunks import OWN_ROWS, Action, Chunk, Item, encode_items
+from kvstore.node.snapshots.throttle import ChunkSize
 from kvstore.node.storage.state_rows import STORAGE_ID_BYTES, check_row, checked_rows, load_applied, row_key, row_range
 from kvstore.storage.engine import Engine, Operation, Snapshot
 from kvstore.storage.keys import STATE_TABLES
@@ -38,10 +38,10 @@ too old.
 DUE_ROWS_MAX: Final = 2_000_000
 """Limit for the keys in memory. It is reached only if rows are written faster than they can be sent."""
 CHANGES_SPEED: Final = 4
-"""A part may have this many times more bytes of changed rows than of others."""
-ITEMS_PER_PART: Final = 16_000
-PARTITIONS_PER_PART: Final = 500
-"""A node serves no client while it reads a part. Even an empty partition takes some 20 µs."""
+"""A chunk may have this many times more bytes of changed rows than of others."""
+ITEMS_PER_CHUNK: Final = 16_000
+PARTITIONS_PER_CHUNK: Final = 500
+"""A node serves no client while it reads a chunk. Even an empty partition takes some 20 µs."""
 LOADED_PARTITIONS: Final = 4
 """The same limit if their rows have to come from the disk."""
 PARTITION_BYTES: Final = 256
@@ -79,7 +79,7 @@ class RollingSnapshot:
         *,
         prefix: bytes,
         with_partitions: bool,
-        part_bytes: int,
+        chunk_bytes: int,
     ) -> None:
         """`prefix` begins all cursors, and must differ from that of every other transfer of the group.
         `unfinished_writes` returns the batches on their way to the disk, which `on_written` has not had yet.
@@ -89,8 +89,8 @@ class RollingSnapshot:
         self._group = group
         self._prefix = prefix
         self._with_partitions = with_partitions
-        self._new_bytes_max = part_bytes
-        self._size = PartSize(CHANGES_SPEED * part_bytes, 0)
+        self._new_bytes_max = chunk_bytes
+        self._size = ChunkSize(CHANGES_SPEED * chunk_bytes, 0)
 
         self._own = _State(OWN_ROWS, storage_id)
         self._states = {OWN_ROWS: self._own}
@@ -108,15 +108,15 @@ class RollingSnapshot:
 
         self._round_ends_at = 0
         self._number = 0
-        """The number of the last part."""
+        """The number of the last chunk."""
         self._snapshot: Snapshot | None = None
-        self._last: Part | None = None
+        self._last: Chunk | None = None
 
         self.last_included = LOG_START
         self.copied_bytes = 0
         """The size of the rows that were sent for the first time."""
         self.changed_bytes = 0
-        """The size of the other items in the last part."""
+        """The size of the other items in the last chunk."""
 
     @property
     def due_rows(self) -> int:
@@ -128,7 +128,7 @@ class RollingSnapshot:
         return bool(cursor) and self._last is not None and cursor in (self._last.cursor, self._last.next_cursor)
 
     def on_reply(self, cursor: bytes, delay_ms: int, new_bytes_max: int) -> None:
-        """Adapt the size of parts, if a cursor follows the last one."""
+        """Adapt the size of chunks, if a cursor follows the last one."""
         last = self._last
         if last is None or cursor != last.next_cursor:
             return
@@ -136,15 +136,15 @@ class RollingSnapshot:
         if last.cursor:
             self._size.on_reply(len(last.data), delay_ms)
         else:
-            self._size = PartSize(CHANGES_SPEED * new_bytes_max, delay_ms)
+            self._size = ChunkSize(CHANGES_SPEED * new_bytes_max, delay_ms)
 
-    def read(self, now: Millis, cursor: bytes, index_min: Index) -> Part | None:
-        """Return the part at one of its cursors; None if the state on disk is too old yet. The first part is empty.
+    def read(self, now: Millis, cursor: bytes, index_min: Index) -> Chunk | None:
+        """Return the chunk at one of its cursors; None if the state on disk is too old yet. The first chunk is empty.
 
         Raises Corruption, after which the transfer cannot continue.
         """
         if self._last is not None and cursor == self._last.cursor:
-            return self._last  # the receiver asks for the last part again
+            return self._last  # the receiver asks for the last chunk again
 
         items: list[Item] = []
         is_done = False
@@ -159,15 +159,15 @@ class RollingSnapshot:
             return None
 
         self._number += 1
-        self._last = Part(
+        self._last = Chunk(
             self.last_included, cursor, encode_items(items), b"%b:%d" % (self._prefix, self._number), is_done
         )
         return self._last
 
-    def is_next_part_loaded(self) -> bool:
+    def is_next_chunk_loaded(self) -> bool:
         """Return whether the next rows to copy are in memory. Due rows are, because they were just written."""
         spans = (
-            Span(*row_range(state.storage_id, max(table, state.uncopied), b""), ITEMS_PER_PART, self._new_bytes_max)
+            Span(*row_range(state.storage_id, max(table, state.uncopied), b""), ITEMS_PER_CHUNK, self._new_bytes_max)
             for state in islice(self._incomplete, LOADED_PARTITIONS)
             for table in _TABLES
             if table >= state.uncopied[:1]
@@ -236,10 +236,10 @@ class RollingSnapshot:
                 end_name = end[:1] + end[_NAME_AT:]
             state.due_ranges.append((name, end_name))
 
-    # ── parts ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── chunks ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _fill(self, items: list[Item]) -> bool:
-        """Add the items of the next part. Return whether it is the last one. Raises Unavailable.
+        """Add the items of the next chunk. Return whether it is the last one. Raises Unavailable.
 
         The generators count an item as sent before they yield it.
         """
@@ -247,19 +247,19 @@ class RollingSnapshot:
         for item in self._changes(self._snapshot):
             items.append(item)
             self.changed_bytes += _size_of(item)
-            if self.changed_bytes >= self._size.bytes or len(items) >= ITEMS_PER_PART:
+            if self.changed_bytes >= self._size.bytes or len(items) >= ITEMS_PER_CHUNK:
                 return False
 
         # Rows that were never sent get the room that the changed ones have left.
         enough = self.copied_bytes + min(self._new_bytes_max, self._size.bytes - self.changed_bytes)
         partitions = 0
-        partitions_max = LOADED_PARTITIONS if self._engine.prefetcher.is_cold else PARTITIONS_PER_PART
+        partitions_max = LOADED_PARTITIONS if self._engine.prefetcher.is_cold else PARTITIONS_PER_CHUNK
         for item in self._new_rows(self._snapshot):
             items.append(item)
             self.copied_bytes += _size_of(item)
             action, _, _, _ = item
             partitions += action is Action.BEGIN
-            if self.copied_bytes >= enough or len(items) >= ITEMS_PER_PART or partitions >= partitions_max:
+            if self.copied_bytes >= enough or len(items) >= ITEMS_PER_CHUNK or partitions >= partitions_max:
                 return False
         return True
 

@@ -1,7 +1,7 @@
 """Keeps the snapshots that a node is sending, and reads the fixed ones.
 
 A Raft leader sends a *snapshot*, a copy of its state, to a follower that needs entries which the log no longer has. The
-follower gets it in parts; a *cursor* says where the next part begins.
+follower gets it in chunks; a *cursor* says where the next chunk begins.
 
 A *fixed* snapshot is read from one snapshot of the storage engine, which stays open until the transfer is over. Its
 cursor is the last row sent. Only the metadata group and the voters of a group with a single partition get this kind.
@@ -19,7 +19,7 @@ import msgspec
 from kvstore.core.errors import Corruption, Unavailable
 from kvstore.core.ids import NodeId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.snapshots.parts import Part
+from kvstore.node.snapshots.chunks import Chunk
 from kvstore.node.snapshots.rolling import RollingSnapshot
 from kvstore.node.storage.state_rows import checked_rows, load_applied
 from kvstore.node.storage.state_store import StateStore
@@ -53,39 +53,39 @@ class SnapshotStore:
         self.unfinished_writes = unfinished_writes
         """Returns the batches that were not passed to `on_written` yet."""
 
-    def read(self, group: RaftGroupId, wanted: SnapshotChunkRequest, storage_id: int) -> Part | None:
-        """Return the part of a fixed snapshot after the cursor. If the requested snapshot is closed, a new one begins.
+    def read(self, group: RaftGroupId, wanted: SnapshotChunkRequest, storage_id: int) -> Chunk | None:
+        """Return the chunk of a fixed snapshot after the cursor. If the requested snapshot is closed, a new one begins.
         Return None while the rows on disk are older than the follower needs.
 
-        Raises Corruption if a row of it is damaged: nothing of this part may be sent, and the snapshot is closed.
+        Raises Corruption if a row of it is damaged: nothing of this chunk may be sent, and the snapshot is closed.
         """
         outgoing = self._open.get((group, wanted.peer))
         if outgoing is not None and outgoing.last_included == wanted.last_included:
             try:
-                return self._part(outgoing, wanted.cursor)
+                return self._chunk(outgoing, wanted.cursor)
             except Unavailable:  # the engine closed its snapshot: begin again
                 pass
             except Corruption:
                 self.close(group, wanted.peer)
                 raise
         self.close(group, wanted.peer)
-        return self._first_part(group, wanted, storage_id)
+        return self._first_chunk(group, wanted, storage_id)
 
-    def _first_part(self, group: RaftGroupId, wanted: SnapshotChunkRequest, storage_id: int) -> Part | None:
+    def _first_chunk(self, group: RaftGroupId, wanted: SnapshotChunkRequest, storage_id: int) -> Chunk | None:
         snapshot = self.engine.snapshot()
         try:
             outgoing = _FixedSnapshot(load_applied(snapshot, storage_id), snapshot, storage_id)
-            part = self._part(outgoing, b"") if outgoing.last_included.index >= max(1, wanted.index_min) else None
+            chunk = self._chunk(outgoing, b"") if outgoing.last_included.index >= max(1, wanted.index_min) else None
         except Corruption:
             snapshot.close()
             raise
-        if part is None:
+        if chunk is None:
             snapshot.close()
         else:
             self._open[group, wanted.peer] = outgoing
-        return part
+        return chunk
 
-    def _part(self, outgoing: _FixedSnapshot, cursor: bytes) -> Part:
+    def _chunk(self, outgoing: _FixedSnapshot, cursor: bytes) -> Chunk:
         rows: list[tuple[bytes, bytes]] = []
         size = 0
         is_done = True
@@ -97,7 +97,7 @@ class SnapshotStore:
             rows.append((row, value))
             next_cursor = row
             size += len(row) + len(value)
-        return Part(outgoing.last_included, cursor, msgspec.msgpack.encode(rows), next_cursor, is_done)
+        return Chunk(outgoing.last_included, cursor, msgspec.msgpack.encode(rows), next_cursor, is_done)
 
     def ends(self, group: RaftGroupId) -> list[LogPosition]:
         """Return the log positions of the snapshots of a group that are being sent."""

@@ -1,7 +1,7 @@
 """Keeps snapshots from crowding out clients and heartbeats.
 
-A snapshot is sent in *parts*, or *chunks*, one in each round trip. The senders ask `MoveThrottle` when they may send
-the next one to a replica that is being moved. A rolling snapshot asks `PartSize` how much its link can take at once.
+A snapshot is sent in chunks, one in each round trip. The senders ask `MoveThrottle` when they may send
+the next one to a replica that is being moved. A rolling snapshot asks `ChunkSize` how much its link can take at once.
 """
 
 from typing import Final
@@ -10,11 +10,11 @@ from kvstore.core.ids import Millis
 
 CHUNKS_PER_S: Final = 128
 """A node serves no client while it reads a chunk. So those of a throttled move are small."""
-PART_BYTES_MIN: Final = 16 << 10
-PART_BYTES_FIRST: Final = 64 << 10
-PART_BYTES_MAX: Final = 8 << 20
+CHUNK_BYTES_MIN: Final = 16 << 10
+CHUNK_BYTES_FIRST: Final = 64 << 10
+CHUNK_BYTES_MAX: Final = 8 << 20
 SENDING_MS: Final = 200
-"""How much longer than an empty one a part should take."""
+"""How much longer than an empty one a chunk should take."""
 
 
 class MoveThrottle:
@@ -44,22 +44,22 @@ class MoveThrottle:
         return self._paid_until
 
 
-class PartSize:
-    """The size of the parts of one snapshot. Heartbeats wait behind a part, so the link must take it quickly.
+class ChunkSize:
+    """The size of the chunks of one snapshot. Heartbeats wait behind a chunk, so the link must take it quickly.
 
-    A *delay* is the receiver's clock at the arrival of a part, less the sender's at its departure. The difference of
+    A *delay* is the receiver's clock at the arrival of a chunk, less the sender's at its departure. The difference of
     two is that of their times on the link. A round trip would include the receiver's disk.
     """
 
     def __init__(self, bytes_max: int, delay_ms: int) -> None:
-        """`delay_ms` is that of an empty part."""
-        self._bytes_min = min(PART_BYTES_MIN, bytes_max)
-        self._bytes_max = min(PART_BYTES_MAX, bytes_max)
+        """`delay_ms` is that of an empty chunk."""
+        self._bytes_min = min(CHUNK_BYTES_MIN, bytes_max)
+        self._bytes_max = min(CHUNK_BYTES_MAX, bytes_max)
         self._least_delay_ms = delay_ms
-        self.bytes = min(PART_BYTES_FIRST, bytes_max)
+        self.bytes = min(CHUNK_BYTES_FIRST, bytes_max)
 
     def on_reply(self, size_bytes: int, delay_ms: int) -> None:
-        """Adapt the size to the time that the last part took."""
+        """Adapt the size to the time that the last chunk took."""
         if delay_ms < self._least_delay_ms or self.bytes == self._bytes_min:  # the clocks drift, or one has restarted
             self._least_delay_ms = delay_ms
         fitting = min(size_bytes, self.bytes) * SENDING_MS // max(1, delay_ms - self._least_delay_ms)

@@ -35,8 +35,8 @@ from kvstore.placement.split import ParentReport, Split, SplitStage
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, VALUE
 
-SLICE_PIECES: Final = 10
-"""A slice of the copy has as many rows as this number of the pieces in which flushes are built."""
+FLUSH_STEPS_PER_SLICE: Final = 10
+"""A slice of the copy has as many rows as a flush writes in this number of steps."""
 
 
 class _Parent(NamedTuple):
@@ -165,7 +165,7 @@ class SplitMember:
             self._failures = {split.number: obstacle}
             return
 
-        rows_max = SLICE_PIECES * self._flush_scheduler.piece_rows
+        rows_max = FLUSH_STEPS_PER_SLICE * self._flush_scheduler.rows_per_step
         if not unfinished[0].is_loaded(rows_max):
             self.wake_at = Millis(now + 1)
             return

@@ -72,7 +72,7 @@ ROWS_READ_MAX = 16
 PARTS_PER_ROW = 4
 """Writing this many parts takes about as long as writing the row of one value."""
 SWEEP_ROWS_MIN = 16
-"""Rows of old answers that each piece of a flush examines, besides one for every 8 of its own rows …"""
+"""Rows of old answers that each step of a flush examines, besides one for every 8 of its own rows …"""
 SWEPT_PER_ROW = 3
 """… and this many for each row of answers that was put. So at most one row in three is outdated."""
 WINDOW_STAMPS = OUTCOME_WINDOW_MS << COUNTER_BITS
@@ -438,7 +438,7 @@ class ClientTable:
             return b""
 
     def rows_to_sweep(self, flushed_rows: int) -> int:
-        """Return how many rows a piece of a flush has to `sweep`, so that they are removed as fast as they come."""
+        """Return how many rows a step of a flush has to `sweep`, so that they are removed as fast as they come."""
         return SWEEP_ROWS_MIN + flushed_rows // 8 + SWEPT_PER_ROW * self._rows_put
 
     def sweep(self, batch: DiskBatch, stamp: int, rows_max: int) -> None:

@@ -5,12 +5,12 @@ The node calls `step` at the end of each of its steps. A replica with dirty rows
 or until it has many or space is short. Then it is *due*. After the flush, its memory is freed a little in each step.
 
 A *slice* is the content of one commit: as many rows as a transaction can have without delaying the next one noticeably.
-It is built in *pieces*, one in each step, because everything in that step waits for the piece. For the same reason, a
-step with messages, replies or log writes leaves its piece to the next step, which follows at once. There is one slice
+It is built over several steps, because everything in a step waits for that work. For the same reason, a
+step with messages, replies or log writes leaves the work to the next step, which follows at once. There is one slice
 at a time, being built or on its way to the disk.
 
-A step may apply more writes than a piece has rows. So pieces grow while flushes are behind, which slows the writers
-down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait seconds for the end of the flush.
+A step may apply more writes than it flushes rows. So steps flush more rows while flushes are behind, which slows the
+writers down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait seconds for the end of the flush.
 """
 
 from typing import Final
@@ -29,24 +29,24 @@ FREED_PER_STEP = 500
 FREED_SHARE: Final = 32
 """Of more rows a step frees one in this many, so that steps with many writes free as much as they allocate."""
 FREED_PER_EXTRA_ROW: Final = 8
-"""A step with a larger piece also frees this many entries for each further row. A row has up to six in memory."""
+"""A step that flushes more rows also frees this many entries for each further row. A row has up to six in memory."""
 
-PIECE_ROWS_MAX = 200
+ROWS_PER_STEP_MAX = 200
 """Rows that one step builds, which takes some 0.3 ms."""
-PIECES_PER_SLICE = 5
-"""Small slices are built in this many pieces, too, if they have as many rows."""
+STEPS_PER_SLICE = 5
+"""Small slices are built in this many steps, too, if they have as many rows."""
 BACKLOG_ROWS_MIN: Final = 25_000
 """Flushes are behind if more writes than this were applied since they began."""
 BACKLOG_BYTES_MIN: Final = 1 << 20
 """They are also behind if the waiting writes are larger than this, and than a quarter of `unflushed_bytes_max`."""
 BACKLOG_PER_ROW: Final = 16
-"""A piece gets one more row for this many writes above that …"""
+"""A step flushes one more row for this many writes above that …"""
 EXTRA_ROWS_MAX: Final = 5_000
 """… up to this number, which takes some 10 ms."""
 HURRIED_SLICES: Final = 5
-"""A piece that requests wait for gets as many more rows as this number of slices, within the same limit."""
+"""If requests wait for the flush, a step adds the rows of this many more slices, within the same limit."""
 SLICE_BYTES_MAX: Final = 2 << 20
-"""A slice of this size gets no more pieces: a commit needs space for all of it before it frees any."""
+"""A slice of this size gets no more rows: a commit needs space for all of it before it frees any."""
 SPARSE_INTERVALS_MAX: Final = 4
 """A flush that would be mostly overhead waits for up to this many times `flush_interval_ms`."""
 
@@ -64,7 +64,7 @@ class FlushScheduler:
         self._unflushed: set[ReplicaSetId] = set()
         """Replicas that may have values in memory. Idle ones are not among them."""
 
-        self.piece_rows = max(1, min(PIECE_ROWS_MAX, config.flush_slice_rows // PIECES_PER_SLICE))
+        self.rows_per_step = max(1, min(ROWS_PER_STEP_MAX, config.flush_slice_rows // STEPS_PER_SLICE))
         self._slice = DiskBatch(urgent=True)  # accepted by a full disk, because the log can be cut afterwards
         self._slice_replicas: dict[ReplicaSetId, None] = {}
         self._rows_left = config.flush_slice_rows
@@ -78,12 +78,12 @@ class FlushScheduler:
         self._is_hurried = False
         """Whether requests wait for a flush, so that this step must not pause."""
         self._hurried_rows = min(EXTRA_ROWS_MAX, HURRIED_SLICES * config.flush_slice_rows)
-        """Rows that such a step adds to its piece."""
+        """Rows that such a step adds to the slice."""
         self._is_short_of_space = False
         """Whether replicas are flushed before they are due, because their rows are large for the disk or the memory."""
         self._is_closing = False
         self._is_postponed = False
-        """Whether the last step has left its piece to this one, which must not do the same."""
+        """Whether the last step has left its rows to this one, which must not do the same."""
         self._excess_share = 0.0
         """The part of the waiting rows that takes more memory than should wait."""
 
@@ -118,7 +118,7 @@ class FlushScheduler:
 
     def flush_now(self, replica: AnyReplica, *, is_urgent: bool = False) -> None:
         """Let the flush of a replica be due. `is_urgent`: requests wait for it, so this step does not pause, and
-        builds a large piece.
+        flushes many rows.
         """
         self._is_hurried = is_urgent
         self._is_active = True
@@ -175,7 +175,7 @@ class FlushScheduler:
         self._is_active = bool(can_build or self._slice_replicas or self._replicas_to_free or self._is_short_of_space)
 
     def _advance(self, out: StepOutput, replicas: Replicas) -> None:
-        """Build the next piece of what is due, and write the slice when it is complete."""
+        """Add rows that are due to the slice, and write it when it is complete."""
         is_hurried = self._is_hurried or self._is_closing
         self._is_hurried = False
         may_postpone = not (self._is_postponed or is_hurried or self._is_short_of_space)
@@ -205,7 +205,7 @@ class FlushScheduler:
             self._is_postponed = True
         else:
             self._pauses.begin_slice(out.now.monotonic)
-            if self._build_piece(out, replicas, is_hurried):
+            if self._extend_slice(out, replicas, is_hurried):
                 self._write_slice(out)
 
     def _end_waits(self, replicas: Replicas, now: Millis) -> None:
@@ -255,21 +255,21 @@ class FlushScheduler:
                 return True
         return False
 
-    def _build_piece(self, out: StepOutput, replicas: Replicas, is_hurried: bool) -> bool:
-        """Build the next piece. Return whether the slice is complete: it has enough rows, or all that are due."""
-        # The piece grows with the backlog, and more so if requests wait for the flush.
+    def _extend_slice(self, out: StepOutput, replicas: Replicas, is_hurried: bool) -> bool:
+        """Add this step's rows. Return whether the slice is complete: it has enough rows, or all that are due."""
+        # The number of rows grows with the backlog, and more so if requests wait for the flush.
         extra_rows = self._backlog(replicas) // BACKLOG_PER_ROW + (self._hurried_rows if is_hurried else 0)
         extra_rows = min(EXTRA_ROWS_MAX, extra_rows)
         self._free(replicas, FREED_PER_EXTRA_ROW * extra_rows)
 
-        rows_left = min(self.piece_rows, self._rows_left) + extra_rows
+        rows_left = min(self.rows_per_step, self._rows_left) + extra_rows
         for replica_set_id in list(self._due):
             replica = replicas.by_id(replica_set_id)
             if replica is None or replica.state is None or not (replica.state.has_slices or replica.state.needs_flush):
                 del self._due[replica_set_id]  # dropped, or its state is being replaced
                 continue
 
-            rows = replica.flush_piece(out, self._slice, rows_left)
+            rows = replica.flush_step(out, self._slice, rows_left)
             if not rows:
                 continue  # it waits for its log or for rows; another step follows when the disk is done
 

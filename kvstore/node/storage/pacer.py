@@ -1,7 +1,6 @@
 """Paces work that writes to the disk in slices: flushes, and the archive of a hand-over.
 
-A *slice* is one commit of such work. The caller reports when each begins and when it is on disk, and does not begin the
-next one before `pause_until`.
+The caller reports when each begins and when it is on disk, and does not begin the next one before `pause_until`.
 """
 
 from typing import Final

@@ -176,9 +176,9 @@ class SnapshotChunkRequest(msgspec.Struct, frozen=True, gc=False):
     cursor: bytes
     index_min: Index = Index(0)
     round_trip_ms: int = 0
-    """How long the reply to the previous part took."""
+    """How long the reply to the previous chunk took."""
     delay_ms: int = 0
-    """The follower's clock when that part arrived, less this one's when it was sent."""
+    """The follower's clock when that chunk arrived, less this one's when it was sent."""
 
 
 class Contradiction(msgspec.Struct, frozen=True, gc=False):

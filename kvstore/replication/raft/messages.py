@@ -132,7 +132,7 @@ class Landmark(msgspec.Struct, frozen=True, gc=False):
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
-    """A part of the state as of `last_included`. An empty `cursor` begins a snapshot; `done` marks the last part.
+    """A part of the state as of `last_included`. An empty `cursor` begins a snapshot; `done` marks the last chunk.
 
     `configuration` is the payload of the last configuration up to `last_included`; empty if the members have never
     changed. `is_on_quorum`: a quorum without the receiver is up, has a state, and has reached `last_included`.

@@ -12,7 +12,7 @@ from aiohttp import HttpVersion11, web
 from kvstore.core.errors import Overloaded, RequestTooLarge
 from kvstore.server.http.messages import HttpError
 
-PIECE_BYTES: Final = 64 << 10
+CHUNK_BYTES: Final = 64 << 10
 SMALL_BYTES: Final = 64 << 10
 """Requests up to this size are served even if large ones have taken all the memory."""
 WAIT_S_MAX: Final = 120.0
@@ -61,10 +61,10 @@ class Bodies:
             async with asyncio.timeout(WAIT_S_MAX):
                 if request.headers.get("Expect", "").lower() == "100-continue" and request.version == HttpVersion11:
                     await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-                async for piece in request.content.iter_any():
-                    self._check_size(len(body) + len(piece))
-                    self.reserve(len(piece))
-                    body += piece
+                async for chunk in request.content.iter_any():
+                    self._check_size(len(body) + len(chunk))
+                    self.reserve(len(chunk))
+                    body += chunk
         except TimeoutError:
             raise HttpError(HTTPStatus.REQUEST_TIMEOUT, f"the body took more than {WAIT_S_MAX:.0f} s") from None
         except (web.RequestPayloadError, OSError) as error:
@@ -77,32 +77,32 @@ class Bodies:
             raise RequestTooLarge(f"the body has more than {self._limits.request_bytes_max} bytes: send less at once")
 
     async def send(self, response: web.StreamResponse, body: bytes) -> None:
-        """Send a large body in pieces: the transport would keep a copy of all that the client has not read."""
-        self._count(max(0, len(body) - self._reserved_bytes) + min(len(body), PIECE_BYTES))
+        """Send a large body in chunks: the transport would keep a copy of all that the client has not read."""
+        self._count(max(0, len(body) - self._reserved_bytes) + min(len(body), CHUNK_BYTES))
         async with asyncio.timeout(WAIT_S_MAX):
             await response.prepare(self._request)
             if self._request.method != "HEAD" and not isinstance(response, web.Response):  # that has its body
-                for start in range(0, len(body), PIECE_BYTES):
-                    await response.write(body[start : start + PIECE_BYTES])
+                for start in range(0, len(body), CHUNK_BYTES):
+                    await response.write(body[start : start + CHUNK_BYTES])
                     await self._request.writer.drain()
             await response.write_eof()
 
-    async def stream(self, response: web.StreamResponse, pieces: AsyncGenerator[bytes, None]) -> None:
+    async def stream(self, response: web.StreamResponse, chunks: AsyncGenerator[bytes, None]) -> None:
         """Send a body of unknown length."""
-        async with aclosing(pieces):
+        async with aclosing(chunks):
             await response.prepare(self._request)
             if self._request.method != "HEAD":
-                async for piece in pieces:
-                    await self._send_piece(response, piece)
+                async for chunk in chunks:
+                    await self._send_chunk(response, chunk)
                     await asyncio.sleep(0)  # a fast reader must not block the node
         async with asyncio.timeout(WAIT_S_MAX):
             await response.write_eof()
 
-    async def _send_piece(self, response: web.StreamResponse, piece: bytes) -> None:
-        timer = asyncio.get_running_loop().call_later(STALL_S, self._on_stall, STREAM_BYTES + 2 * len(piece))
+    async def _send_chunk(self, response: web.StreamResponse, chunk: bytes) -> None:
+        timer = asyncio.get_running_loop().call_later(STALL_S, self._on_stall, STREAM_BYTES + 2 * len(chunk))
         try:
             async with asyncio.timeout(WAIT_S_MAX):
-                await response.write(piece)
+                await response.write(chunk)
                 await self._request.writer.drain()
         finally:
             timer.cancel()

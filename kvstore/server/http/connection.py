@@ -15,7 +15,7 @@ from aiohttp.http_exceptions import HttpProcessingError, InvalidURLError, LineTo
 from kvstore.core.errors import Overloaded
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.limits import Connection, Connections
-from kvstore.server.http.bodies import PIECE_BYTES, WAIT_S_MAX, Bodies, BodyLimits
+from kvstore.server.http.bodies import CHUNK_BYTES, WAIT_S_MAX, Bodies, BodyLimits
 from kvstore.server.http.messages import Handler, HttpError, Request, Response, error_response
 from kvstore.server.http.probes import with_complete_head
 from kvstore.server.tls.origin import origin_of
@@ -56,7 +56,7 @@ class HttpConnection(web.RequestHandler):
             max_line_size=HEAD_BYTES_MAX,
             max_field_size=HEAD_BYTES_MAX,
             max_headers=HEADERS_MAX,
-            read_bufsize=PIECE_BYTES,
+            read_bufsize=CHUNK_BYTES,
         )
 
         self._server = server
@@ -202,7 +202,7 @@ class HttpConnection(web.RequestHandler):
         self._slot.assign(caller)
 
     async def _send(self, request: web.BaseRequest, answer: Response, bodies: Bodies) -> web.StreamResponse:
-        if isinstance(answer.body, bytes) and len(answer.body) <= PIECE_BYTES:  # one packet for head and body
+        if isinstance(answer.body, bytes) and len(answer.body) <= CHUNK_BYTES:  # one packet for head and body
             response: web.StreamResponse = web.Response(
                 body=answer.body, status=answer.status, headers=_headers_of(answer)
             )

@@ -59,7 +59,7 @@ class Response(NamedTuple):
     """What a route returns."""
 
     body: bytes | AsyncGenerator[bytes, None]
-    """A generator is sent piece by piece, and is closed when the client disconnects."""
+    """A generator is sent chunk by chunk, and is closed when the client disconnects."""
     status: HTTPStatus = HTTPStatus.OK
     content_type: str = "text/plain; charset=utf-8"
     headers: Mapping[str, str] = {}

@@ -131,13 +131,13 @@ async def test_a_watch_ends_with_its_right_or_its_login(api, monkeypatch, code):
 
 
 async def test_a_slow_watch_drops_the_events_that_wait_when_its_right_is_taken_away(api):
-    await api.db.keyspace("leader").put_many({f"slow:{i}": bytes(watch.PIECE_BYTES) for i in range(2)})
+    await api.db.keyspace("leader").put_many({f"slow:{i}": bytes(watch.CHUNK_BYTES) for i in range(2)})
     user = await add_user(api.cluster, *may("r"))
     call = Call(SimpleNamespace(headers={}), api.cluster.one, await user.caller(), await user.client())
-    pieces = (await watch.watch_keys(call, "leader", watch.WatchQuery(prefix="slow:", snapshot=True))).body
-    assert b"progress" in await anext(pieces) and b"slow:0" in await anext(pieces)
+    chunks = (await watch.watch_keys(call, "leader", watch.WatchQuery(prefix="slow:", snapshot=True))).body
+    assert b"progress" in await anext(chunks) and b"slow:0" in await anext(chunks)
     await change(api.cluster, AlterRole(user.name, revoke=may("r")))
-    assert [piece.partition(b"\n")[0] async for piece in pieces] == [b"event: problem"]
+    assert [chunk.partition(b"\n")[0] async for chunk in chunks] == [b"event: problem"]
 
 
 async def test_connections_are_limited_for_users_and_nodes_but_health_checks_pass(api, monkeypatch):

@@ -144,9 +144,9 @@ async def test_bodies_share_a_limited_memory(api, monkeypatch):
 
 async def test_a_large_response_is_not_copied_into_the_transport(api, monkeypatch):
     sizes, write, value = [], web.StreamResponse.write, os.urandom(600_000)
-    await api.db.put("pieces", value)
+    await api.db.put("chunks", value)
     monkeypatch.setattr(web.StreamResponse, "write", lambda self, data: sizes.append(len(data)) or write(self, data))
-    assert (await api.get("default/keys/pieces")).body == value and max(sizes) == bodies.PIECE_BYTES
+    assert (await api.get("default/keys/chunks")).body == value and max(sizes) == bodies.CHUNK_BYTES
 
 
 async def test_a_body_of_unknown_length_ends_at_the_limit(api, monkeypatch):

@@ -83,7 +83,7 @@ class Replica:
         self.state = LeaderlessState(self.engine, DATA, lww=self.lww)
         self.state.tree = self.tree = SumTree(self.engine)
         self.slice = DiskBatch()
-        self.pieces = 0
+        self.slice_steps = 0
         self.slice_is_out = False
         for entry in self.log[self.state.applied.index :]:
             self.state.replay(entry)
@@ -108,21 +108,21 @@ class Replica:
         self.state.gc_rounds = rounds
         self.state.advance(LogPosition(Term(1), index))
 
-    def continue_flush(self, rows_max: int, pieces: int = 1) -> None:
-        """Do one step: build a piece of a slice, submit the slice, write it, or report that to the state."""
+    def continue_flush(self, rows_max: int, slice_steps: int = 1) -> None:
+        """Do one step: add rows to a slice, submit the slice, write it, or report that to the state."""
         if self.engine.unsynced:
             self.engine.sync()
         elif self.slice_is_out:
             self.slice_is_out = False
             self.state.end_slice()
-        elif self.pieces and (self.pieces >= pieces or not self.state.has_slices):
+        elif self.slice_steps and (self.slice_steps >= slice_steps or not self.state.has_slices):
             self.engine.commit_unsynced(self.slice)
-            self.slice, self.pieces, self.slice_is_out = DiskBatch(), 0, True
+            self.slice, self.slice_steps, self.slice_is_out = DiskBatch(), 0, True
         elif self.state.has_slices or self.state.needs_flush:
             if not self.state.is_flushing:
                 self.state.begin_flush()
             assert self.state.flush_slice(self.slice, rows_max) >= 1
-            self.pieces += 1
+            self.slice_steps += 1
 
     def flush(self, rows_max: int = 3) -> None:
         while self.state.needs_flush or self.state.is_flushing:
@@ -233,9 +233,9 @@ class QuorumMachine(RuleBasedStateMachine):
     def time_passes(self, windows: float) -> None:
         self.next_stamp += int(windows * WINDOW_STAMPS)
 
-    @rule(rows_max=st.integers(1, 4), pieces=st.integers(1, 3))
-    def continue_flush(self, rows_max: int, pieces: int) -> None:
-        self.replica.continue_flush(rows_max, pieces)
+    @rule(rows_max=st.integers(1, 4), slice_steps=st.integers(1, 3))
+    def continue_flush(self, rows_max: int, slice_steps: int) -> None:
+        self.replica.continue_flush(rows_max, slice_steps)
 
     @precondition(lambda self: self.unflushed_for > 9)
     @rule()

@@ -71,7 +71,7 @@ def test_the_work_for_a_change_and_for_idling_does_not_grow_with_the_keyspaces()
 
 
 def test_a_node_without_its_disk_gets_all_keyspaces_in_several_parts(monkeypatch):
-    monkeypatch.setattr(rolling_snapshot, "PARTITIONS_PER_PART", 7)
+    monkeypatch.setattr(rolling_snapshot, "PARTITIONS_PER_CHUNK", 7)
     stepped = cluster(60)
     stepped.wipe("n3")
     stepped.start("n3")

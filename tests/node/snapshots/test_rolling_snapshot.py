@@ -67,7 +67,7 @@ class Sender:
             OWN,
             prefix=ROLLING_CURSOR,
             with_partitions=True,
-            part_bytes=rng.choice([30, 100]),
+            chunk_bytes=rng.choice([30, 100]),
         )
 
     def name(self, table):
@@ -121,11 +121,11 @@ class Receiver:
     def metadata(self):
         return load_metadata(self.engine, GROUP)
 
-    def receive(self, part):
+    def receive(self, chunk):
         batch = DiskBatch()
-        metadata = self.receiver.store(batch, self.metadata, SnapshotChunk(1, *part, 0))
-        if part.done:
-            self.receiver.install(batch, metadata, part.last_included)
+        metadata = self.receiver.store(batch, self.metadata, SnapshotChunk(1, *chunk, 0))
+        if chunk.done:
+            self.receiver.install(batch, metadata, chunk.last_included)
         while self.store.states.has_deletions:
             self.engine.commit(batch)
             self.store.states.delete_some(batch := DiskBatch())
@@ -145,11 +145,11 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
     sender, receiver = Sender(rng), Receiver()
     for _ in range(2_000):
         cursor = receiver.metadata.staging_cursor
-        part = sender.rolling.read(now, cursor, 1)
+        chunk = sender.rolling.read(now, cursor, 1)
         if rng.random() < 0.1 and cursor:
-            assert sender.rolling.has_cursor(cursor) and sender.rolling.read(now, cursor, 1) == part
-        receiver.receive(part)
-        if part.done:
+            assert sender.rolling.has_cursor(cursor) and sender.rolling.read(now, cursor, 1) == chunk
+        receiver.receive(chunk)
+        if chunk.done:
             break
         if rng.random() < 0.5:
             sender.write(rng.randrange(6), changes_partitions=rng.random() < 0.05)
@@ -159,7 +159,7 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
             sender.rolling._snapshot.close()
         if rng.random() < 0.1:
             receiver.restart()
-    assert part.done and part.last_included == rolling_snapshot.load_applied(sender.rolling._snapshot, OWN)
+    assert chunk.done and chunk.last_included == rolling_snapshot.load_applied(sender.rolling._snapshot, OWN)
     assert content(receiver.engine, receiver.metadata.storage_id) == content(sender.rolling._snapshot, OWN)
     used = {receiver.metadata.storage_id, *(row.storage_id for _, row in load_partitions(receiver.engine, GROUP))}
     for table in (*STATE_TABLES, DELETING):
@@ -173,12 +173,12 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
 def test_a_damaged_row_is_never_sent(is_copied):
     sender, batch = Sender(Random(1)), DiskBatch()
     key, _ = next(sender.engine.scan(*table_range(OUTCOME, OWN)))
-    part = sender.rolling.read(0, b"", 1)
+    chunk = sender.rolling.read(0, b"", 1)
     for _ in range(5 * is_copied):
-        part = sender.rolling.read(0, part.next_cursor, 1)
+        chunk = sender.rolling.read(0, chunk.next_cursor, 1)
     batch.put(key, b"damaged")
     sender.engine.commit(batch)
     sender.store.on_written(batch.operations)
     with pytest.raises(Corruption):
-        while not part.done:
-            part = sender.rolling.read(ROUND_MS, part.next_cursor, 1)
+        while not chunk.done:
+            chunk = sender.rolling.read(ROUND_MS, chunk.next_cursor, 1)

@@ -1,4 +1,4 @@
-"""Snapshots: all rows of one instant in any number of parts; damage is not sent; old states are deleted in slices."""
+"""Snapshots: all rows of one instant in any number of chunks; damage is not sent; old states are deleted in slices."""
 
 from collections.abc import Iterator
 
@@ -13,7 +13,7 @@ from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.history import History
-from kvstore.node.snapshots.parts import Part, decode_part
+from kvstore.node.snapshots.chunks import Chunk, decode_chunk
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage import state_store
 from kvstore.node.storage.state_rows import put_rows
@@ -74,37 +74,37 @@ def source() -> Source:
     return source
 
 
-def wanted(part: Part | None = None, peer: NodeId = PEER, index_min: int = 0) -> SnapshotChunkRequest:
-    if part is None:
+def wanted(chunk: Chunk | None = None, peer: NodeId = PEER, index_min: int = 0) -> SnapshotChunkRequest:
+    if chunk is None:
         return SnapshotChunkRequest(peer, None, b"", Index(index_min))
-    return SnapshotChunkRequest(peer, part.last_included, part.next_cursor, Index(index_min))
+    return SnapshotChunkRequest(peer, chunk.last_included, chunk.next_cursor, Index(index_min))
 
 
-def parts_of(sender: SnapshotStore, peer: NodeId = PEER) -> Iterator[Part]:
-    part = sender.read(GROUP, wanted(peer=peer), DATA)
-    while part is not None:
-        yield part
-        part = None if part.done else sender.read(GROUP, wanted(part, peer), DATA)
+def chunks_of(sender: SnapshotStore, peer: NodeId = PEER) -> Iterator[Chunk]:
+    chunk = sender.read(GROUP, wanted(peer=peer), DATA)
+    while chunk is not None:
+        yield chunk
+        chunk = None if chunk.done else sender.read(GROUP, wanted(chunk, peer), DATA)
 
 
-def copied(parts: list[Part]) -> MemoryEngine:
-    """Return a disk that has received the parts, under another storage id."""
+def copied(chunks: list[Chunk]) -> MemoryEngine:
+    """Return a disk that has received the chunks, under another storage id."""
     engine = MemoryEngine()
-    for part in parts:
+    for chunk in chunks:
         batch = DiskBatch()
-        put_rows(batch, COPY, decode_part(part.data))
+        put_rows(batch, COPY, decode_chunk(chunk.data))
         engine.commit(batch)
     return engine
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 50, 700, 1 << 20])
-def test_the_copy_equals_the_state_for_any_size_of_parts(source: Source, chunk_bytes: int) -> None:
+def test_the_copy_equals_the_state_for_any_size_of_chunks(source: Source, chunk_bytes: int) -> None:
     sender = SnapshotStore(source.engine, chunk_bytes, 100)
-    parts = list(parts_of(sender))
-    assert (len(parts) == 1) is (chunk_bytes == 1 << 20)
-    assert [part.done for part in parts] == [False] * (len(parts) - 1) + [True]
-    assert {part.last_included for part in parts} == {LogPosition(Term(1), Index(40))}
-    engine = copied(parts)
+    chunks = list(chunks_of(sender))
+    assert (len(chunks) == 1) is (chunk_bytes == 1 << 20)
+    assert [chunk.done for chunk in chunks] == [False] * (len(chunks) - 1) + [True]
+    assert {chunk.last_included for chunk in chunks} == {LogPosition(Term(1), Index(40))}
+    engine = copied(chunks)
     assert bare(engine, COPY) == bare(source.engine, DATA)
     copy = SinglePartitionState(engine, COPY, HISTORY_KEPT)
     assert copy.applied == source.state.applied and copy.stamp == source.state.stamp
@@ -114,27 +114,27 @@ def test_the_copy_equals_the_state_for_any_size_of_parts(source: Source, chunk_b
     assert copy.rows.next_expiry() == source.state.next_expiry() < NEVER
 
 
-def test_a_part_has_the_requested_size_and_at_least_one_row(source: Source) -> None:
+def test_a_chunk_has_the_requested_size_and_at_least_one_row(source: Source) -> None:
     rows = len(bare(source.engine, DATA))
-    assert len(list(parts_of(SnapshotStore(source.engine, 1, 100)))) == rows
+    assert len(list(chunks_of(SnapshotStore(source.engine, 1, 100)))) == rows
     largest = max(len(key) + len(row) for key, row in bare(source.engine, DATA))
-    for part in parts_of(SnapshotStore(source.engine, 500, 100)):
-        assert len(part.data) < 500 + 2 * largest
+    for chunk in chunks_of(SnapshotStore(source.engine, 500, 100)):
+        assert len(chunk.data) < 500 + 2 * largest
 
 
 @pytest.mark.detects("image-is-an-instant")
-def test_all_parts_show_the_instant_of_the_first(source: Source) -> None:
+def test_all_chunks_show_the_instant_of_the_first(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
-    before, parts = bare(source.engine, DATA), []
-    for part in parts_of(sender):
-        parts.append(part)
-        source.write(b"key%02d" % len(parts), b"later")
-    assert len(parts) > 3 and bare(copied(parts), COPY) == before
-    [fresh, *_] = parts_of(sender, OTHER)
-    assert fresh.last_included.index == 40 + len(parts)
+    before, chunks = bare(source.engine, DATA), []
+    for chunk in chunks_of(sender):
+        chunks.append(chunk)
+        source.write(b"key%02d" % len(chunks), b"later")
+    assert len(chunks) > 3 and bare(copied(chunks), COPY) == before
+    [fresh, *_] = chunks_of(sender, OTHER)
+    assert fresh.last_included.index == 40 + len(chunks)
 
 
-def test_a_part_can_be_read_repeatedly(source: Source) -> None:
+def test_a_chunk_can_be_read_repeatedly(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
     first = sender.read(GROUP, wanted(), DATA)
     assert first is not None
@@ -149,8 +149,8 @@ def test_a_request_for_another_snapshot_than_the_open_one_restarts_it(
     sender = SnapshotStore(source.engine, 300, 100)
     sender.read(GROUP, wanted(), DATA)
     source.write(b"key", b"new")
-    part = sender.read(GROUP, SnapshotChunkRequest(PEER, requested, b"vkey10"), DATA)
-    assert part is not None and part.cursor == b"" and part.last_included.index == 41
+    chunk = sender.read(GROUP, SnapshotChunkRequest(PEER, requested, b"vkey10"), DATA)
+    assert chunk is not None and chunk.cursor == b"" and chunk.last_included.index == 41
     assert source.views == 1, "the older snapshot is closed"
 
 
@@ -158,8 +158,8 @@ def test_a_snapshot_that_is_too_old_is_not_sent(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
     assert sender.read(GROUP, wanted(index_min=41), DATA) is None
     assert source.views == 0
-    part = sender.read(GROUP, wanted(index_min=40), DATA)
-    assert part is not None and part.last_included.index == 40
+    chunk = sender.read(GROUP, wanted(index_min=40), DATA)
+    assert chunk is not None and chunk.last_included.index == 40
 
 
 def test_a_state_that_has_applied_nothing_has_no_snapshot() -> None:
@@ -184,9 +184,9 @@ def test_a_damaged_row_is_never_sent(source: Source, table: bytes, which: int, c
     sender, left = SnapshotStore(source.engine, chunk_bytes, 100), []
     damaged = source.rows(table)[which][1]
     with pytest.raises(Corruption, match="fails its checksum"):
-        for part in parts_of(sender):
-            left.append(part)
-    assert not any(damaged in part.data for part in left)
+        for chunk in chunks_of(sender):
+            left.append(chunk)
+    assert not any(damaged in chunk.data for chunk in left)
     assert source.views == 0, "the snapshot is closed"
 
 
@@ -201,13 +201,13 @@ def test_a_truncated_or_overlong_row_is_never_sent(source: Source, row: bytes) -
         before = source.rows(table)
         source.engine.commit(batch)
         with pytest.raises(Corruption):
-            list(parts_of(SnapshotStore(source.engine, 1 << 20, 100)))
+            list(chunks_of(SnapshotStore(source.engine, 1 << 20, 100)))
         mend = DiskBatch()
         mend.delete_range(*table_range(table, DATA))
         for key, value in before:
             mend.put(key, value)
         source.engine.commit(mend)
-    assert list(parts_of(SnapshotStore(source.engine, 1 << 20, 100)))[-1].done
+    assert list(chunks_of(SnapshotStore(source.engine, 1 << 20, 100)))[-1].done
 
 
 def test_rows_of_other_states_are_not_sent(source: Source) -> None:
@@ -216,7 +216,7 @@ def test_rows_of_other_states_are_not_sent(source: Source) -> None:
         for table in STATE_TABLES:
             batch.put(table_range(table, data)[0] + b"x", b"foreign")
     source.engine.commit(batch)
-    assert not any(b"foreign" in part.data for part in parts_of(SnapshotStore(source.engine, 300, 100)))
+    assert not any(b"foreign" in chunk.data for chunk in chunks_of(SnapshotStore(source.engine, 300, 100)))
 
 
 def test_closing_releases_the_views(source: Source) -> None:
@@ -238,9 +238,9 @@ def test_closing_releases_the_views(source: Source) -> None:
 def test_any_bytes_are_rows_or_malformed(data: bytes) -> None:
     batch = DiskBatch()
     try:
-        put_rows(batch, COPY, decode_part(data))
+        put_rows(batch, COPY, decode_chunk(data))
     except MalformedFrame as error:
-        assert "not a part of a snapshot" in str(error)
+        assert "not a chunk of a snapshot" in str(error)
     for key, _, _ in batch.operations:
         assert key[1:5] == COPY.to_bytes(4, "big") or len(key) < 5
 
@@ -275,4 +275,4 @@ def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatc
 
 
 def test_the_last_included_entry_of_a_snapshot_is_never_zero(source: Source) -> None:
-    assert all(part.last_included != LOG_START for part in parts_of(SnapshotStore(source.engine, 300, 100)))
+    assert all(chunk.last_included != LOG_START for chunk in chunks_of(SnapshotStore(source.engine, 300, 100)))

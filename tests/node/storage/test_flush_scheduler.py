@@ -13,7 +13,7 @@ from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.flush_scheduler import PIECES_PER_SLICE
+from kvstore.node.storage.flush_scheduler import STEPS_PER_SLICE
 from kvstore.node.storage.pacer import PAUSE_FACTOR, SlicePacer
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
@@ -121,11 +121,11 @@ def step_with_reply(nodes):
     return node.flush_scheduler.step(out, node.replicas)
 
 
-def test_a_reply_does_not_wait_for_a_piece_and_constant_replies_stop_no_flush(alone):
+def test_a_reply_does_not_wait_for_a_flush_step_and_constant_replies_stop_no_flush(alone):
     alone.answer(N1, alone.batch(many(alone, 60)))
     assert not host_of(alone, N1, b"k0").state.flusher.is_flushing
     assert alone.nodes[N1].flush_scheduler.wake_at == alone.instant().monotonic
-    assert any(step_with_reply(alone) for _ in range(2 * PIECES_PER_SLICE))
+    assert any(step_with_reply(alone) for _ in range(2 * STEPS_PER_SLICE))
 
 
 def test_the_slice_of_a_dropped_group_is_written_in_the_same_step(alone, monkeypatch):
@@ -147,7 +147,7 @@ def test_slices_grow_while_a_flush_is_behind(alone: SlowDisks, monkeypatch: pyte
     assert max(alone.rows_per_batch) > 4 * STORAGE.flush_slice_rows
 
 
-def test_flushed_rows_do_not_pile_up_in_memory_while_pieces_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flushed_rows_do_not_pile_up_in_memory_while_flush_steps_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"BACKLOG_PER_ROW": 1, "FREED_PER_STEP": 10, "FREED_SHARE": 1_000}.items():
         monkeypatch.setattr(f"kvstore.node.storage.flush_scheduler.{name}", value)
     alone = SlowDisks(1, storage=StorageConfig(unflushed_bytes_max=256 << 10))
@@ -368,7 +368,7 @@ def test_after_a_crash_in_the_middle_of_a_flush_everything_is_as_it_was(alone: S
 
 
 def half_a_slice(nodes: SlowDisks) -> LeaderPartition:
-    """A group that has made a piece of its next slice, and not the whole."""
+    """A group that has begun its next slice, and not completed it."""
     nodes.step(N1, [ClientRequest(1_000, nodes.batch(many(nodes, 60)), Millis(nodes.now + 5_000))])
     host = host_of(nodes, N1, b"k0")
     nodes.settle()
@@ -398,7 +398,7 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     assert left == []
 
 
-def test_small_slices_come_in_pieces_too(alone: SlowDisks) -> None:
+def test_small_slices_come_in_flush_steps_too(alone: SlowDisks) -> None:
     host = half_a_slice(alone)
     alone.run(1_500)
     assert unflushed(host) == 0
@@ -450,7 +450,7 @@ def test_nothing_is_left_of_a_state_that_was_dropped_during_a_slice() -> None:
 def test_the_disk_is_free_between_two_slices_unless_the_flush_lasts_too_long() -> None:
     pacer = SlicePacer(delay_ms_max=100)
     pacer.begin_slice(Millis(1_000))
-    pacer.begin_slice(Millis(1_004))  # the next piece of it
+    pacer.begin_slice(Millis(1_004))  # the next step of it
     pacer.end_slice(Millis(1_010))
     assert pacer.pause_until == 1_010 + PAUSE_FACTOR * 10
     pacer.end_slice(Millis(1_020))

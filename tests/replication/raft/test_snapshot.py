@@ -133,7 +133,7 @@ def test_a_transfer_resumes_where_it_was_cut() -> None:
 
 
 class Chunks(StepObserver):
-    """Notes which parts are sent."""
+    """Notes which chunks are sent."""
 
     def __init__(self) -> None:
         self.cursors: list[bytes] = []

@@ -50,7 +50,7 @@ class Replica:
         else:
             self._open_group()
         self.slice = DiskBatch()
-        self.pieces = 0
+        self.slice_steps = 0
         self.slice_is_out = False
 
     def _open_group(self) -> None:
@@ -72,21 +72,21 @@ class Replica:
         self._log[entry.index] = entry if self.level == 1 else as_group_entry(entry)
         return self.machine.apply(self._log[entry.index])
 
-    def continue_flush(self, rows_max: int, pieces: int = 1) -> None:
-        """Do one step: build a piece of a slice, submit the slice, write it, or report that to the state."""
+    def continue_flush(self, rows_max: int, slice_steps: int = 1) -> None:
+        """Do one step: add rows to a slice, submit the slice, write it, or report that to the state."""
         if self.engine.unsynced:
             self.engine.sync()
         elif self.slice_is_out:
             self.slice_is_out = False
             self.machine.end_slice()
-        elif self.pieces and (self.pieces >= pieces or not self.machine.has_slices):
+        elif self.slice_steps and (self.slice_steps >= slice_steps or not self.machine.has_slices):
             self.engine.commit_unsynced(self.slice)
-            self.slice, self.pieces, self.slice_is_out = DiskBatch(), 0, True
+            self.slice, self.slice_steps, self.slice_is_out = DiskBatch(), 0, True
         elif self.machine.has_slices or self.machine.needs_flush:
             if not self.machine.is_flushing:
                 self.machine.begin_flush()
             assert self.machine.flush_slice(self.slice, rows_max) >= 1
-            self.pieces += 1
+            self.slice_steps += 1
 
     def crash(self, *, survives: bool) -> None:
         if survives:

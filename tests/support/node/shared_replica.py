@@ -52,7 +52,7 @@ class Replica:
         return [None if batch is None else [whole(one) for one in batch] for batch in answers]
 
     def continue_flush(self, rows_max: int) -> None:
-        """One step: a piece of a slice is made, or the slice is written."""
+        """One step: rows are added to a slice, or the slice is written."""
         if self.slice is not None and (not self.state.has_slices or rows_max % 2):
             self.engine.commit(self.slice)
             self.slice = None

@@ -94,7 +94,7 @@ def format_message(message: Message) -> str:
             return f"hands over, term {term}"
         case SnapshotChunk(last_included=last_included, cursor=cursor, next_cursor=next_cursor, done=done):
             part = f"{cursor.decode() or 0} to {next_cursor.decode()}"
-            return f"sends snapshot {last_included} part {part}" + words((done, "the last"))
+            return f"sends snapshot {last_included} chunk {part}" + words((done, "the last"))
         case SnapshotReply(last_included=last_included, cursor=cursor, done=done):
             return f"snapshot {last_included}: " + ("has it all" if done else f"continue at {cursor.decode() or 0}")
         case TermQuery():

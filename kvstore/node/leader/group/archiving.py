@@ -1,6 +1,6 @@
 """Copies the past writes of partitions from a group's log to their *archives*, and reads them back for watches.
 
-That is done before the log is cut, and before a partition moves to another group. One step copies only a *piece*, so
+That is done before the log is cut, and before a partition moves to another group. One step copies only a slice, so
 that it stays short. A *position* is an index of the log plus the partition's offset, so that positions continue when it
 changes its group.
 """
@@ -30,7 +30,7 @@ def _next_entries(log: Log, after: Index, upto: Index) -> tuple[Entry, ...]:
         return ()
 
 
-def next_piece(
+def next_slice(
     group: PartitionGroup, after: Index, upto: Index, position_of: Callable[[PartitionId, Index], int | None]
 ) -> tuple[dict[PartitionId, list[LoggedWrites]], Index]:
     """Return the writes in as many entries between two indexes as one step may archive, and the last of these indexes.
@@ -63,7 +63,7 @@ def next_piece(
     return found, last
 
 
-def archive_next_piece(batch: DiskBatch, group: PartitionGroup, partition: PartitionId, upto: int) -> bool:
+def archive_next_slice(batch: DiskBatch, group: PartitionGroup, partition: PartitionId, upto: int) -> bool:
     """Add the next writes of a partition to its archive. Return whether it has all up to an applied position."""
     offset = group.offset_of(partition)
     start = group.log_start_of(partition)
@@ -71,7 +71,7 @@ def archive_next_piece(batch: DiskBatch, group: PartitionGroup, partition: Parti
     after = Index(max(start, group.archive.upto(partition) - offset))
     state = group.state_of(partition)
     changed = upto if state is None else min(upto, state.last_change)  # later entries have nothing of this partition
-    found, last = next_piece(
+    found, last = next_slice(
         group, after, Index(max(after, changed - offset)), lambda each, at: at + offset if each == partition else None
     )
     end = max(last + offset, upto) if last + offset >= changed else last + offset

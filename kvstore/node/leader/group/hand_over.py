@@ -15,7 +15,7 @@ from typing import Final
 
 from kvstore.core.ids import NEVER, Index, Millis, NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Seal
-from kvstore.node.leader.group.archiving import archive_next_piece
+from kvstore.node.leader.group.archiving import archive_next_slice
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.requests.messages import HandOverReport
@@ -57,7 +57,7 @@ class HandOverMember:
         self._pacer = SlicePacer(0)
         self._calm_until = Millis(0)
         self.wake_at = NEVER
-        """When the pause before the next piece of the archive ends."""
+        """When the pause before the next slice of the archive ends."""
 
     def step(self, out: StepOutput, hand_over: HandOver, *, repeat: bool) -> None:
         """`repeat`: report again, because a report may be lost, or the leader of group 0 may have changed."""
@@ -117,38 +117,38 @@ class HandOverMember:
             if state.flushed.index < self._flush_until:
                 is_urgent = self._rounds >= CALM_ROUNDS or now >= self._calm_until
                 self._flush_scheduler.flush_now(source, is_urgent=is_urgent)
-            elif state.dirty_rows > self._flush_scheduler.piece_rows:
+            elif state.dirty_rows > self._flush_scheduler.rows_per_step:
                 self._flush_until = None  # the next step begins another round
                 self._rounds += 1
             else:
-                return True  # the rest fits into one piece of a flush
+                return True  # the rest fits into one step of a flush
         return self._rounds >= ROUNDS_MAX
 
     def _archive(self, out: StepOutput, source: PartitionGroup, partition: PartitionId, upto: int) -> bool:
         """Continue the archive of the partition. Return whether it has the writes up to this position.
 
-        The log entries of clients wait for the disk behind each piece, so a pause follows it while there are any.
+        The log entries of clients wait for the disk behind each slice, so a pause follows it while there are any.
         """
         now = out.now.monotonic
         if source.archive.upto(partition) >= upto:
             return True
         if self._pacer.is_busy and not source.archive.is_stored(partition):
-            return False  # the first piece does not wait: it replaces a header that is damaged on disk
+            return False  # the first slice does not wait: it replaces a header that is damaged on disk
 
-        # The pause follows the piece of an earlier step, if there was one. Its length depends on the time since then.
+        # The pause follows the slice of an earlier step, if there was one. Its length depends on the time since then.
         self._pacer.end_slice(now)
         if now < self._pacer.pause_until and source.dirty_since is not None:
             self.wake_at = self._pacer.pause_until
             return False
 
         self._pacer.begin_slice(now)
-        return archive_next_piece(out.batch, source, partition, upto)
+        return archive_next_slice(out.batch, source, partition, upto)
 
     def _flushed_seal(self, out: StepOutput, hand_over: HandOver, source: PartitionGroup) -> Seal | None:
         seal = source.seals().get(hand_over.partition)
         if seal is None or seal.hand_over != hand_over.number or source.state is None:
             return None
-        is_archived = archive_next_piece(out.batch, source, hand_over.partition, seal.position)
+        is_archived = archive_next_slice(out.batch, source, hand_over.partition, seal.position)
         if source.flushed_seal(hand_over.partition) != seal:
             self._flush_scheduler.flush_now(source, is_urgent=True)
             return None

@@ -20,7 +20,7 @@ from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, KeyspaceId, PartitionId
-from kvstore.node.leader.group.archiving import next_piece
+from kvstore.node.leader.group.archiving import next_slice
 from kvstore.node.leader.group.log_usage import LOG_FACTOR_MAX, LogUsage
 from kvstore.node.replicas.log_compaction import LogCompaction, LogLimits
 from kvstore.node.step_output import StepOutput
@@ -185,7 +185,7 @@ class SharedLogCompaction(LogCompaction):
                 return None
             return index + row.offset
 
-        found, last = next_piece(self._group, after, upto, position_of)
+        found, last = next_slice(self._group, after, upto, position_of)
         for partition, writes in found.items():
             start = self._group.log_start_of(partition) + self._group.offset_of(partition)
             self._group.archive.add(batch, partition, start, writes[-1].position, writes)

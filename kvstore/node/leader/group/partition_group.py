@@ -101,8 +101,8 @@ class PartitionGroup(RaftGroup):
         self.proposals = Proposals(self, context.clock, context.liveness.clocks)
         self.one_phase_commits = OnePhaseCommitQueue()
         self.reads = ReadConfirmation(self, self.queues, lease_reads=context.lease_reads)
-        part_bytes = context.move_throttle.chunk_bytes(context.snapshots.chunk_bytes)
-        self.history = HistorySender(self, archive, part_bytes, self.history_spans, context.oldest_cursors)
+        chunk_bytes = context.move_throttle.chunk_bytes(context.snapshots.chunk_bytes)
+        self.history = HistorySender(self, archive, chunk_bytes, self.history_spans, context.oldest_cursors)
         self.rolling = RollingSender(self, context.snapshots, context.move_throttle, self.history, self.log_spans)
         self._state: GroupState | None = None
 
@@ -331,9 +331,9 @@ class PartitionGroup(RaftGroup):
         self.closed_timestamps.needs_entry = True
         self._set_alarm(out.now.monotonic)
 
-    def flush_piece(self, out: StepOutput, rows: DiskBatch, rows_max: int) -> int:
+    def flush_step(self, out: StepOutput, rows: DiskBatch, rows_max: int) -> int:
         try:
-            return super().flush_piece(out, rows, rows_max)
+            return super().flush_step(out, rows, rows_max)
         except Corruption as error:
             self.on_damage(out, error)
             return 1  # 0 would mean that the flush waits for the log

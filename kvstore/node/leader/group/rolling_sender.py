@@ -3,7 +3,7 @@
 The snapshots are *rolling*: writes continue during the copy, and rows that change after they were sent are *due* to be
 sent again. So the snapshot's last included entry advances, and the log may be cut meanwhile.
 
-The group calls `read` for each part that Raft requests; the *cursor* says where the previous part has ended. A
+The group calls `read` for each chunk that Raft requests; the *cursor* says where the previous chunk has ended. A
 *learner* is a new replica that does not vote yet. Its copy is throttled, and the group repeats the `delayed` requests.
 """
 
@@ -13,8 +13,8 @@ from typing import Final
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.node.leader.group.history_sender import HistorySender
 from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.snapshots.chunks import Chunk
 from kvstore.node.snapshots.history import LogSpan
-from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.rolling import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
@@ -51,7 +51,7 @@ class RollingSender:
         self._restarts: dict[NodeId, str] = {}
         """Why the snapshot for each learner last began again."""
         self._installed: dict[NodeId, Index] = {}
-        """The last included entry of each learner's snapshot if its last part was sent, otherwise 0."""
+        """The last included entry of each learner's snapshot if its last chunk was sent, otherwise 0."""
         self._change = 0
         self._copied_bytes = 0
         """What this replica has sent to the learners of that change."""
@@ -86,8 +86,8 @@ class RollingSender:
     def _is_learner(self, peer: NodeId) -> bool:
         return peer in self._raft.configuration.learners
 
-    def read(self, now: Millis, wanted: SnapshotChunkRequest) -> Part | None:
-        """Return the requested part; None if it has to wait. Raises Corruption."""
+    def read(self, now: Millis, wanted: SnapshotChunkRequest) -> Chunk | None:
+        """Return the requested chunk; None if it has to wait. Raises Corruption."""
         peer = wanted.peer
         is_learner = self._is_learner(peer)
         self.delayed.pop(peer, None)
@@ -96,11 +96,11 @@ class RollingSender:
             return None
 
         # The recent writes for watches follow the rows. If the request is not for those, it is for the next rows.
-        part = self._history.read(wanted)
+        chunk = self._history.read(wanted)
         free_bytes = 0
-        if part is None:
+        if chunk is None:
             rolling, cursor = self._snapshot_for(wanted)
-            if cursor and not rolling.is_next_part_loaded():
+            if cursor and not rolling.is_next_chunk_loaded():
                 self.delayed[peer] = wanted
                 return None
 
@@ -111,18 +111,18 @@ class RollingSender:
 
             # The copy would never end if the throttle were slower than the writes of clients.
             free_bytes = rolling.changed_bytes
-            part = self._history.follow(peer, found, rolling.copied_bytes if is_learner else None)
+            chunk = self._history.follow(peer, found, rolling.copied_bytes if is_learner else None)
 
         if not is_learner:
-            return part
-        self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
-        self._copied_bytes += len(part.data)
-        self._copied_upto[peer] = part.last_included.index
-        self._installed[peer] = part.last_included.index if part.done else Index(0)
-        return part
+            return chunk
+        self._next_chunk_at[peer] = self._throttle.charge(now, len(chunk.data), free_bytes)
+        self._copied_bytes += len(chunk.data)
+        self._copied_upto[peer] = chunk.last_included.index
+        self._installed[peer] = chunk.last_included.index if chunk.done else Index(0)
+        return chunk
 
     def _new_bytes_max(self, wanted: SnapshotChunkRequest) -> int:
-        """Return how many bytes of rows that were not sent before a part may have."""
+        """Return how many bytes of rows that were not sent before a chunk may have."""
         limit = self._store.chunk_bytes
         return self._throttle.chunk_bytes(limit, wanted.round_trip_ms) if self._is_learner(wanted.peer) else limit
 
@@ -148,7 +148,7 @@ class RollingSender:
         elif 0 < self._installed.get(peer, 0) < self._raft.log_start.index:
             self._restarts[peer] = "the log was cut before it had caught up: raise raft.log_bytes_max"
         elif peer in self._copied_upto and (rolling is None or rolling.copied_bytes):
-            self._restarts[peer] = "it did not answer for a minute, or has lost the earlier parts"
+            self._restarts[peer] = "it did not answer for a minute, or has lost the earlier chunks"
 
         self._store.close(group.id, peer)
         self._readers += 1
@@ -159,7 +159,7 @@ class RollingSender:
             group.replica_metadata.storage_id,
             prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),
             with_partitions=group.carries_partitions,
-            part_bytes=self._store.chunk_bytes,
+            chunk_bytes=self._store.chunk_bytes,
         )
         return rolling, b""
 

@@ -25,8 +25,8 @@ from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.replicas.log_compaction import LogLimits
+from kvstore.node.snapshots.chunks import Chunk
 from kvstore.node.snapshots.history import LogSpan
-from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import KeyspaceTable
@@ -260,7 +260,7 @@ class SharedGroup(PartitionGroup):
 
     # ── snapshots ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+    def _next_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Chunk | None:
         return self.rolling.read(out.now.monotonic, wanted)
 
     def make_room_for_snapshot(self, out: StepOutput, chunk: SnapshotChunk) -> bool:

@@ -23,8 +23,8 @@ from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.history import History
 from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.snapshots.chunks import Chunk
 from kvstore.node.snapshots.history import LogSpan
-from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.receiver import SnapshotReceiver
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.effects import SnapshotChunkRequest
@@ -114,8 +114,8 @@ class SinglePartitionGroup(PartitionGroup):
         if self.archive.upto(self._partition_id) < start:
             raise FeedCompacted(f"the log begins after entry {start}; the cursor is at {position}")
 
-    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+    def _next_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Chunk | None:
         """Voters get a snapshot of one instant, because their release may not know rolling snapshots."""
         if wanted.cursor.startswith(ROLLING_CURSOR) or wanted.peer in self.raft.configuration.learners:
             return self.rolling.read(out.now.monotonic, wanted)
-        return self.history.read(wanted) or super()._read_part(out, wanted)
+        return self.history.read(wanted) or super()._next_chunk(out, wanted)

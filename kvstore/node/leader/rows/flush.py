@@ -1,4 +1,4 @@
-"""Writes the frozen memory table of a partition to the engine, in *slices* that keep each commit short.
+"""Writes the frozen memory table of a partition to the engine, in slices that keep each commit short.
 
 `PartitionFlusher` asks for the slices. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its
 own. The disk has a *current* row for each key, and a *superseded* row for each older version that is kept. A *place* is

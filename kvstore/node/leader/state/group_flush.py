@@ -1,7 +1,7 @@
 """Writes the applied entries of all partitions of a group to disk.
 
-`SharedState` creates a `GroupFlush`, and asks it for one *slice* after the other: as many rows as keep a commit of the
-engine short. It flushes the changed partitions in turn, and finally writes the group's own meta row.
+`SharedState` creates a `GroupFlush`, and asks it for one slice after the other. It flushes the changed partitions in
+turn, and finally writes the group's own meta row.
 
 That row records that all partitions are on disk up to some index. The log may be cut there, and a restart applies the
 entries from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries

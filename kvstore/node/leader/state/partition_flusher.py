@@ -1,6 +1,6 @@
 """Writes the parts of a partition's state to disk, in an order that a crash may interrupt anywhere.
 
-The group's flush calls `begin`, which freezes what is in memory. It then takes *slices* of rows with `next_slice`, and
+The group's flush calls `begin`, which freezes what is in memory. It then takes slices of rows with `next_slice`, and
 reports with `end_slice` that they are on disk. Entries are applied meanwhile.
 
 The replies to edits and the answers to writes come first, because a restart needs them to repeat writes whose values

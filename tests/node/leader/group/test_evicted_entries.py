@@ -116,7 +116,7 @@ def test_a_follower_gets_a_snapshot_if_an_evicted_entry_is_damaged(trial):
 def test_the_snapshot_for_a_damaged_state_reaches_the_evicted_entries(trial, monkeypatch):
     follower = trial.group(trial.follower)
     trial.write(trial.quiet, 1)
-    monkeypatch.setattr(trial.group(trial.leader), "flush_piece", lambda out, rows, rows_max: 0)
+    monkeypatch.setattr(trial.group(trial.leader), "flush_step", lambda out, rows, rows_max: 0)
     trial.write(trial.quiet, 150)
     trial.damage(50, trial.follower)
     with monkeypatch.context() as patch:
@@ -141,7 +141,7 @@ def test_a_watch_misses_no_damaged_entry_silently(trial, reader):
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "cut", "damage"])
 def test_the_history_for_a_snapshot_has_no_gap(trial, monkeypatch, meanwhile):
-    monkeypatch.setattr(snapshot_history, "WORK_PER_PART", 1)
+    monkeypatch.setattr(snapshot_history, "WORK_PER_CHUNK", 1)
     group = trial.group(trial.leader)
     before = group.raft.last.index
     trial.write(trial.quiet, 100)
@@ -149,16 +149,16 @@ def test_the_history_for_a_snapshot_has_no_gap(trial, monkeypatch, meanwhile):
     reader = snapshot_history.HistoryReader(
         group.id, group.raft.log, upto, spans, group.archive, 1 << 20, state_bytes=1 << 30, cursors={}
     )
-    received, (part, is_last) = snapshot_history.ReceivedHistory(), reader.part(0)
-    received.add(part)
+    received, (chunk, is_last) = snapshot_history.ReceivedHistory(), reader.chunk(0)
+    received.add(chunk)
     if meanwhile == "cut":
         trial.cut_log()
     elif meanwhile == "damage":
         trial.damage(30)
     for number in range(1, 200):
         if not is_last:
-            part, is_last = reader.part(number)
-            received.add(part)
+            chunk, is_last = reader.chunk(number)
+            received.add(chunk)
     after, offset = received._after[trial.partition], spans[trial.partition].offset
     positions = [writes.position - offset for writes in received._newest_first[trial.partition]]
     assert (after - offset == 30) if meanwhile == "damage" else (after - offset < before)

@@ -273,7 +273,7 @@ def test_a_busy_keyspace_does_not_end_the_watches_of_a_quiet_one():
     assert isinstance(gone, Failure) and gone.code == "FeedCompacted", "it has the limits of a log of its own"
 
 
-def test_a_log_that_is_cut_in_pieces_loses_no_write_of_a_quiet_keyspace(monkeypatch):
+def test_a_log_that_is_cut_in_slices_loses_no_write_of_a_quiet_keyspace(monkeypatch):
     monkeypatch.setattr(archiving, "ENTRIES_AT_ONCE", 2)
     cluster = SteppedCluster(1, raft=RaftConfig(log_entries_max=64), storage=StorageConfig(flush_interval_ms=200))
     cluster.run(3_000)
@@ -324,7 +324,7 @@ def test_prepared_replicas_keep_flushing_while_they_wait_for_a_slow_one():
     assert metadata(cluster).hand_over.stage == Stage.PREPARING
     for node in fast:
         state = node.replicas.raft_group(cluster.partition_id_of(KEY)).state
-        assert state.dirty_rows <= node.flush_scheduler.piece_rows and not state.is_flushing
+        assert state.dirty_rows <= node.flush_scheduler.rows_per_step and not state.is_flushing
     del slow._hand_over_member.step
     cluster.run(2_000)
     assert metadata(cluster).hand_over is None and raft_groups(cluster) != before
@@ -340,7 +340,7 @@ def test_the_archive_pauses_for_writers_for_some_time(monkeypatch, has_writers, 
     for number in range(20):
         write(cluster, cluster.put(KEY, b"%d" % number))
     cluster.run(0 if has_writers else 2_000)
-    leader, archive, times = cluster.nodes[cluster.leader_of(KEY)], archiving.archive_next_piece, []
+    leader, archive, times = cluster.nodes[cluster.leader_of(KEY)], archiving.archive_next_slice, []
 
     def timed(batch, group, partition, upto):
         if group.raft.me == leader.me and not group.seals():
@@ -348,11 +348,11 @@ def test_the_archive_pauses_for_writers_for_some_time(monkeypatch, has_writers, 
         return archive(batch, group, partition, upto)
 
     monkeypatch.setattr(archiving, "ENTRIES_AT_ONCE", 1)
-    monkeypatch.setattr("kvstore.node.leader.group.hand_over.archive_next_piece", timed)
+    monkeypatch.setattr("kvstore.node.leader.group.hand_over.archive_next_slice", timed)
     before = raft_groups(cluster)
     begin(cluster)
     for _ in steps(cluster):
-        cluster.now += 1  # so a piece takes a few milliseconds
+        cluster.now += 1  # so a slice takes a few milliseconds
         if raft_groups(cluster).isdisjoint(before):
             break
     gaps = sorted(later - earlier for earlier, later in pairwise(times))
@@ -376,7 +376,7 @@ def test_the_archive_skips_the_entries_after_the_last_write_of_its_partition(mon
     assert len(read) < 30 and changes(cluster, position)[0] == [b"mine"]
 
 
-def test_the_archive_has_one_piece_at_a_time_on_its_way_to_the_disk(monkeypatch):
+def test_the_archive_has_one_slice_at_a_time_on_its_way_to_the_disk(monkeypatch):
     """A leader proposes the writes of clients only while its disk is idle."""
     cluster = SteppedCluster()
     cluster.run(3_000)

@@ -222,7 +222,7 @@ def test_a_cursor_continues_on_new_replicas(single_groups):
 @pytest.mark.detects("moved-history-has-no-gap")
 def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
     monkeypatch.setattr(snapshot_history, "GROUP_BYTES_MAX", 3_500)
-    monkeypatch.setattr(snapshot_history, "WORK_PER_PART", 2)
+    monkeypatch.setattr(snapshot_history, "WORK_PER_CHUNK", 2)
     cluster = founded(6)
     cursors = []
     for number in range(5):

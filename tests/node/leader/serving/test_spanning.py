@@ -133,14 +133,14 @@ def test_a_watch_gets_the_writes_of_its_partition(cluster, entries_after):
 
 def test_one_step_archives_a_limited_number_of_runs(cluster, monkeypatch):
     monkeypatch.setattr(archiving, "SUBENTRIES_AT_ONCE", 30)
-    partition_id, next_piece, pieces = cluster.partition_id_of(cluster.other_key), log_retention.next_piece, []
+    partition_id, next_slice, slices = cluster.partition_id_of(cluster.other_key), log_retention.next_slice, []
 
     def counted(*arguments):
-        found, last = next_piece(*arguments)
-        pieces.append(sum(len(each.subentries) for writes in found.values() for each in writes))
+        found, last = next_slice(*arguments)
+        slices.append(sum(len(each.subentries) for writes in found.values() for each in writes))
         return found, last
 
-    monkeypatch.setattr(log_retention, "next_piece", counted)
+    monkeypatch.setattr(log_retention, "next_slice", counted)
     position = cluster.answer(cluster.leader, FeedRequest(partition_id)).position
     for _ in range(3):
         cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v")))
@@ -150,7 +150,7 @@ def test_one_step_archives_a_limited_number_of_runs(cluster, monkeypatch):
         batch = encode(batch_of(77, 0, puts(cluster, b"x", [b"k"])))
         cluster.answer(cluster.leader, WriteRequest(cluster.partition_id_of(b"k", "busy"), batch))
     cluster.run(2_000)
-    assert 30 <= max(pieces) < 30 + len(KEYS)
+    assert 30 <= max(slices) < 30 + len(KEYS)
     found = cluster.answer(cluster.leader, FeedRequest(partition_id, position))
     keys = [change.key for _, changes in decode_changes(found.feed) for change in changes]
     assert keys == 3 * [key for key in KEYS if cluster.partition_id_of(key) == partition_id]

@@ -43,7 +43,7 @@ from kvstore.node.leader.rows.reclaimer import COLLECTED_ROWS_MIN
 from kvstore.node.leader.state import group_reclaimer, put_buffer
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.storage.client_table import WINDOW_STAMPS
-from kvstore.node.storage.flush_scheduler import PIECE_ROWS_MAX
+from kvstore.node.storage.flush_scheduler import ROWS_PER_STEP_MAX
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, STATE_TABLES, table_range
 from kvstore.storage.replica_metadata import load_partitions
@@ -293,7 +293,7 @@ def test_the_rows_stop_growing_under_a_steady_load_on_the_same_keys(clients: int
         entry = GroupEntry(stamp, stamp + clients * puts, 0, [Subentry(1, stamp, batches)])
         replica.apply(Entry(Term(1), Index(minute + 1), encode_entry(entry)))
         while replica.state.needs_flush or replica.state.is_flushing:
-            replica.continue_flush(PIECE_ROWS_MAX)
+            replica.continue_flush(ROWS_PER_STEP_MAX)
         sizes.append(replica.engine.size_bytes())
     assert max(sizes[45:]) <= 1.05 * max(sizes[:45]) and max(sizes) <= 2 * sizes[15]
 

@@ -151,10 +151,10 @@ class PartitionMachine(RuleBasedStateMachine):
 
     # ── disks ──
 
-    @rule(which=st.integers(0, 1), steps=st.integers(1, 12), rows_max=st.integers(1, 4), pieces=st.integers(1, 4))
-    def continue_flush(self, which: int, steps: int, rows_max: int, pieces: int) -> None:
+    @rule(which=st.integers(0, 1), steps=st.integers(1, 12), rows_max=st.integers(1, 4), slice_steps=st.integers(1, 4))
+    def continue_flush(self, which: int, steps: int, rows_max: int, slice_steps: int) -> None:
         for _ in range(steps):
-            self.replicas[which].continue_flush(rows_max, pieces)
+            self.replicas[which].continue_flush(rows_max, slice_steps)
 
     @rule(which=st.integers(0, 1), everything=st.sampled_from([False] * 9 + [True]))
     def collect(self, which: int, everything: bool) -> None:
@@ -167,11 +167,11 @@ class PartitionMachine(RuleBasedStateMachine):
             replica.engine.commit(batch)
             self.purged = self.purged or everything
 
-    @rule(which=st.integers(0, 1), steps=st.integers(0, 20), rows_max=st.integers(1, 3), pieces=st.integers(1, 3),
+    @rule(which=st.integers(0, 1), steps=st.integers(0, 20), rows_max=st.integers(1, 3), slice_steps=st.integers(1, 3),
           survives=st.booleans())  # fmt: skip
-    def crash(self, which: int, steps: int, rows_max: int, pieces: int, survives: bool) -> None:
+    def crash(self, which: int, steps: int, rows_max: int, slice_steps: int, survives: bool) -> None:
         """Anywhere in a flush; what was handed to the disk last may be lost."""
-        self.continue_flush(which, steps, rows_max, pieces)
+        self.continue_flush(which, steps, rows_max, slice_steps)
         self.replicas[which].crash(survives=survives)
         self._catch_up(self.replicas[which])
 

@@ -1,13 +1,13 @@
-"""The format of the parts in which a leader sends a snapshot of its state to a follower.
+"""The format of the chunks in which a leader sends a snapshot of its state to a follower.
 
 The *name* of a row is its key without the storage id, which differs between nodes. A fixed snapshot, which is read at
 one point in time, has plain rows:
 
-    part := msgpack [[name, value] ...]
+    chunk := msgpack [[name, value] ...]
 
-A rolling snapshot follows a state that changes. So its parts are instructions, which may be executed twice:
+A rolling snapshot follows a state that changes. So its chunks are instructions, which may be executed twice:
 
-    part := 0xC1 msgpack [[action, partition, [[bytes, bytes] ...]] ...]
+    chunk := 0xC1 msgpack [[action, partition, [[bytes, bytes] ...]] ...]
 """
 
 from enum import IntEnum
@@ -27,7 +27,7 @@ OWN_ROWS: Final = PartitionId(0)
 """In place of a partition: the rows of the group itself."""
 
 
-class Part(NamedTuple):
+class Chunk(NamedTuple):
     """The `data` from one cursor to the next. `last_included` is the last log entry that the snapshot includes."""
 
     last_included: LogPosition
@@ -66,20 +66,20 @@ def encode_items(items: list[Item]) -> bytes:
     return ITEMS_TAG + msgspec.msgpack.encode(sections)
 
 
-def decode_sections(part: bytes) -> list[Section]:
+def decode_sections(chunk: bytes) -> list[Section]:
     """Raises MalformedFrame."""
     try:
-        return _SECTIONS.decode(part[len(ITEMS_TAG) :])
+        return _SECTIONS.decode(chunk[len(ITEMS_TAG) :])
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise MalformedFrame(f"not a part of a snapshot: {error}") from error
+        raise MalformedFrame(f"not a chunk of a snapshot: {error}") from error
 
 
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
 
 
-def decode_part(part: bytes) -> list[tuple[bytes, bytes]]:
-    """Return the rows in a part of a fixed snapshot. Raises MalformedFrame."""
+def decode_chunk(chunk: bytes) -> list[tuple[bytes, bytes]]:
+    """Return the rows in a chunk of a fixed snapshot. Raises MalformedFrame."""
     try:
-        return _ROWS.decode(part)
+        return _ROWS.decode(chunk)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise MalformedFrame(f"not a part of a snapshot: {error}") from error
+        raise MalformedFrame(f"not a chunk of a snapshot: {error}") from error
