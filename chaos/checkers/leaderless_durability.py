@@ -2,7 +2,7 @@
 
 When all faults are healed and every replica has every write, a key holds exactly the writes that no other write has
 replaced. Each acknowledged write is among them, or a write whose client had read it, directly or through other writes.
-If the last writer wins, a write with a larger stamp is enough. A write of unknown outcome may be there or not.
+If the last writer wins, a write with a larger timestamp is enough. A write of unknown outcome may be there or not.
 """
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping
@@ -26,7 +26,7 @@ def check(
     for history in histories:
         judged_keys.add(history.key)
         versions = final.get(history.key, ())
-        history.learn_stamps(versions)
+        history.learn_timestamps(versions)
         findings += (f"{finding}, in the final state" for finding in sibling_errors(history, versions, None, lww))
         findings += _returned_versions(history, versions, lww)
 

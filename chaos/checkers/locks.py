@@ -11,7 +11,7 @@ from itertools import pairwise
 
 from chaos.checkers.verdict import Checked, verdict_of
 from chaos.recording import CheckResult
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis
 
 FENCES = "fences grow"
@@ -81,8 +81,8 @@ class LockChecker:
         """Check that the grant does not overlap with the ones before and after it."""
         place = self._grants.index(grant)
         for one, other in pairwise(self._grants[max(place - 1, 0) : place + 2]):
-            if not one.release_requested and wall_of(Stamp(other.fence)) < one.expires_at:
-                early_ms = one.expires_at - wall_of(Stamp(other.fence))
+            if not one.release_requested and wall_of(Timestamp(other.fence)) < one.expires_at:
+                early_ms = one.expires_at - wall_of(Timestamp(other.fence))
                 text = f"{other.holder} gets the lock {early_ms} ms before {one.holder} loses it"
                 self.findings[ONE_HOLDER].append(text)
 

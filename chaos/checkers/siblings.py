@@ -38,7 +38,7 @@ def sibling_errors(history: KeyHistory, versions: tuple[Version, ...], at: Insta
     if lww and len(versions) > 1:
         yield f"{where} {len(versions)} siblings although the last writer wins"
 
-    for name, _, is_tombstone in versions:  # a retry has its own stamp
+    for name, _, is_tombstone in versions:  # a retry has its own timestamp
         number = history.indexes.get(name)
         if number is None:
             yield f"{where} {name!r} was never written"

@@ -208,8 +208,8 @@ class Timeline:
         """Return invocations and returns (True) in order of time. Intervals are closed: at one instant invocations come
         first.
 
-        Two calls that touch in one instant may therefore happen in either order. A recorder that stamps both with one
-        tick has not observed an order, and an uncertain order must not make a history invalid.
+        Two calls that touch in one instant may therefore happen in either order. A recorder that timestamps both with
+        one tick has not observed an order, and an uncertain order must not make a history invalid.
         """
         events: list[tuple[Instant, bool, int]] = []
         for index, call in enumerate(self.calls):

@@ -3,12 +3,12 @@
 Operations as recorded (every write has a unique name; `versions` are those that a reader gets, including tombstones):
 
     write, delete, sweep
-                    input (name, read, after, quorum, sloppy, ttl in milliseconds or 0), output (its stamp or 0, whether
-                    it was tried again)
-                    `read`: the names of the versions whose context it carries; `after`: the write whose returned
-                    context it carries, "" if none; neither: a blind write. A sweep is a delete without a context: it
-                    replaces everything that its coordinator has, so a history does not show what it replaced
-    read, scan      input quorum, output ((name, stamp, is_tombstone) ...); a scan is the part of a range read that
+                    input (name, read, after, quorum, sloppy, ttl in milliseconds or 0), output (its timestamp or 0,
+                    whether it was tried again) `read`: the names of the versions whose context it carries; `after`: the
+                    write whose returned context it carries, "" if none; neither: a blind write. A sweep is a delete
+                    without a context: it replaces everything that its coordinator has, so a history does not show what
+                    it replaced
+    read, scan      input quorum, output ((name, timestamp, is_tombstone) ...); a scan is the part of a range read that
                     concerns this key. It finds what a read finds, but does no read repair, so later reads may miss it
 
 A write replaces exactly what its client had seen: the versions that it read, and everything that these replaced. The
@@ -35,11 +35,11 @@ from typing import NamedTuple
 
 from chaos.checkers.excuses import Excused, Reason, returned_write
 from chaos.history import Instant, Operation, Outcome
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 
 Version = tuple[str, int, bool]
-"""(name of its write, stamp, whether it is a tombstone)."""
-ANY_STAMP = 1 << 64
+"""(name of its write, timestamp, whether it is a tombstone)."""
+ANY_TIMESTAMP = 1 << 64
 LATE_TRY_S = 5.0
 """How long after the answer to a retry a replica with a stalled disk may still execute the first try."""
 
@@ -47,7 +47,7 @@ LATE_TRY_S = 5.0
 class Execution(NamedTuple):
     """One copy of a write in the logs of the replicas."""
 
-    stamp: int
+    timestamp: int
     logged_at: Instant
 
 
@@ -67,7 +67,7 @@ class RecordedWrite:
     is_delete: bool
     ttl_ms: int
     """Time to live; 0: the value does not expire."""
-    stamp: int
+    timestamp: int
     """0 if unknown."""
     was_repeated: bool
     """Whether it was, or may have been, tried twice."""
@@ -187,11 +187,11 @@ class KeyHistory:
         This includes what those writes had replaced, for example the sweep's first tombstone, replaced by a write that
         its second try found.
         """
-        self.stamps = [write.stamp for write in self.writes]
+        self.timestamps = [write.timestamp for write in self.writes]
         self._forgotten = SupersededWrites(() if forgets_after is None else self._forgettable(forgets_after), self.may)
         self._expired: SupersededWrites | None = None
         for read in self.reads:
-            self.learn_stamps(read.versions)
+            self.learn_timestamps(read.versions)
 
     def _place(self, index: int, write: RecordedWrite) -> None:
         """Compute what a write replaces. Versions from the future are ignored: the checkers report such reads."""
@@ -230,17 +230,17 @@ class KeyHistory:
             return operation.returned_at and operation.returned_at + LATE_TRY_S
         return max((each.logged_at for each in self._executions.get(write.name, ())), default=operation.invoked_at)
 
-    def _possible_stamps(self, write: RecordedWrite) -> list[int]:
-        """Return the stamps of all tries of a write. Without its executions, one of them may be of any size."""
+    def _possible_timestamps(self, write: RecordedWrite) -> list[int]:
+        """Return the timestamps of all tries of a write. Without its executions, one of them may be of any size."""
         if self._executions is None:
-            return [write.stamp or ANY_STAMP, ANY_STAMP]
-        stamps = [each.stamp for each in self._executions.get(write.name, ())]
-        return stamps if write.stamp in (0, *stamps) else [write.stamp, *stamps]
+            return [write.timestamp or ANY_TIMESTAMP, ANY_TIMESTAMP]
+        timestamps = [each.timestamp for each in self._executions.get(write.name, ())]
+        return timestamps if write.timestamp in (0, *timestamps) else [write.timestamp, *timestamps]
 
     def _excuse_return(self, index: int, by: int) -> bool:
         """Excuse that a write is present although the write `by` has replaced it. Return whether there is a reason."""
         write = self.writes[index]
-        if write.was_repeated and len(self._possible_stamps(write)) > 1:
+        if write.was_repeated and len(self._possible_timestamps(write)) > 1:
             self.excused.add(returned_write(write.operation))
         elif not self.must[by] >> index & 1 and not self._must_meet(write, self.writes[by]):
             self.excused.add(Excused(Reason.UNREACHED_VERSION, str(write.operation)))
@@ -253,12 +253,12 @@ class KeyHistory:
         has_quorums = first.is_strict and second.is_strict and not second.was_repeated
         return not self._replicas or (has_quorums and first.quorum + second.quorum > self._replicas)
 
-    def learn_stamps(self, versions: Collection[Version]) -> None:
-        """Learn the stamps of unacknowledged writes from reads. Of two tries, the smaller stamp counts."""
-        for name, stamp, _ in versions:
+    def learn_timestamps(self, versions: Collection[Version]) -> None:
+        """Learn the timestamps of unacknowledged writes from reads. Of two tries, the smaller timestamp counts."""
+        for name, timestamp, _ in versions:
             index = self.indexes.get(name)
-            if index is not None and (not self.stamps[index] or stamp < self.stamps[index]):
-                self.stamps[index] = stamp
+            if index is not None and (not self.timestamps[index] or timestamp < self.timestamps[index]):
+                self.timestamps[index] = timestamp
                 self._expired = None
 
     # --- sets of writes -----------------------------------------------------------------------------------------------
@@ -298,7 +298,7 @@ class KeyHistory:
         there |= forgotten
         missing &= ~covered
         if missing:
-            missing &= ~self._expired_by(max((stamp for _, stamp, _ in versions), default=0))
+            missing &= ~self._expired_by(max((timestamp for _, timestamp, _ in versions), default=0))
 
         if missing and missed:
             for index in members(there):
@@ -308,20 +308,20 @@ class KeyHistory:
 
         excusable = self.swept
         if lww and missing:
-            tries = [self._possible_stamps(self.writes[index]) for index in members(forgotten & self.repeated)]
-            winners = [stamp for _, stamp, _ in versions]
-            winners += [self.stamps[index] for index in members(forgotten)]
-            winners += [min(stamps, default=0) for stamps in tries]
+            tries = [self._possible_timestamps(self.writes[index]) for index in members(forgotten & self.repeated)]
+            winners = [timestamp for _, timestamp, _ in versions]
+            winners += [self.timestamps[index] for index in members(forgotten)]
+            winners += [min(timestamps, default=0) for timestamps in tries]
             missing &= ~self._not_newer(missing, winners)
-            excusable |= self._not_newer(missing, [stamp for stamps in tries for stamp in stamps])
+            excusable |= self._not_newer(missing, [timestamp for timestamps in tries for timestamp in timestamps])
 
         self.excused.update(Excused(Reason.RETRIED_DELETE, self.describe(1 << n)) for n in members(missing & excusable))
         return missing & ~excusable
 
-    def _not_newer(self, writes: int, stamps: Iterable[int]) -> int:
-        """Return those of the writes that lose to one of these stamps."""
-        newest = max(stamps, default=-1)
-        return sum(1 << index for index in members(writes) if self.stamps[index] <= newest)
+    def _not_newer(self, writes: int, timestamps: Iterable[int]) -> int:
+        """Return those of the writes that lose to one of these timestamps."""
+        newest = max(timestamps, default=-1)
+        return sum(1 << index for index in members(writes) if self.timestamps[index] <= newest)
 
     def find_returned(self, versions: Collection[Version], by: int, lww: bool) -> dict[int, int]:
         """Return the versions that writes in `by` had replaced, by replacing write; with `lww`, only older
@@ -329,28 +329,31 @@ class KeyHistory:
         found: dict[int, int] = {}
         for number in members(self.set_of(versions)):
             for index in members(by & self._replacers[number]):
-                is_older = not lww or self.stamps[number] < self.stamps[index]
+                is_older = not lww or self.timestamps[number] < self.timestamps[index]
                 if is_older and not self._excuse_return(number, index):
                     found[index] = found.get(index, 0) | 1 << number
         return found
 
-    def _expired_by(self, stamp: int) -> int:
-        """Return the writes that have expired for a write with this stamp, which replaces them, and all that they may
-        have replaced.
+    def _expired_by(self, timestamp: int) -> int:
+        """Return the writes that have expired for a write with this timestamp, which replaces them, and all that they
+        may have replaced.
 
         Values that the client has not seen may be among them. Writes that were tried twice always are: each try has a
-        stamp, and an expiry time, of its own.
+        timestamp, and an expiry time, of its own.
         """
         if self._expired is None:
             self._expired = SupersededWrites(
                 (
-                    (0 if self.repeated >> index & 1 else wall_of(Stamp(self.stamps[index])) + write.ttl_ms, index)
+                    (
+                        0 if self.repeated >> index & 1 else wall_of(Timestamp(self.timestamps[index])) + write.ttl_ms,
+                        index,
+                    )
                     for index, write in enumerate(self.writes)
                     if write.ttl_ms
                 ),
                 self.may,
             )
-        return self._expired.over_at(wall_of(Stamp(stamp)))[1]
+        return self._expired.over_at(wall_of(Timestamp(timestamp)))[1]
 
     def describe(self, writes: int) -> str:
         """Describe the writes of a set; more than three are only counted.
@@ -395,8 +398,8 @@ def key_histories(
 def as_repeated(operation: Operation, names: Container[object]) -> Operation:
     """Return the operation, marked as tried twice if it is an acknowledged write with one of these names."""
     match operation.input, operation.output:
-        case (str(name), *_), (int(stamp), False) if name in names:
-            return replace(operation, output=(stamp, True))
+        case (str(name), *_), (int(timestamp), False) if name in names:
+            return replace(operation, output=(timestamp, True))
     return operation
 
 
@@ -410,9 +413,9 @@ def _write(operation: Operation) -> RecordedWrite:
             bool(sloppy),
             int(ttl_ms),
         ), output:
-            stamp, was_repeated = output if isinstance(output, tuple) else (0, True)
+            timestamp, was_repeated = output if isinstance(output, tuple) else (0, True)
             return RecordedWrite(
-                name, read, after, quorum, not sloppy, kind != "write", ttl_ms, stamp, was_repeated, operation
+                name, read, after, quorum, not sloppy, kind != "write", ttl_ms, timestamp, was_repeated, operation
             )
     raise ValueError(f"not a write of a causal register: {operation}")
 

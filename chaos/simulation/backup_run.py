@@ -32,7 +32,7 @@ from kvstore.client.options import ReplicationMode
 from kvstore.core.causality import decode
 from kvstore.core.crdt import state as crdt
 from kvstore.core.errors import KvError, Unavailable
-from kvstore.core.hybrid_clock import last_stamp_at
+from kvstore.core.hybrid_clock import last_timestamp_at
 from kvstore.core.ids import Millis, NodeId
 from kvstore.faults import ClockJump
 from kvstore.node.leader.group.closed_timestamps import AHEAD_MS
@@ -311,7 +311,7 @@ def _state_in_files(catalog: Catalog, name: str, instant_ms: int) -> State:
         found = state[keyspace.name] = {}
         for number in range(len(keyspace.partitions)):
             layers = catalog.layers(manifest, keyspace.id, number)
-            for rows, _ in rows_at(catalog.target, keyspace, layers, last_stamp_at(Millis(instant_ms))):
+            for rows, _ in rows_at(catalog.target, keyspace, layers, last_timestamp_at(Millis(instant_ms))):
                 found |= {
                     row[0]: values for row in rows if (values := decode(row[1]).values if len(row) == 2 else [row[2]])
                 }

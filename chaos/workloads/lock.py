@@ -21,7 +21,7 @@ from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.core.errors import LockLost
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis
 
 LOCK: Final = "lock"
@@ -94,4 +94,4 @@ def _end_of(lock: AsyncLock, ttl_ms: int) -> Millis:
     """Return when the lock expires by the time of the log: that of its latest version."""
     version = lock._latest.version
     assert version is not None, "the lock was just acquired or renewed"
-    return Millis(wall_of(Stamp(version.stamp)) + ttl_ms)
+    return Millis(wall_of(Timestamp(version.stamp)) + ttl_ms)

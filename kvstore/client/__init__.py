@@ -47,7 +47,7 @@ These contain the state that a replica must have reached, and reject responses w
 minute. Meanwhile it counts neither as a sign of a silent node nor towards the in-flight limit. Consumer groups
 (`aio/group_watch.py`) share the partitions by leases.
 
-*Snapshot reads* (`as_of`) are another read mode: all batches of a request contain the same stamp, so that all
+*Snapshot reads* (`as_of`) are another read mode: all batches of a request contain the same timestamp, so that all
 partitions return the same snapshot. The history of a key is read in pages, like a scan.
 
 *Transactions* (`transactions/`) keep their writes in the client until the commit. *Locks* (`aio/lock.py`) are keys that

@@ -46,10 +46,10 @@ def stored_key(prefix: bytes, key: Key) -> bytes:
 
 
 class WriteCondition(NamedTuple):
-    """Fields of a write command besides key and value: condition with its stamp, context, and time to live."""
+    """Fields of a write command besides key and value: condition with its timestamp, context, and time to live."""
 
     condition: int = 0
-    stamp: int = 0
+    timestamp: int = 0
     context: bytes = b""
     ttl_ms: int = 0
 
@@ -96,7 +96,7 @@ def _condition_of(route: Route, key: bytes, if_absent: bool, if_version: Token |
         raise InvalidRequest(f"{version} is a version of a keyspace without a leader, {route.info.name!r} has one")
     version.check(route.timeline)
     version.check_group(route.partition_id_of(key), key)
-    return Condition.STAMP, version.stamp
+    return Condition.TIMESTAMP, version.stamp
 
 
 def context_of(route: Route, key: bytes, token: Token) -> bytes:

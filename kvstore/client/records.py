@@ -43,7 +43,7 @@ class Receipt:
     """Writes: number of these replicas that have it on disk."""
     index: int
     stamp: int
-    """Hybrid clock stamp of the response."""
+    """Hybrid clock timestamp of the response."""
     staleness_ms: int
     """Follower reads: upper bound of the staleness in milliseconds; 0 for other reads."""
     by_lease: bool

@@ -15,7 +15,7 @@ from kvstore.client.deadlines import DefaultTimeout
 from kvstore.client.records import KeyspaceInfo, Sibling
 from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import CodecError
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import OperationId
 from kvstore.core.versions import Version
 from kvstore.placement.guarantees import Guarantee, guarantees_of
@@ -182,9 +182,9 @@ def settings_of(info: KeyspaceInfo) -> Settings:
 V = TypeVar("V")
 
 
-def time_of_stamp(stamp: int) -> datetime:
-    """Return the time of a hybrid clock stamp, in UTC."""
-    return datetime.fromtimestamp(wall_of(Stamp(stamp)) / 1000, UTC)
+def time_of_timestamp(timestamp: int) -> datetime:
+    """Return the time of a hybrid clock timestamp, in UTC."""
+    return datetime.fromtimestamp(wall_of(Timestamp(timestamp)) / 1000, UTC)
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from kvstore.core.causality import (
     fully_expired_at,
     newest_only,
 )
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.versions import CausalVersion
 from kvstore.placement.hashing import key_hash
 
@@ -44,7 +44,7 @@ def found(known: Versions, way: Way) -> list[Sibling]:
     If a delete is concurrent with a put, the put's value remains, except with last writer wins.
     """
     left = visible(known, way)
-    return sorted((one for one in left.writes if one.value is not None), key=lambda one: (one.stamp, one.dot))
+    return sorted((one for one in left.writes if one.value is not None), key=lambda one: (one.timestamp, one.dot))
 
 
 def record_of(
@@ -55,20 +55,24 @@ def record_of(
     """
     names = route.actor_names.among(known.context) if len(known.siblings) > 1 else route.actor_names
 
-    def version(context: Context, stamp: int, value_count: int = 1) -> CausalVersion:
+    def version(context: Context, timestamp: int, value_count: int = 1) -> CausalVersion:
         seen = encode_context(context)
         partition_id = route.partition_id_of(stored)
-        return CausalVersion(route.timeline, partition_id, Stamp(stamp), key_hash(stored), seen, names, value_count)
+        return CausalVersion(
+            route.timeline, partition_id, Timestamp(timestamp), key_hash(stored), seen, names, value_count
+        )
 
     siblings = tuple(
         records.Sibling(
-            decode(one.value), version(context_for_writer(known, one.dot), one.stamp), records.expiry_time(one.expires)
+            decode(one.value),
+            version(context_for_writer(known, one.dot), one.timestamp),
+            records.expiry_time(one.expires),
         )
         for one in found(known, None)
         if one.value is not None
     )
 
-    newest = max((one.stamp for one in known.siblings), default=0)
+    newest = max((one.timestamp for one in known.siblings), default=0)
     content = siblings[-1].value if siblings else None
     expires = records.expiry_time(fully_expired_at(known) or 0)
     whole = version(known.context, newest, len(siblings))
@@ -76,10 +80,10 @@ def record_of(
     return Record(key, bool(siblings), content, whole, receipt, siblings, expires, agree)
 
 
-def written_version(route: Route, key: bytes, stamp: int, context: bytes) -> CausalVersion:
+def written_version(route: Route, key: bytes, timestamp: int, context: bytes) -> CausalVersion:
     """Return the version of a write to a stored key."""
     return CausalVersion(
-        route.timeline, route.partition_id_of(key), Stamp(stamp), key_hash(key), context, route.actor_names
+        route.timeline, route.partition_id_of(key), Timestamp(timestamp), key_hash(key), context, route.actor_names
     )
 
 

@@ -5,7 +5,7 @@ errors.py                 all errors, and whether the write may have happened
 request_failures.py       confines an unexpected exception to its request
 limits.py                 limits that nodes and clients share
 mode_names.py             other names of the replication modes
-hybrid_clock.py           stamps: timestamps of the hybrid logical clock
+hybrid_clock.py           timestamps of the hybrid logical clock
 causality.py              dots, contexts and siblings of a key
 renewals.py               changes of the expiry of siblings
 vector_clocks.py          contexts as people read them, with the names of nodes

@@ -1,7 +1,7 @@
 """The data that nodes send to a backup. A backup stores these bytes as they arrive.
 
               rows of a page                      items of a log                      position (a context)
-leader        [key, stamp, value, expires?]       `LoggedWrite`                       {LOG: index of an entry}
+leader        [key, timestamp, value, expires?]   `LoggedWrite`                       {LOG: index of an entry}
 multileader   [key, versions]                     an encoded commit                   the vector of a leader
 leaderless    [key, versions]                     [key, versions]                     an index in one replica's log
 
@@ -24,9 +24,9 @@ class LoggedWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key: bytes
     index: int
     """The position of its log entry."""
-    stamp: int
+    timestamp: int
     committed: int
-    """When it took effect: its own stamp, or that of its transaction or atomic batch."""
+    """When it took effect: its own timestamp, or that of its transaction or atomic batch."""
     kind: int
     """A `core.commands.Kind`."""
     value: bytes

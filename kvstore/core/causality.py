@@ -56,11 +56,11 @@ class Dot(NamedTuple):
 
 
 class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One value of a key, or None for a tombstone, with its dot, its hybrid stamp and its operation id."""
+    """One value of a key, or None for a tombstone, with its dot, its hybrid timestamp and its operation id."""
 
     actor: int
     counter: int
-    stamp: int
+    timestamp: int
     value: bytes | None
     client: int = 0
     sequence: int = 0
@@ -70,7 +70,7 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     fingerprint: int = 0
     """See `commands.Fingerprint`."""
     renewed: int = 0
-    """The stamp of the last change of `expires`; 0: it is that of the write."""
+    """The timestamp of the last change of `expires`; 0: it is that of the write."""
 
     @property
     def dot(self) -> Dot:
@@ -207,15 +207,15 @@ def lacks_named_write(known: Versions, context: Context) -> bool:
     return any(actor < 0 and known.context.get(-actor, 0) < counter for actor, counter in context.items())
 
 
-def context_before(versions: Versions, stamp: int) -> Context:
-    """Return the context of a key without its siblings from this stamp on.
+def context_before(versions: Versions, timestamp: int) -> Context:
+    """Return the context of a key without its siblings from this timestamp on.
 
     >>> context_before(Versions({1: 7, 2: 4}, (Sibling(1, 7, 10, b"old"), Sibling(2, 4, 30, b"new"))), 20)
     {1: 7, 2: 3}
     """
     seen = dict(versions.context)
     for each in versions.siblings:
-        if each.stamp >= stamp:
+        if each.timestamp >= timestamp:
             seen[each.actor] = min(seen[each.actor], each.counter - 1)
     return {actor: counter for actor, counter in seen.items() if counter > 0}
 
@@ -318,15 +318,15 @@ def _sorted_by_dot(siblings: list[Sibling]) -> tuple[Sibling, ...]:
 
 def write_order(sibling: Sibling) -> tuple[int, int, int]:
     """Sort key of last-writer-wins: the largest is the newest."""
-    return (sibling.stamp, sibling.actor, sibling.counter)
+    return (sibling.timestamp, sibling.actor, sibling.counter)
 
 
 def newest_only(versions: Versions) -> Versions:
-    """Apply last-writer-wins: keep the sibling with the largest stamp (then dot). The others count as replaced.
+    """Apply last-writer-wins: keep the sibling with the largest timestamp (then dot). The others count as replaced.
 
     If this is done after every merge, nothing else may replace values: writes must be added without the context of
-    their client. Otherwise a write could replace, by its context, a sibling with a larger stamp than its own, and then
-    lose to a third value that had lost to that sibling. Merging such a circle leaves no value.
+    their client. Otherwise a write could replace, by its context, a sibling with a larger timestamp than its own, and
+    then lose to a third value that had lost to that sibling. Merging such a circle leaves no value.
     """
     if len(versions.siblings) <= 1:
         return versions
@@ -356,7 +356,9 @@ def encode(versions: Versions) -> bytes:
     siblings = versions.siblings
     if len(siblings) == 1 and not (siblings[0].expires or siblings[0].fingerprint or siblings[0].renewed):
         one = siblings[0]  # the usual case
-        return _ENCODER.encode((context, ((one.actor, one.counter, one.stamp, one.value, one.client, one.sequence),)))
+        return _ENCODER.encode(
+            (context, ((one.actor, one.counter, one.timestamp, one.value, one.client, one.sequence),))
+        )
 
     expiries = [each.expires for each in siblings if each.expires]
     fields = 7 if expiries else 6  # the seventh is `expires`
@@ -396,7 +398,7 @@ def encode_single(one: Sibling) -> bytes:
     counter = one.counter
     if one.fingerprint or one.renewed:
         return encode(Versions({actor: counter}, (one,)))
-    row = (actor, counter, one.stamp, one.value, one.client, one.sequence)
+    row = (actor, counter, one.timestamp, one.value, one.client, one.sequence)
     return _ENCODER.encode((((actor, counter),), (row,)))
 
 
@@ -518,7 +520,7 @@ def encode_replacing_all(contexts: Iterable[bytes], writes: Iterable[Sibling]) -
                 vector[actor] = counter
                 seen = sorted(vector.items())
 
-            row = (actor, counter, write.stamp, write.value, write.client, write.sequence)
+            row = (actor, counter, write.timestamp, write.value, write.client, write.sequence)
             records.append(to_bytes((seen, (row,))))
             after.append(to_bytes(seen))
     except (msgspec.DecodeError, msgspec.ValidationError) as error:

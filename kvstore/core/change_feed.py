@@ -3,7 +3,7 @@ from.
 
     Feed        := [ChangeBatch ...]
     ChangeBatch := [position, [row ...]]            delivered as a whole: one write, or all writes of a transaction
-    row         := [key, stamp, value | nil, expires, client, sequence]     leader mode; nil: deleted, or expired
+    row         := [key, timestamp, value | nil, expires, client, sequence]     leader mode; nil: deleted, or expired
                  | [key, versions]                                          the other modes: `core.causality.encode`
 
 A *position* says how far a watch has read; a request with a position returns the changes after it. It is a context, as
@@ -69,11 +69,11 @@ FEED_BYTES_MAX: Final = 1 << 20
 class FeedChange(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """One write in leader mode. `value` is None for a deletion; `expires` as in `core.commands.StoredValue`.
 
-    Without a value and with `expires`, it is the expiration of the version with this stamp.
+    Without a value and with `expires`, it is the expiration of the version with this timestamp.
     """
 
     key: bytes
-    stamp: int
+    timestamp: int
     value: bytes | None
     expires: int = 0
     client: int = 0
@@ -84,7 +84,7 @@ class ChangeBatch(NamedTuple):
     """Writes that belong together: the position after them, and each key with its row."""
 
     position: bytes
-    stamp: int
+    timestamp: int
     """Hybrid timestamp of the writes."""
     rows: list[tuple[bytes, msgspec.Raw]]
     ends_answer: bool = False

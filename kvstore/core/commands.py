@@ -6,16 +6,16 @@ New fields are added at the end and have defaults, so that older bytes still dec
 
     WriteBatch   := CommandBatch | PutBatch                       the first element of the array is the tag
     CommandBatch := [0, client, answered_below, atomic, [Command ...]]
-    Command      := [sequence, kind, key, value, condition, stamp, context, ttl_ms]
+    Command      := [sequence, kind, key, value, condition, timestamp, context, ttl_ms]
     PutBatch     := [1, client, answered_below, first sequence, [key ...], [value ...], [context ...]]
     FingerprintedBatch := [9, the fields of a CommandBatch, fingerprint]  format level 4
-    EntryPayload := [first_stamp, [batch bytes ...], closed_timestamp]  one log entry; commands take consecutive stamps
-    Results      := [Result ...] | StampRun                       the responses to one batch, in its order
-    Result       := [status, stamp, decided, context]
-    StampRun     := {"first": stamp, "count": n, "contexts": [context ...]}
+    EntryPayload := [first_timestamp, [batch bytes ...], closed_timestamp]  one entry; its timestamps are consecutive
+    Results      := [Result ...] | TimestampRun                   the responses to one batch, in its order
+    Result       := [status, timestamp, decided, context]
+    TimestampRun := {"first": timestamp, "count": n, "contexts": [context ...]}
 
 Nearly all writes are unconditional puts with consecutive operation numbers, and all of them succeed. Such batches are
-encoded by columns, and one StampRun answers them, because each object costs more than the bytes in it on the way
+encoded by columns, and one TimestampRun answers them, because each object costs more than the bytes in it on the way
 through client, leader and followers. Code that is not performance-critical uses `commands` of either form of batch, and
 iterates over either form of results.
 """
@@ -65,7 +65,7 @@ class Condition(IntEnum):
 
     NONE = 0
     ABSENT = 1  # the key does not exist
-    STAMP = 2  # the key exists and its version has this stamp
+    TIMESTAMP = 2  # the key exists and its version has this timestamp
 
 
 class Status(IntEnum):
@@ -73,13 +73,14 @@ class Status(IntEnum):
 
     WRITTEN = 0
     NOT_FOUND = 1  # a delete of an absent key, or an edit that changed nothing
-    FAILED_CONDITION = 2  # `stamp` is the current version's stamp, 0 if the key is absent
+    FAILED_CONDITION = 2  # `timestamp` is the current version's timestamp, 0 if the key is absent
     NOT_EXECUTED = 3  # another command of its atomic batch failed
-    TOO_MANY_SIBLINGS = 4  # leaderless: no further sibling is accepted; `stamp` is their number
-    WRONG_TYPE = 5  # the update is for another type; `stamp` is the current one (`crdt.updates.Type`), 0: a plain value
-    TOO_LARGE = 6  # the update would make the value larger than allowed, to `stamp` bytes
+    TOO_MANY_SIBLINGS = 4  # leaderless: no further sibling is accepted; `timestamp` is their number
+    # the update is for another type; `timestamp` is the current one (`crdt.updates.Type`), 0: a plain value
+    WRONG_TYPE = 5
+    TOO_LARGE = 6  # the update would make the value larger than allowed, to `timestamp` bytes
     OUT_OF_RANGE = 7  # an update would take a counter beyond 64 bits
-    # a transaction lost against another one; `stamp` is the position of the conflict in its checks (`key_at`)
+    # a transaction lost against another one; `timestamp` is the position of the conflict in its checks (`key_at`)
     CONFLICT = 8
     ABORTED = 9  # a transaction whose coordinator was lost before it was decided
     REUSED = 10  # the operation id is known with another fingerprint; the first answer stays
@@ -102,13 +103,13 @@ class Command(msgspec.Struct, array_like=True, frozen=True, gc=False):
     key: bytes
     value: bytes = b""
     condition: int = 0
-    stamp: int = 0
+    timestamp: int = 0
     context: bytes = b""
     """Leaderless: the context that the client has seen and replaces (`core.causality.encode_context`); empty:
     nothing.
     """
     ttl_ms: int = 0
-    """For puts: how long after its stamp the value expires, in milliseconds; 0: never."""
+    """For puts: how long after its timestamp the value expires, in milliseconds; 0: never."""
 
     @property
     def is_put(self) -> bool:
@@ -247,9 +248,9 @@ WriteBatch = CommandBatch | PutBatch
 
 
 class EntryPayload(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The content of one log entry of a partition: the first stamp, and the encoded batches."""
+    """The content of one log entry of a partition: the first timestamp, and the encoded batches."""
 
-    first_stamp: int
+    first_timestamp: int
     batches: list[bytes]
     closed_timestamp: int = 0
     """The closed timestamp: up to it the proposer may serve snapshot reads without another entry
@@ -258,11 +259,11 @@ class EntryPayload(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Result(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The response to one command: its status, and the stamp of the write (or of the current version, if refused)."""
+    """The response to one command: its status, and the write's timestamp (the current version's, if refused)."""
 
     status: int
-    stamp: int
-    decided: int = 0  # the stamp of the command itself, where `stamp` is that of another write
+    timestamp: int
+    decided: int = 0  # the timestamp of the command itself, where `timestamp` is that of another write
     context: bytes = b""
     """Leaderless: the version's context, with which the client can replace it. For an edit: its encoded reply."""
 
@@ -274,7 +275,7 @@ class StoredResult(Result, frozen=True):
 
 
 class StoredValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The result of a read in leader mode: the version's stamp, the value, and its expiry.
+    """The result of a read in leader mode: the version's timestamp, the value, and its expiry.
 
     `expires` is in milliseconds since 1970; 0: never, and then it is not encoded either.
     """
@@ -301,8 +302,8 @@ class StoredVersion(msgspec.Struct, array_like=True, frozen=True, gc=False):
     expires: int = 0
 
 
-class StampRun(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """The responses to `count` commands that were all written, at consecutive stamps from `first` on."""
+class TimestampRun(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The responses to `count` commands that were all written, at consecutive timestamps from `first` on."""
 
     first: int
     count: int
@@ -313,23 +314,23 @@ class StampRun(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         return self.count
 
     def __iter__(self) -> Iterator[tuple[int, int] | tuple[int, int, int, bytes]]:
-        """Yield (status, stamp) for each command; with contexts, all fields of a `Result`."""
+        """Yield (status, timestamp) for each command; with contexts, all fields of a `Result`."""
         if self.contexts:
-            for stamp, context in zip(self.stamps, self.contexts, strict=True):
-                yield (_WRITTEN, stamp, stamp, context)
+            for timestamp, context in zip(self.timestamps, self.contexts, strict=True):
+                yield (_WRITTEN, timestamp, timestamp, context)
             return
-        for stamp in self.stamps:
-            yield (_WRITTEN, stamp)
+        for timestamp in self.timestamps:
+            yield (_WRITTEN, timestamp)
 
     @property
-    def stamps(self) -> range:
+    def timestamps(self) -> range:
         return range(self.first, self.first + self.count)
 
 
 _ENCODER = msgspec.msgpack.Encoder()
 _BATCHES: msgspec.msgpack.Decoder[WriteBatch] = msgspec.msgpack.Decoder(WriteBatch)
 _PAYLOADS = msgspec.msgpack.Decoder(EntryPayload)
-_RESULTS: msgspec.msgpack.Decoder[list[Result] | StampRun] = msgspec.msgpack.Decoder(list[Result] | StampRun)
+_RESULTS: msgspec.msgpack.Decoder[list[Result] | TimestampRun] = msgspec.msgpack.Decoder(list[Result] | TimestampRun)
 
 encode = _ENCODER.encode
 """Encode any struct of this module, or a list of them, as MessagePack."""
@@ -403,7 +404,7 @@ def decode_payload(data: bytes) -> EntryPayload:
         raise VersionSkew.of_entry(error) from error
 
 
-def decode_response(data: bytes) -> list[Result] | StampRun:
+def decode_response(data: bytes) -> list[Result] | TimestampRun:
     """Decode the responses to a batch, in either form. Raises MalformedFrame."""
     try:
         return _RESULTS.decode(data)
@@ -416,8 +417,8 @@ def decode_results(data: bytes) -> list[Result]:
     return as_results(decode_response(data))
 
 
-def as_results(answers: list[Result] | StampRun) -> list[Result]:
-    return [Result(*answer) for answer in answers] if isinstance(answers, StampRun) else answers
+def as_results(answers: list[Result] | TimestampRun) -> list[Result]:
+    return [Result(*answer) for answer in answers] if isinstance(answers, TimestampRun) else answers
 
 
 def check_key(key: bytes) -> None:

@@ -19,7 +19,7 @@ class Reason(StrEnum):
     """Why a value was dropped."""
 
     LAST_WRITER_WINS = "lww"
-    """Another value had a larger stamp."""
+    """Another value had a larger timestamp."""
     MERGED = "merge"
     """A merge function combined it with others, and the result, or a later write based on it, replaced them."""
     TOO_MANY_SIBLINGS = "siblings"

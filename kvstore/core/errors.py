@@ -431,7 +431,8 @@ class ClockTooFarAhead(KvError, definite=True, retryable=True):
     @classmethod
     def default_message(cls, facts: dict[str, Any]) -> str:
         return (
-            f"a stamp lies {facts.get('ahead_ms')} ms in our future, at most {facts.get('ahead_ms_max')} are allowed: "
+            f"a timestamp lies {facts.get('ahead_ms')} ms in our future, "
+            f"at most {facts.get('ahead_ms_max')} are allowed: "
             "check the clocks of the nodes"
         )
 

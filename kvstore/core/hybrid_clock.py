@@ -1,7 +1,8 @@
 """Hybrid logical clock: timestamps of 48 bits of milliseconds and 16 bits of counter. The caller passes in the time.
 
-Kulkarni et al., "Logical Physical Clocks" (OPODIS 2014), in the one-word form: a stamp never goes back, stays close to
-the wall clock, and is larger than every stamp that the node has received.
+Kulkarni et al., "Logical Physical Clocks" (OPODIS 2014), in the one-word form: a timestamp never goes back, stays close
+to the wall clock, and is larger than every timestamp that the node has received. In leader mode, each write of a
+partition has its own.
 """
 
 from typing import NewType
@@ -9,51 +10,52 @@ from typing import NewType
 from kvstore.core.errors import ClockTooFarAhead
 from kvstore.core.ids import Millis
 
-Stamp = NewType("Stamp", int)
-"""A 64-bit hybrid stamp. Compare as integers; 0 is before everything."""
+Stamp = NewType("Stamp", int)  # the released name, which the annotation of `Version.stamp` shows
+Timestamp = Stamp
+"""A 64-bit hybrid timestamp. Compare as integers; 0 is before everything."""
 
-STAMP_MIN = Stamp(0)
+TIMESTAMP_MIN = Timestamp(0)
 AHEAD_MS_MAX = Millis(10_000)
 COUNTER_BITS = 16
-STAMP_MAX = (1 << 63) - 1  # one bit is kept free so that a stamp fits every signed 64-bit field on its way
+TIMESTAMP_MAX = (1 << 63) - 1  # one bit is kept free so that a timestamp fits every signed 64-bit field on its way
 
 
-def stamp_at(wall: Millis) -> Stamp:
-    """Return the first stamp of that millisecond."""
-    return Stamp(wall << COUNTER_BITS)
+def timestamp_at(wall: Millis) -> Timestamp:
+    """Return the first timestamp of that millisecond."""
+    return Timestamp(wall << COUNTER_BITS)
 
 
-def last_stamp_at(wall: Millis) -> Stamp:
-    """Return the last stamp of that millisecond. A read as of it sees everything written up to then."""
-    return Stamp(min(((wall + 1) << COUNTER_BITS) - 1, STAMP_MAX))
+def last_timestamp_at(wall: Millis) -> Timestamp:
+    """Return the last timestamp of that millisecond. A read as of it sees everything written up to then."""
+    return Timestamp(min(((wall + 1) << COUNTER_BITS) - 1, TIMESTAMP_MAX))
 
 
-def wall_of(stamp: Stamp) -> Millis:
-    """Return the wall clock part of a stamp, in milliseconds since 1970."""
-    return Millis(stamp >> COUNTER_BITS)
+def wall_of(timestamp: Timestamp) -> Millis:
+    """Return the wall clock part of a timestamp, in milliseconds since 1970."""
+    return Millis(timestamp >> COUNTER_BITS)
 
 
 class HybridClock:
-    """A source of stamps. The Raft groups of a node share one; each leaderless or multileader replica has its own.
+    """A source of timestamps. The Raft groups of a node share one; each leaderless or multileader replica has its own.
 
     >>> clock = HybridClock()
     >>> first = clock.reserve(Millis(5), 3)
     >>> clock.reserve(Millis(5), 1) - first
     3
-    >>> clock.reserve(Millis(4), 1) > first  # the wall clock went back; the stamps do not
+    >>> clock.reserve(Millis(4), 1) > first  # the wall clock went back; the timestamps do not
     True
     """
 
     __slots__ = ("_ahead_ms_max", "_latest", "is_wall_checked")
 
-    def __init__(self, latest: Stamp = STAMP_MIN, ahead_ms_max: Millis = AHEAD_MS_MAX) -> None:
+    def __init__(self, latest: Timestamp = TIMESTAMP_MIN, ahead_ms_max: Millis = AHEAD_MS_MAX) -> None:
         self._latest = latest
         self._ahead_ms_max = ahead_ms_max
         self.is_wall_checked = True
         """False while no peer can confirm the wall clock. Values that seem to have expired must be kept then."""
 
     @property
-    def latest(self) -> Stamp:
+    def latest(self) -> Timestamp:
         return self._latest
 
     @property
@@ -61,34 +63,34 @@ class HybridClock:
         """How far a wall clock may be ahead of the others before it counts as wrong."""
         return self._ahead_ms_max
 
-    def reserve(self, wall: Millis, count: int) -> Stamp:
-        """Reserve `count` consecutive new stamps and return the first."""
+    def reserve(self, wall: Millis, count: int) -> Timestamp:
+        """Reserve `count` consecutive new timestamps and return the first."""
         assert count > 0, "the count must be at least 1"
         first = max(self._latest + 1, wall << COUNTER_BITS)
-        self._latest = Stamp(first + count - 1)
-        return Stamp(first)
+        self._latest = Timestamp(first + count - 1)
+        return Timestamp(first)
 
-    def observe(self, stamp: Stamp) -> None:
-        """Advance past a stamp that is already decided (in a log entry): later stamps are larger."""
-        if stamp > self._latest:
-            self._latest = stamp
+    def observe(self, timestamp: Timestamp) -> None:
+        """Advance past a timestamp that is already decided (in a log entry): later timestamps are larger."""
+        if timestamp > self._latest:
+            self._latest = timestamp
 
     def expiry_time(self, wall: Millis) -> Millis:
         """Return the time by which leaderless and multi-leader values expire, and from which their time to live counts.
 
-        Stamps that are far ahead come from a wrong clock. They order writes, but do not tell the time.
+        Timestamps that are far ahead come from a wrong clock. They order writes, but do not tell the time.
 
-        >>> clock = HybridClock(stamp_at(Millis(60_000)))
+        >>> clock = HybridClock(timestamp_at(Millis(60_000)))
         >>> [clock.expiry_time(Millis(wall)) for wall in (1_000, 59_000, 61_000)]
         [1000, 60000, 61000]
         """
         latest = wall_of(self._latest)
         return latest if 0 < latest - wall <= self._ahead_ms_max else wall
 
-    def check(self, wall: Millis, stamp: Stamp) -> None:
-        """Refuse a stamp that is too far ahead of our wall clock, unless this clock has reached its millisecond.
+    def check(self, wall: Millis, timestamp: Timestamp) -> None:
+        """Refuse a timestamp that is too far ahead of our wall clock, unless this clock has reached its millisecond.
         Raises ClockTooFarAhead.
         """
-        ahead_ms = wall_of(stamp) - wall
-        if ahead_ms > self._ahead_ms_max and wall_of(stamp) > wall_of(self._latest):
+        ahead_ms = wall_of(timestamp) - wall
+        if ahead_ms > self._ahead_ms_max and wall_of(timestamp) > wall_of(self._latest):
             raise ClockTooFarAhead(ahead_ms=ahead_ms, ahead_ms_max=self._ahead_ms_max)

@@ -83,7 +83,7 @@ NEVER = Millis(1 << 62)
 
 class Instant(NamedTuple):
     """The clock readings at the start of a step: the monotonic one for durations and leases, the wall clock for
-    stamps.
+    timestamps.
     """
 
     monotonic: Millis

@@ -5,8 +5,8 @@ Such a keyspace, the *owner*, has a hidden keyspace in leader mode. A transactio
 of the owner's replicas, and then deletes the intent (`node/leaderless/publisher.py`). So a key's committed state is its
 intent, if it has one, merged with a later quorum read (`client/transactions/leaderless.py`).
 
-The dot of the record is `TRANSACTION_ACTOR` with the stamp of the intent's row. So publishing twice changes nothing,
-and a reader can tell whether a record is newer than its snapshot.
+The dot of the record is `TRANSACTION_ACTOR` with the timestamp of the intent's row. So publishing twice changes
+nothing, and a reader can tell whether a record is newer than its snapshot.
 """
 
 from typing import Annotated, Final
@@ -16,7 +16,7 @@ import msgspec
 from kvstore.core.causality import Sibling, Versions
 from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.limits import TTL_MS_MAX, VALUE_BYTES_MAX
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 
@@ -46,11 +46,11 @@ class Intent(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields
         """Return the write that stores it in the hidden keyspace."""
         return Command(0, Kind.PUT.value, key, msgspec.msgpack.encode(self))
 
-    def record(self, stamp: int) -> Versions:
-        """Return its record, given the stamp of its row."""
-        expires = wall_of(Stamp(stamp)) + self.ttl_ms if self.ttl_ms and self.value is not None else 0
-        write = Sibling(TRANSACTION_ACTOR, stamp, stamp, self.value, expires=expires)
-        return Versions({**self.context, TRANSACTION_ACTOR: stamp}, (write,))
+    def record(self, timestamp: int) -> Versions:
+        """Return its record, given the timestamp of its row."""
+        expires = wall_of(Timestamp(timestamp)) + self.ttl_ms if self.ttl_ms and self.value is not None else 0
+        write = Sibling(TRANSACTION_ACTOR, timestamp, timestamp, self.value, expires=expires)
+        return Versions({**self.context, TRANSACTION_ACTOR: timestamp}, (write,))
 
 
 _INTENTS: Final = msgspec.msgpack.Decoder(Intent)
@@ -73,5 +73,5 @@ def is_delete(data: bytes) -> bool:
 
 
 def last_commit_of(versions: Versions) -> int:
-    """Return the stamp of the latest intent that a record includes; 0 if no transaction has written the key."""
+    """Return the timestamp of the latest intent that a record includes; 0 if no transaction has written the key."""
     return versions.context.get(TRANSACTION_ACTOR, 0)

@@ -2,8 +2,8 @@
 
 The entries of a group that carries many partitions have this payload, which needs format level 2:
 
-    GroupEntry      := level prefix, [first_stamp, next_stamp, closed_timestamp, [Subentry ...], [change ...]]
-    Subentry        := [partition, first_stamp, [batch bytes ...], transaction_number, [[partition, count] ...]]
+    GroupEntry      := level prefix, [first_timestamp, next_timestamp, closed_timestamp, [Subentry ...], [change ...]]
+    Subentry        := [partition, first_timestamp, [batch bytes ...], transaction_number, [[partition, count] ...]]
     OpenPartitions  := [0, first, count, settings]
     DropPartitions  := [1, first, count]
     SealPartition   := [2, partition, hand_over]
@@ -75,10 +75,10 @@ PartitionRun = tuple[PartitionId, int]
 
 
 class Subentry(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A part of a log entry: batches of one partition, with consecutive stamps."""
+    """A part of a log entry: batches of one partition, with consecutive timestamps."""
 
     partition: PartitionId
-    first_stamp: int
+    first_timestamp: int
     batches: list[bytes]
     transaction_number: int = 0
     """Adjacent subentries with the same number, which is not 0, are one transaction: all of them are written or none.
@@ -106,7 +106,7 @@ class Seal(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     hand_over: int
     position: int
-    stamp: int
+    timestamp: int
     closed_timestamp: int
 
 
@@ -173,9 +173,9 @@ PartitionChange = (
 class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The content of one log entry. It has subentries or changes, never both."""
 
-    first_stamp: int
-    next_stamp: int
-    """The stamp after those of all batches. So a replica that skips some of them gets the same time."""
+    first_timestamp: int
+    next_timestamp: int
+    """The timestamp after those of all batches. So a replica that skips some of them gets the same time."""
     closed_timestamp: int
     subentries: list[Subentry]
     changes: list[PartitionChange] = []
@@ -224,24 +224,24 @@ def parts_of(batch: WriteBatch, runs: Iterable[PartitionRun]) -> Iterator[tuple[
 def _logged_subentries(payload: bytes, group: RaftGroupId) -> tuple[int, list[Subentry]]:
     if is_group_entry(payload):
         entry = decode_entry(payload)
-        return entry.first_stamp, entry.subentries
+        return entry.first_timestamp, entry.subentries
     if payload.startswith(CONFIGURATION_PREFIX):
         return 0, []
     single = decode_payload(payload)
-    return single.first_stamp, [
-        Subentry(PartitionId(group), single.first_stamp, single.batches)
+    return single.first_timestamp, [
+        Subentry(PartitionId(group), single.first_timestamp, single.batches)
     ] if single.batches else []
 
 
 def subentries_of(
     payload: bytes, group: RaftGroupId, is_wanted: Callable[[PartitionId], bool]
 ) -> tuple[int, list[Subentry]]:
-    """Return the first stamp of an entry in the log of either kind of group, and the subentries of the wanted
+    """Return the first timestamp of an entry in the log of either kind of group, and the subentries of the wanted
     partitions.
 
     None of these spans partitions. Raises VersionSkew.
     """
-    first_stamp, logged = _logged_subentries(payload, group)
+    first_timestamp, logged = _logged_subentries(payload, group)
     subentries: list[Subentry] = []
     for subentry in logged:
         if not subentry.partition_runs and is_wanted(subentry.partition):
@@ -254,10 +254,10 @@ def subentries_of(
             if is_wanted(partition):
                 batch = batch or decode_batch(subentry.batches[0])
                 subentries.append(
-                    Subentry(partition, subentry.first_stamp + start, [encode(batch.part(start, start + count))])
+                    Subentry(partition, subentry.first_timestamp + start, [encode(batch.part(start, start + count))])
                 )
             start += count
-    return first_stamp, subentries
+    return first_timestamp, subentries
 
 
 class EntryByPartition:
@@ -265,7 +265,7 @@ class EntryByPartition:
 
     def __init__(self, payload: bytes, group: RaftGroupId) -> None:
         """Raises VersionSkew."""
-        self.first_stamp, self._logged = _logged_subentries(payload, group)
+        self.first_timestamp, self._logged = _logged_subentries(payload, group)
 
     @cached_property
     def partitions(self) -> Collection[PartitionId]:
@@ -287,7 +287,7 @@ class EntryByPartition:
         return [
             subentry
             if batch is None
-            else Subentry(partition, subentry.first_stamp + start, [encode(batch.part(start, end))])
+            else Subentry(partition, subentry.first_timestamp + start, [encode(batch.part(start, end))])
             for subentry, batch, start, end in self._parts.get(partition, ())
         ]
 

@@ -49,7 +49,7 @@ from kvstore.core.commands import (
     check_sequence,
 )
 from kvstore.core.errors import InvalidRequest, KeyTooLarge, MalformedFrame, VersionSkew
-from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.ids import PartitionId
 from kvstore.core.intents import is_delete
 from kvstore.core.limits import KEY_BYTES_MAX
@@ -67,13 +67,14 @@ LOCK_BATCH_BYTES_MAX: Final = 512 << 10
 
 
 class Check(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Checks that the key still has the version that was read: its stamp, 0 if the key was absent.
+    """Checks that the key still has the version that was read: its timestamp, 0 if the key was absent.
 
-    A negative `stamp` checks that the key was neither written nor deleted after that stamp. It is for intents only.
+    A negative `timestamp` checks that the key was neither written nor deleted after that timestamp. It is for intents
+    only.
     """
 
     key: bytes
-    stamp: int
+    timestamp: int
 
 
 class RangeCheck(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -96,7 +97,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     answered_below: int
     sequence: int
     snapshot: int
-    """If not 0: validation fails if another client has written any of its keys after this stamp ("first committer
+    """If not 0: validation fails if another client has written any of its keys after this timestamp ("first committer
     wins").
     """
     checks: list[Check]
@@ -108,7 +109,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     participants: list[PartitionId] = []
     """The prepared partitions that wait for the decision; only set in the request to the primary."""
     prepared_at: int = 0
-    """The latest stamp at which a participant was prepared; the decision gets a later one."""
+    """The latest timestamp at which a participant was prepared; the decision gets a later one."""
 
     atomic = True
     fingerprint = 0
@@ -116,7 +117,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     is_unconditional_write = False
 
     def __len__(self) -> int:
-        """The number of stamps that it uses."""
+        """The number of timestamps that it uses."""
         return max(1, len(self.commands))
 
     @property
@@ -195,15 +196,15 @@ class FingerprintedBranch(PrepareRequest, frozen=True, tag=10):
 
 class ExpiringBranch(FingerprintedBranch, frozen=True, tag=11):
     """A branch of a transaction that has read a leaderless value with a ttl. No log has that value, so each compares
-    its own stamp with the earliest expiry.
+    its own timestamp with the earliest expiry.
     """
 
-    valid_until: Annotated[int, msgspec.Meta(ge=0, le=STAMP_MAX)] = 0
+    valid_until: Annotated[int, msgspec.Meta(ge=0, le=TIMESTAMP_MAX)] = 0
     """That expiry, in milliseconds since 1970."""
 
 
 class Decision(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
-    """The result of a prepared transaction: `committed` is its stamp in every partition, 0 if it was aborted."""
+    """The result of a prepared transaction: `committed` is its timestamp in every partition, 0 if it was aborted."""
 
     client: int
     sequence: int
@@ -215,7 +216,7 @@ class Decision(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
     fingerprint: int = 0
 
     def __len__(self) -> int:
-        """The number of stamps that it uses."""
+        """The number of timestamps that it uses."""
         return max(1, len(self.commands))
 
 
@@ -323,8 +324,8 @@ AnyBatch = LogBatch | CommitRequest | CommitBatch | Release | Publication | Caus
 """The batches of write requests. Only a multileader partition accepts `CausalCommits`."""
 
 
-def latest_earlier_stamp(batch: LogBatch) -> int:
-    """Return the stamp that the batch's own stamp must exceed."""
+def latest_earlier_timestamp(batch: LogBatch) -> int:
+    """Return the timestamp that the batch's own timestamp must exceed."""
     if isinstance(batch, PrepareRequest):
         return max(batch.prepared_at, batch.snapshot)
     return batch.committed if isinstance(batch, Decision) else 0
@@ -432,7 +433,7 @@ class LockRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     client: int
     sequence: int
     started: int
-    """The transaction's first stamp: of two conflicting transactions the older one wins."""
+    """The transaction's first timestamp: of two conflicting transactions the older one wins."""
     exclusive: bool
     lease_ms: int
     """The locks expire after this time."""
@@ -444,7 +445,7 @@ class LockGrant(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The result for one key of a read with a batch of locks, if it got its lock (`leader/serving/spanning.py`)."""
 
     started: int
-    """That of the request, or the stamp that the leader has chosen in place of 0."""
+    """That of the request, or the timestamp that the leader has chosen in place of 0."""
     row: StoredValue | None
 
 
@@ -485,15 +486,15 @@ def _check_lock_request(request: LockRequest) -> None:
     if not 0 < request.lease_ms <= DURATION_MS_MAX:
         raise InvalidRequest(f"locks for {request.lease_ms} ms: a transaction lasts 1 to {DURATION_MS_MAX} ms")
     check_operation(request.client, request.sequence)
-    if not 0 <= request.started <= STAMP_MAX:
-        raise InvalidRequest(f"locks for a transaction that began at {request.started}, which is not a valid stamp")
+    if not 0 <= request.started <= TIMESTAMP_MAX:
+        raise InvalidRequest(f"locks for a transaction that began at {request.started}, which is not a valid timestamp")
 
 
 def digest_of(rows: Iterable[tuple[bytes, int]]) -> bytes:
-    """Return a hash of the keys and stamps of a range, in its order.
+    """Return a hash of the keys and timestamps of a range, in its order.
 
     >>> digest_of([(b"a", 1)]) == digest_of([(b"a", 1)]) != digest_of([(b"a", 2)])
     True
     """
-    joined = b"".join([len(key).to_bytes(2, "big") + key + stamp.to_bytes(8, "big") for key, stamp in rows])
+    joined = b"".join([len(key).to_bytes(2, "big") + key + timestamp.to_bytes(8, "big") for key, timestamp in rows])
     return blake2b(joined, digest_size=DIGEST_BYTES).digest()

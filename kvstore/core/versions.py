@@ -1,9 +1,9 @@
 """Version tokens: one opaque text for all modes, usable for compare-and-set or as context.
 
-    token := base64url(kind:1 timeline:4 partition:4 stamp:8)                                     kind 1: leader mode
-           | base64url(kind:1 timeline:4 partition:4 stamp:8 key hash:8 context … crc32:4)        kind 2: leaderless
+    token := base64url(kind:1 timeline:4 partition:4 timestamp:8)                                 kind 1: leader mode
+           | base64url(kind:1 timeline:4 partition:4 timestamp:8 key hash:8 context … crc32:4)    kind 2: leaderless
 
-The stamp is the write's hybrid stamp, unique inside its partition (`group`). The timeline changes when a cluster is
+The timestamp is that of the write, and is unique inside its partition (`group`). The timeline changes when a cluster is
 restored, so that a token of another history is refused with WrongTimeline instead of being misread. A token of
 leaderless mode contains the context of its owner: the writes of one key that it has seen (`core.causality`). A wrong
 context would silently drop another client's value, so the token is bound to its key and has a checksum.
@@ -22,7 +22,7 @@ import msgspec
 
 from kvstore.core.causality import Context, Versions, covers, decode_context, encode_context, includes
 from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import GroupId, Millis, PartitionId, TimelineId
 from kvstore.core.text_format import quoted
 from kvstore.core.token_text import token_bytes, token_text
@@ -39,11 +39,11 @@ NOTHING_SEEN: Final = encode_context({})
 
 
 class Version(msgspec.Struct, frozen=True, order=True, gc=False):
-    """The id of the write that a value comes from. Versions of one key are ordered by their stamps."""
+    """The id of the write that a value comes from. Versions of one key are ordered by their timestamps."""
 
     timeline: TimelineId
     group: GroupId
-    stamp: Stamp
+    stamp: Timestamp
 
     @property
     def wall(self) -> Millis:
@@ -62,8 +62,8 @@ class Version(msgspec.Struct, frozen=True, order=True, gc=False):
     def parse(cls, token: str) -> "Version":
         """Parse the result of `str()` into a Version or a CausalVersion. Raises InvalidRequest for anything else.
 
-        >>> str(Version.parse(str(Version(TimelineId(7), GroupId(1), Stamp(9))))) == str(
-        ...     Version(TimelineId(7), GroupId(1), Stamp(9)))
+        >>> str(Version.parse(str(Version(TimelineId(7), GroupId(1), Timestamp(9))))) == str(
+        ...     Version(TimelineId(7), GroupId(1), Timestamp(9)))
         True
         """
         try:
@@ -78,10 +78,10 @@ class Version(msgspec.Struct, frozen=True, order=True, gc=False):
         return version
 
     def check_group(self, group: PartitionId, key: bytes) -> None:
-        """Check that the token is of this partition, where `key` is stored: two partitions may use equal stamps.
+        """Check that the token is of this partition, where `key` is stored: two partitions may use equal timestamps.
 
-        A token of another key of the same partition never matches, because every write there has a stamp of its own.
-        Raises InvalidRequest.
+        A token of another key of the same partition never matches, because every write there has a timestamp of its
+        own. Raises InvalidRequest.
         """
         if self.group != group:
             raise InvalidRequest(
@@ -103,7 +103,7 @@ class CausalVersion(Version, frozen=True, gc=False):
     seen.
 
     Versions are partially ordered, like sets: `a < b` if the context of `b` covers all of `a` and more. Of two
-    concurrent versions neither is smaller. The stamp is that of the newest write covered; 0: there is none.
+    concurrent versions neither is smaller. The timestamp is that of the newest write covered; 0: there is none.
 
     A split of the keyspace moves the key to another `group`, so that does not count in comparisons. Versions of
     different keyspaces should not be compared.
@@ -194,8 +194,8 @@ def _unpack(packed: bytes) -> Version | None:
     """Unpack a version; returns None for an unknown kind. Raises StructError, ValueError or Corruption."""
     match packed[:1]:
         case b"\x01":
-            _, timeline, partition_id, stamp = _LAYOUT.unpack(packed)
-            return Version(TimelineId(timeline), GroupId(partition_id), Stamp(stamp))
+            _, timeline, partition_id, timestamp = _LAYOUT.unpack(packed)
+            return Version(TimelineId(timeline), GroupId(partition_id), Timestamp(timestamp))
         case b"\x02":
             return _unpack_causal(packed)
         case _ if len(packed) >= _LAYOUT.size:
@@ -208,9 +208,11 @@ def _unpack_causal(packed: bytes) -> CausalVersion:
     checksum = packed[-_CHECKSUM.size :]
     if _CHECKSUM.pack(crc32(body)) != checksum:
         raise ValueError("wrong checksum")
-    _, timeline, partition_id, stamp, hashed = _KEYED_LAYOUT.unpack_from(body)
+    _, timeline, partition_id, timestamp, hashed = _KEYED_LAYOUT.unpack_from(body)
     context, count = _split_value_count(body[_KEYED_LAYOUT.size :])
-    return CausalVersion(TimelineId(timeline), GroupId(partition_id), Stamp(stamp), hashed, context, value_count=count)
+    return CausalVersion(
+        TimelineId(timeline), GroupId(partition_id), Timestamp(timestamp), hashed, context, value_count=count
+    )
 
 
 def _with_value_count(context: bytes, count: int) -> bytes:

@@ -161,7 +161,7 @@ def _hedged(settings: Settings) -> list[Guarantee]:
 def _conflicts(settings: Settings) -> Guarantee:
     if settings.conflicts == "lww":
         return Guarantee(
-            "conflicts", False, "The last writer wins: of writes at the same time the one with the largest stamp "
+            "conflicts", False, "The last writer wins: of writes at the same time the one with the largest timestamp "
             "stays; the others are dropped, acknowledged or not, and can be restored for a while (kvstore conflicts). "
             "If clocks differ, a later write may lose."
         )  # fmt: skip
@@ -217,7 +217,9 @@ def _conditions(settings: Settings) -> Guarantee:
 def _retries(settings: Settings) -> Guarantee:
     once = "A write that is retried at a replica that has its first attempt happens once (10 minutes at least)."
     if settings.conflicts == "lww":
-        twice = "Another replica stamps it a little later than the first, so it may win over a write of that moment."
+        twice = (
+            "Another replica timestamps it a little later than the first, so it may win over a write of that moment."
+        )
     else:
         twice = "Another replica executes it again, so a value that was replaced or removed meanwhile may return."
     text = once if settings.replicas == 1 else f"{once} {twice}"

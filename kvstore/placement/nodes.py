@@ -165,7 +165,7 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     keyspace_id: int = 0
     """The id of the keyspace in the cluster. A folder of an earlier version has 0 until it gets a table."""
     maybe_copied_at: int = 0
-    """The stamp at which the folder was first opened at another `place`; 0 once the cluster has accepted it."""
+    """The timestamp at which the folder was first opened at another `place`; 0 once the cluster has accepted it."""
     admitted_ms: Millis = Millis(0)
     """The cluster's time when it last accepted a session."""
     level: int = 0

@@ -1,7 +1,7 @@
 """Keeps the attempts of one write from undoing later writes, in leaderless and multi-leader mode.
 
 A replica recognises a retry only if it has received the first attempt. So two replicas may each execute one attempt,
-with a dot and a stamp of its own. Two rules limit the harm:
+with a dot and a timestamp of its own. Two rules limit the harm:
 
 * An attempt *expires*. Its sender names a time on the node's clock (`core/remote_clock.py`), and while the connection
   lasts, it makes no other attempt before that time. A node that was paused or cut off refuses what it finds in its
@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from kvstore.core.causality import Context, Sibling, Versions, covers
 from kvstore.core.errors import NotReady
-from kvstore.core.hybrid_clock import Stamp, stamp_at, wall_of
+from kvstore.core.hybrid_clock import Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Instant, Millis
 
 
@@ -47,24 +47,24 @@ class Attempt(NamedTuple):
         if 0 < self.expires_at <= now.monotonic:
             raise NotReady("the write was delayed for too much of its timeout; nothing was written: raise the timeout")
 
-    def lww_stamp(
-        self, now: Instant, fresh: Stamp, known: Versions, seen: Context, operation: tuple[int, int]
-    ) -> Stamp:
-        """Return the stamp of a write where the last writer wins. `fresh` is the one that a first attempt gets.
+    def lww_timestamp(
+        self, now: Instant, fresh: Timestamp, known: Versions, seen: Context, operation: tuple[int, int]
+    ) -> Timestamp:
+        """Return the timestamp of a write where the last writer wins. `fresh` is the one that a first attempt gets.
 
         Clocks differ, so a retry is still stamped after a value that is known to be older.
         """
         if self.first_sent_at is None:
             return fresh
         first_wall = now.wall - (now.monotonic - self.first_sent_at)
-        after_older = [each.stamp + 1 for each in known.siblings if _is_older(each, now.wall, seen, operation)]
-        return Stamp(min(fresh, max([stamp_at(Millis(max(0, first_wall) + 1)), *after_older])))
+        after_older = [each.timestamp + 1 for each in known.siblings if _is_older(each, now.wall, seen, operation)]
+        return Timestamp(min(fresh, max([timestamp_at(Millis(max(0, first_wall) + 1)), *after_older])))
 
 
 def _is_older(value: Sibling, wall: Millis, seen: Context, operation: tuple[int, int]) -> bool:
-    """Return whether the client has seen the value or has written it earlier. A stamp in the future shows a wrong
+    """Return whether the client has seen the value or has written it earlier. A timestamp in the future shows a wrong
     clock, and must not beat the write either.
     """
     client, sequence = operation
     is_own = value.client == client and value.sequence < sequence
-    return is_own or covers(seen, value.dot) or wall_of(Stamp(value.stamp)) > wall
+    return is_own or covers(seen, value.dot) or wall_of(Timestamp(value.timestamp)) > wall

@@ -1,8 +1,8 @@
 """Frees the space of expired values while their records cannot be removed, in leaderless and multi-leader mode.
 
 A record is removed only with the agreement of all members (`tombstone_gc.py`). While one of them is away, and always in
-a keyspace with transactions, each replica replaces expired values by tombstones with the same dot and stamp. That is
-what readers see in any case, and such a tombstone beats the same older writes as its value.
+a keyspace with transactions, each replica replaces expired values by tombstones with the same dot and timestamp. That
+is what readers see in any case, and such a tombstone beats the same older writes as its value.
 
 Other replicas adopt these tombstones (`causality.merged`), so a wrong clock must not create any. The clock must have
 been compared with those of the peers, and the value must have expired longer ago than a checked clock can be ahead.

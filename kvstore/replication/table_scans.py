@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from kvstore.core.causality import Versions, decode, fully_expired_at
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import NEVER, Millis
 
 Records = list[tuple[bytes, bytes]]
@@ -191,8 +191,8 @@ class Tombstones:
         gone = self._gone_from(versions)
         if gone is None:
             return None
-        newest = max((sibling.stamp for sibling in versions.siblings), default=0)
-        return Millis(max(gone, wall_of(Stamp(newest)) + self._after_ms))
+        newest = max((sibling.timestamp for sibling in versions.siblings), default=0)
+        return Millis(max(gone, wall_of(Timestamp(newest)) + self._after_ms))
 
     def scan_some(self) -> None:
         """Scan some more records."""

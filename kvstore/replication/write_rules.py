@@ -4,8 +4,8 @@
 * A retry of a remembered operation writes nothing, and gets the result of the first attempt. A write that has
   the id of that operation and another fingerprint is refused.
 * A write may not increase the number or the size of a key's siblings beyond their limits.
-* An atomic batch is written completely or not at all. Its writes have one stamp and consecutive dots, so two batches
-  have the same order (`causality.write_order`) at all their keys.
+* An atomic batch is written completely or not at all. Its writes have one timestamp and consecutive dots, so two
+  batches have the same order (`causality.write_order`) at all their keys.
 
 The modes differ in how a write changes the versions of its key (`Resolver`). Their `writes.py` apply and replicate the
 decisions.
@@ -22,13 +22,13 @@ from kvstore.core.crdt.state import Refusal
 from kvstore.core.crdt.updates import INTEGER_MAX
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
-from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
+from kvstore.core.hybrid_clock import HybridClock, Timestamp, wall_of
 from kvstore.core.ids import Instant, Millis
 from kvstore.core.renewals import renewed_values, with_renewals
 from kvstore.replication.attempts import Attempt
 
 Result = tuple[int, int, int, bytes]
-"""The status of a command, its detail, its stamp, and the encoded context that the client has seen afterwards."""
+"""The status of a command, its detail, its timestamp, and the encoded context that the client has seen afterwards."""
 
 _DELETE: Final = int(Kind.DELETE)
 _WRITTEN: Final = int(Status.WRITTEN)
@@ -49,7 +49,7 @@ class Settings(Protocol):
 
 
 class Operations(Protocol):
-    """The operations that a replica remembers, each with its status and stamp."""
+    """The operations that a replica remembers, each with its status and timestamp."""
 
     def outcome(self, client: int, sequence: int) -> Sequence[int] | None: ...
     def fingerprint(self, client: int, sequence: int) -> int: ...
@@ -149,7 +149,7 @@ def exceeds_limits(settings: Settings, known: Versions, after: Versions) -> bool
 def resolve_renewal(proposal: Proposal, sibling: Sibling, wall: Millis) -> Resolution | Refusal:
     """The `Resolver` of an `Expire` edit of plain values, under all conflict policies. The context does not change."""
     command, context, known = proposal
-    renewed = renewed_values(known, command, sibling.stamp, wall)
+    renewed = renewed_values(known, command, sibling.timestamp, wall)
     if not renewed:
         return Refusal(Status.NOT_FOUND, 0)
 
@@ -164,27 +164,32 @@ def is_backdated(settings: Settings, request: Request) -> bool:
 
 
 def decide_batch(
-    writer: Writer, now: Instant, request: Request, proposals: Sequence[Proposal], resolve: Resolver, stamp_min: int = 0
+    writer: Writer,
+    now: Instant,
+    request: Request,
+    proposals: Sequence[Proposal],
+    resolve: Resolver,
+    timestamp_min: int = 0,
 ) -> list[Decision]:
     """Decide each command, given the result of those before it. Only the clock changes. No write is backdated to
-    before `stamp_min`. Raise InvalidRequest or Corruption.
+    before `timestamp_min`. Raise InvalidRequest or Corruption.
 
     If a part of an atomic batch is remembered, another replica has accepted all of it, so the limits do not apply.
     Where the last writer wins, that part is written again: with dots of two actors, the batch could win a tie of
-    stamps at one key and lose it at another.
+    timestamps at one key and lose it at another.
     """
     outcomes = [writer.table.outcome(request.client, each.command.sequence) for each in proposals]
     was_accepted = request.atomic and any(outcomes)
-    stamps = _stamps(writer, now, request, proposals, stamp_min)
+    timestamps = _timestamps(writer, now, request, proposals, timestamp_min)
     if was_accepted and writer.settings.lww and not all(outcomes):
-        stamps = [max(stamp_min, *(outcome[1] for outcome in outcomes if outcome))] * len(proposals)
+        timestamps = [max(timestamp_min, *(outcome[1] for outcome in outcomes if outcome))] * len(proposals)
         outcomes = [None] * len(proposals)
 
     wall = writer.clock.expiry_time(now.wall)
     counter = writer.counter
     latest: dict[bytes, Versions] = {}  # nothing is stored yet, so a later command of a key finds its versions here
     decisions: list[Decision] = []
-    for (command, context, stored), outcome, stamp in zip(proposals, outcomes, stamps, strict=True):
+    for (command, context, stored), outcome, timestamp in zip(proposals, outcomes, timestamps, strict=True):
         known = latest.get(command.key, stored)
         if outcome is not None:
             _check_not_reused(writer, request, command)
@@ -198,21 +203,22 @@ def decide_batch(
                 context = context or known.context
         else:
             value = command.value
-            expires = command.expiry(min(wall, wall_of(Stamp(stamp))))  # the stamp of a retry may be earlier
+            # the timestamp of a retry may be earlier
+            expires = command.expiry(min(wall, wall_of(Timestamp(timestamp))))
         sibling = Sibling(
-            writer.actor, counter + 1, stamp, value, request.client, command.sequence, expires, request.fingerprint
+            writer.actor, counter + 1, timestamp, value, request.client, command.sequence, expires, request.fingerprint
         )
 
         # The conflict policy may refuse the write, or the limits may. Only an accepted write uses up counters.
         write = resolve(Proposal(command, context, known), sibling, wall)
         if isinstance(write, Refusal):
-            decisions.append(Decision((write.status, write.detail, stamp, _NOTHING_SEEN), known))
+            decisions.append(Decision((write.status, write.detail, timestamp, _NOTHING_SEEN), known))
         elif not was_accepted and exceeds_limits(writer.settings, known, write.after):
             decisions.append(_too_many_siblings(command.key, known, write.sibling))
         else:
             counter = write.counter
             latest[command.key] = write.after
-            result = (_WRITTEN, stamp, stamp, encode_context(write.seen_by_client))
+            result = (_WRITTEN, timestamp, timestamp, encode_context(write.seen_by_client))
             decisions.append(Decision(result, write.after, write, write.lost))
 
     if request.atomic and not was_accepted and not all(each.is_accepted for each in decisions):
@@ -220,26 +226,26 @@ def decide_batch(
     return decisions
 
 
-def _stamps(
-    writer: Writer, now: Instant, request: Request, proposals: Sequence[Proposal], stamp_min: int
+def _timestamps(
+    writer: Writer, now: Instant, request: Request, proposals: Sequence[Proposal], timestamp_min: int
 ) -> Sequence[int]:
-    """Return the stamp of each command."""
+    """Return the timestamp of each command."""
     first = writer.clock.reserve(now.wall, len(proposals))
-    stamps = list(range(first, first + len(proposals)))
+    timestamps = list(range(first, first + len(proposals)))
     if is_backdated(writer.settings, request):
         latest: dict[bytes, int] = {}
         for position, (command, context, known) in enumerate(proposals):
             operation = (request.client, command.sequence)
-            stamp = request.attempt.lww_stamp(now, Stamp(stamps[position]), known, context, operation)
+            timestamp = request.attempt.lww_timestamp(now, Timestamp(timestamps[position]), known, context, operation)
             # Writes of one key keep their order in the batch, however far each is backdated.
             after_previous = latest.get(command.key, 0) + 1
-            stamps[position] = latest[command.key] = max(stamp, stamp_min, after_previous)
-    return _one_stamp(stamps) if request.atomic else stamps
+            timestamps[position] = latest[command.key] = max(timestamp, timestamp_min, after_previous)
+    return _one_timestamp(timestamps) if request.atomic else timestamps
 
 
-def _one_stamp(stamps: Sequence[int]) -> Sequence[int]:
-    """Return the stamps of an atomic batch. The largest one beats all values that any of its writes must replace."""
-    return [max(stamps)] * len(stamps)
+def _one_timestamp(timestamps: Sequence[int]) -> Sequence[int]:
+    """Return the timestamps of an atomic batch. The largest beats all values that any of its writes must replace."""
+    return [max(timestamps)] * len(timestamps)
 
 
 def _check_not_reused(writer: Writer, request: Request, command: Command) -> None:
@@ -249,22 +255,24 @@ def _check_not_reused(writer: Writer, request: Request, command: Command) -> Non
         raise OperationReused(key=command.key)
 
 
-def _repeated(known: Versions, operation: tuple[int, int], stamp: int) -> Decision:
+def _repeated(known: Versions, operation: tuple[int, int], timestamp: int) -> Decision:
     """Answer a retry, with the dot of the first attempt if that write has not been replaced since."""
     for sibling in known.siblings:
         if sibling.operation == operation:
-            return Decision((_WRITTEN, stamp, stamp, encode_context(context_for_writer(known, sibling.dot))), known)
-    return Decision((_WRITTEN, stamp, stamp, _NOTHING_SEEN), known)
+            return Decision(
+                (_WRITTEN, timestamp, timestamp, encode_context(context_for_writer(known, sibling.dot))), known
+            )
+    return Decision((_WRITTEN, timestamp, timestamp, _NOTHING_SEEN), known)
 
 
 def _too_many_siblings(key: bytes, known: Versions, sibling: Sibling) -> Decision:
     """Refuse a write that would exceed the sibling or size limit."""
     lost = [DroppedValue(key, Reason.TOO_MANY_SIBLINGS, sibling)] if sibling.value is not None else []
-    return Decision((_TOO_MANY, len(known.siblings), sibling.stamp, _NOTHING_SEEN), known, lost=lost)
+    return Decision((_TOO_MANY, len(known.siblings), sibling.timestamp, _NOTHING_SEEN), known, lost=lost)
 
 
 def _withdrawn(decision: Decision, proposal: Proposal) -> Decision:
     """Return the decision for a command of an atomic batch that is refused."""
     if decision.write is None:
         return decision
-    return Decision((_NOT_EXECUTED, 0, decision.write.sibling.stamp, _NOTHING_SEEN), proposal.known)
+    return Decision((_NOT_EXECUTED, 0, decision.write.sibling.timestamp, _NOTHING_SEEN), proposal.known)

@@ -13,15 +13,15 @@ are adjacent.
     m storage r                  the log rounds of a leaderless state (see `node/leaderless/state.py`)
     m storage s                  the seal of a partition that is being handed over (see `replica_metadata.py`)
     v storage key                the current version of a key; leaderless: all its siblings and their context
-    h storage stamp              a version that the write with this stamp replaced
+    h storage timestamp          a version that the write with this timestamp replaced
     e storage instant key        empty: the current version of the key expires then (milliseconds since 1970)
     x storage client sequence    an open transaction (see `node/leader/state/transactions.py`)
     o storage client sequence    outcomes of one client's writes (see `node/storage/client_table.py`)
     q storage client sequence    the same for runs of successful writes, at format level 2
-    r storage stamp              the reply to an edit, at format level 2 (see `node/leader/state/edit_replies.py`)
+    r storage timestamp          the reply to an edit, at format level 2 (see `node/leader/state/edit_replies.py`)
     d storage                    the storage id is being deleted; with a value: it belongs to an incomplete snapshot
-    c ledger stamp operation     a value that was dropped then (see `node/causal/conflict_ledger.py`)
-    i ledger operation           the stamp of that row
+    c ledger timestamp operation a value that was dropped then (see `node/causal/conflict_ledger.py`)
+    i ledger operation           the timestamp of that row
     t ledger                     the number of these values, and their bytes
     f                            the recovery floor of a node that once lost its disk (see `node/metadata/group.py`)
     j                            the last journal record that this file contains (see `journal.py`)
@@ -149,12 +149,12 @@ def value_range(storage_id: int, start: bytes, end: bytes) -> tuple[bytes, bytes
     return prefix + start, prefix + end if end else _successor(prefix)
 
 
-def history_keys(storage_id: int, stamps: Iterable[int]) -> list[bytes]:
-    return list(map(_U32_U64.pack, repeat(HISTORY), repeat(storage_id), stamps))
+def history_keys(storage_id: int, timestamps: Iterable[int]) -> list[bytes]:
+    return list(map(_U32_U64.pack, repeat(HISTORY), repeat(storage_id), timestamps))
 
 
-def history_key(storage_id: int, stamp: int) -> bytes:
-    return _U32_U64.pack(HISTORY, storage_id, stamp)
+def history_key(storage_id: int, timestamp: int) -> bytes:
+    return _U32_U64.pack(HISTORY, storage_id, timestamp)
 
 
 def expiry_key(storage_id: int, instant: int, key: bytes = b"") -> bytes:
@@ -165,22 +165,22 @@ def outcome_key(storage_id: int, client: int, sequence: int, table: bytes = OUTC
     return _U32_U64_U64.pack(table, storage_id, client, sequence)
 
 
-def edit_reply_key(storage_id: int, stamp: int) -> bytes:
-    return _U32_U64.pack(EDIT_REPLY, storage_id, stamp)
+def edit_reply_key(storage_id: int, timestamp: int) -> bytes:
+    return _U32_U64.pack(EDIT_REPLY, storage_id, timestamp)
 
 
 def transaction_key(storage_id: int, client: int, sequence: int) -> bytes:
     return _U32_U64_U64.pack(TRANSACTION, storage_id, client, sequence)
 
 
-def conflict_key(ledger: int, stamp: int, operation: tuple[int, int] = (0, 0)) -> bytes:
-    return _U8_U64_U64_U64.pack(CONFLICT, ledger, stamp, *operation)
+def conflict_key(ledger: int, timestamp: int, operation: tuple[int, int] = (0, 0)) -> bytes:
+    return _U8_U64_U64_U64.pack(CONFLICT, ledger, timestamp, *operation)
 
 
 def parse_conflict_key(row_key: bytes) -> tuple[int, tuple[int, int]]:
-    """Return the stamp and operation id in the key of a row in `c`."""
-    _, _, stamp, client, sequence = _U8_U64_U64_U64.unpack(row_key)
-    return stamp, (client, sequence)
+    """Return the timestamp and operation id in the key of a row in `c`."""
+    _, _, timestamp, client, sequence = _U8_U64_U64_U64.unpack(row_key)
+    return timestamp, (client, sequence)
 
 
 def conflict_index_key(ledger: int, operation: tuple[int, int]) -> bytes:

@@ -1,7 +1,7 @@
 """Metadata of a replica on this node: the storage id of its state, the start of its log, and a snapshot being received.
 
     row g(replica_set) := record(msgpack [storage_id, [term, index], voter_status, staging, [term, index], cursor, disk,
-                                          joined, configuration, missing_keys, collected_stamp, shutdown_record,
+                                          joined, configuration, missing_keys, collected_timestamp, shutdown_record,
                                           retained_log, confirmed_writes, is_watched])
 
 A snapshot is received under a new storage id (`staging`, 0: none). When it is complete, one small write points the
@@ -177,8 +177,8 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     """The members of a Raft group at `log_start` (`replication/raft/configuration_log.py`); empty: its first ones."""
     missing_keys: tuple[bytes, ...] = ()
     """Multileader mode: keys that are refused until they are repaired (`replication/multileader/row_repair.py`)."""
-    collected_stamp: int = 0
-    """Multileader mode: the largest stamp of a collected tombstone (`replication/multileader/kept_log.py`)."""
+    collected_timestamp: int = 0
+    """Multileader mode: the largest timestamp of a collected tombstone (`replication/multileader/kept_log.py`)."""
     shutdown_record: ShutdownRecord | None = None
     retained_log: tuple[LogSegment, ...] = ()
     """Leaderless mode: the entries that are kept for watches. They may begin before `log_start`."""
@@ -207,8 +207,8 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_missing_keys(self, keys: Iterable[bytes]) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, missing_keys=tuple(sorted(keys)))
 
-    def with_collected_stamp(self, stamp: int) -> "ReplicaMetadata":
-        return msgspec.structs.replace(self, collected_stamp=stamp)
+    def with_collected_timestamp(self, timestamp: int) -> "ReplicaMetadata":
+        return msgspec.structs.replace(self, collected_timestamp=timestamp)
 
     def with_confirmed_writes(self, confirmed: dict[int, int]) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, confirmed_writes=confirmed)

@@ -1,6 +1,6 @@
 """Transactions over many keys: validation, locks and two-phase commit.
 
-    client ──► reads at one stamp ──► commit ──► one partition:  its log validates and writes
+    client ──► reads its snapshot ──► commit ──► one partition:  its log validates and writes
                                            └──► several:  coordinator.py
                                                               prepare ──► all but the first: validate, lock
                                                               decide  ──► the first (the primary): validate, write
@@ -22,6 +22,6 @@ primary's replicas and nothing else.
 
 Commits are strictly serializable. From the moment when the last participant is prepared until the decision, no other
 transaction can change what the transaction has read, nor read or write what it writes. It takes effect at that moment.
-Stamps agree with that order: the decision's stamp is larger than every stamp that the transaction has read, and smaller
-than every later stamp in any partition.
+Timestamps agree with that order: the decision's timestamp is larger than every timestamp that the transaction has read,
+and smaller than every later timestamp in any partition.
 """

@@ -69,7 +69,7 @@ class Coordinator:
 
         self.phase = Phase.PREPARING
         self.committed = 0
-        """Stamp of the commit; 0 if the transaction was aborted or is undecided."""
+        """Timestamp of the commit; 0 if the transaction was aborted or is undecided."""
         self.result: Result | KvError | None = None
         """Result for the client, set once `is_decided`."""
         self._waiting_for = set(self._participants)
@@ -154,7 +154,7 @@ class Coordinator:
         # The primary's log decides. It may have committed the transaction although an abort was requested.
         if self.phase in (Phase.DECIDING, Phase.ABORTING) and partition_id == self.primary:
             if result.status == _WRITTEN:
-                return self.notify(result.stamp)
+                return self.notify(result.timestamp)
             self.result = self.result or self._refusal_with_key(partition_id, result)
             return self.notify(0)
 
@@ -170,11 +170,11 @@ class Coordinator:
             return self.notify(0)
 
         self._waiting_for.discard(partition_id)
-        self._prepared_at = max(self._prepared_at, result.stamp)
+        self._prepared_at = max(self._prepared_at, result.timestamp)
         if self._waiting_for:
             return []
 
-        # The primary gets the latest stamp of all participants, because that of the commit must be larger.
+        # The primary gets the latest timestamp of all participants, because that of the commit must be larger.
         self.phase = Phase.DECIDING
         branch = replace(self._branches[self.primary], participants=self._participants, prepared_at=self._prepared_at)
         return [LogRequest(self.primary, encode(branch))]
@@ -184,7 +184,7 @@ class Coordinator:
         branch = self._branches.get(partition_id)
         if branch is None or result.status == _ABORTED:
             return Result(_ABORTED, 0, result.decided)
-        return replace(result, context=branch.key_at(result.stamp))
+        return replace(result, context=branch.key_at(result.timestamp))
 
     def give_up(self, error: KvError) -> list[LogRequest]:
         """Abort because a branch cannot be validated or the client's deadline has passed. Only the primary can confirm

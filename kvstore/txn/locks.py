@@ -18,8 +18,7 @@ A write that waits for such locks *reserves* its keys, or overlapping transactio
 has the age of the youngest transaction that has locked one of them, and younger ones wait for it. So still nothing
 waits for anything younger, and there is no cycle. A write that is sent again does not become younger.
 
-A *stamp* is a timestamp of the hybrid clock. A transaction's *age* is the stamp at which it began, so the smallest is
-the oldest.
+A transaction's *age* is the timestamp at which it began, so the smallest is the oldest.
 """
 
 from bisect import bisect_left
@@ -32,7 +31,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.commands import Command
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
+from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest
@@ -56,8 +55,8 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
     sequence: int
     primary: PartitionId
     """The partition whose log decides."""
-    stamp: int
-    """When it was prepared; a commit gets a larger stamp."""
+    timestamp: int
+    """When it was prepared; a commit gets a larger timestamp."""
     reads: list[bytes]
     ranges: list[tuple[bytes, bytes]]
     """Start and end of the key ranges that it has read; an empty end means the end of the keyspace."""
@@ -117,25 +116,26 @@ class PreparedLocks:
         """Return the prepared transaction that writes the key, if there is one."""
         return self._written.get(key)
 
-    def writes_in(self, start: bytes, end: bytes, until: int = STAMP_MAX) -> bool:
+    def writes_in(self, start: bytes, end: bytes, until: int = TIMESTAMP_MAX) -> bool:
         """Return whether a transaction prepared at `until` or before writes a key from `start` to before `end`."""
         if self._sorted_writes is None:
             self._sorted_writes = sorted(self._written)
         keys = self._sorted_writes
         places = range(bisect_left(keys, start), bisect_left(keys, end) if end else len(keys))
-        return any(self._written[keys[place]].stamp <= until for place in places)
+        return any(self._written[keys[place]].timestamp <= until for place in places)
 
     def is_read(self, key: bytes) -> bool:
         """Return whether a prepared transaction has read the key, or a range with it."""
         return key in self._read or key in self._ranges
 
-    def expired_leaderless_reads(self, stamp: int) -> set[bytes]:
-        """Return the keys that prepared transactions have read, if a leaderless value of theirs is expired at a stamp.
+    def expired_leaderless_reads(self, timestamp: int) -> set[bytes]:
+        """Return the keys that prepared transactions have read, if a leaderless value of theirs is expired at a
+        timestamp.
 
         A primary partition with a slower clock may still commit them. So a reader must not find that value missing
         before then.
         """
-        expired = (each for each in self._expiring.values() if each.valid_until <= stamp >> COUNTER_BITS)
+        expired = (each for each in self._expiring.values() if each.valid_until <= timestamp >> COUNTER_BITS)
         return {key for each in expired for key in each.reads}
 
     def blocks_write(self, key: bytes) -> bool:
@@ -214,8 +214,9 @@ class LockTable:
             requested = [key for key in (*self._holders, *self._reserved) if key in request.range]
 
         if self._reserved:
-            age = min(request.started, self.age_of(request) or STAMP_MAX)  # they differ after a cancelled first read
-            if any(self._reserved.get(key, STAMP_MAX) < age for key in requested):
+            # they differ after a cancelled first read
+            age = min(request.started, self.age_of(request) or TIMESTAMP_MAX)
+            if any(self._reserved.get(key, TIMESTAMP_MAX) < age for key in requested):
                 return LockResult.WAIT
 
         exclusive = request.exclusive
@@ -246,7 +247,7 @@ class LockTable:
         return self._conflicting_owners(key, exclusive=request.exclusive) <= {requester}
 
     def grant(self, request: LockRequest, started: int, keys: Iterable[bytes], now: Millis) -> None:
-        """Give free locks to a transaction that began at this stamp."""
+        """Give free locks to a transaction that began at this timestamp."""
         requester = TransactionId(request.client, request.sequence)
         owner = self.owners.setdefault(requester, _Owner(started))
         owner.until = Millis(now + request.lease_ms)
@@ -283,7 +284,7 @@ class LockTable:
         return True
 
     def age_of(self, request: LockRequest) -> int:
-        """Return the stamp with which the transaction of a request holds locks; 0 if it has none."""
+        """Return the timestamp with which the transaction of a request holds locks; 0 if it has none."""
         owner = self.owners.get(TransactionId(request.client, request.sequence))
         return 0 if owner is None else owner.started
 

@@ -2,12 +2,12 @@
 it.
 
 One rule serves all strategies and isolation levels. The transaction lists its preconditions: `checks` and `ranges` name
-what it has read (serializable), `snapshot` requires that its keys were not written since that stamp (snapshot
+what it has read (serializable), `snapshot` requires that its keys were not written since that timestamp (snapshot
 isolation). Locks taken while it ran only make it likely that these hold (Kung & Robinson, "On Optimistic Methods for
 Concurrency Control", 1981: validate, then write).
 
-A *stamp* is a timestamp of the hybrid clock. Each version of a key has its own. A *prepared* transaction is validated,
-and holds its locks until its primary partition has decided it.
+Each version of a key has its own. A *prepared* transaction is validated, and holds its locks until its primary
+partition has decided it.
 """
 
 from collections.abc import Iterable
@@ -32,13 +32,13 @@ _UPDATE = int(Kind.UPDATE)
 class Rows(Protocol):
     """The current rows of a partition."""
 
-    def stamp_of(self, key: bytes) -> int:
-        """Return the stamp of the version that a reader would find; 0 if there is none."""
+    def timestamp_of(self, key: bytes) -> int:
+        """Return the timestamp of the version that a reader would find; 0 if there is none."""
         ...
 
-    def changed_after(self, key: bytes, stamp: int) -> bool:
-        """Return whether the key was, or may have been, written or deleted after that stamp. All replicas return the
-        same.
+    def changed_after(self, key: bytes, timestamp: int) -> bool:
+        """Return whether the key was, or may have been, written or deleted after that timestamp. All replicas return
+        the same.
         """
         ...
 
@@ -46,7 +46,7 @@ class Rows(Protocol):
         """Return `core.transaction_messages.digest_of` the rows of a range."""
         ...
 
-    def write_for_update(self, key: bytes, update: bytes, stamp: int) -> Command | Refusal:
+    def write_for_update(self, key: bytes, update: bytes, timestamp: int) -> Command | Refusal:
         """Return the put or delete that a CRDT update would result in."""
         ...
 
@@ -66,7 +66,7 @@ def find_conflict(branch: PrepareRequest, prepared_locks: PreparedLocks, rows: R
     # What was read must be unchanged. A prepared write counts as a change, because it may still be committed.
     for check in branch.checks:
         may_change = has_prepared and prepared_locks.writer_of(check.key) is not None
-        if may_change or (rows.stamp_of(check.key) != check.stamp and not _is_untouched(check, rows)):
+        if may_change or (rows.timestamp_of(check.key) != check.timestamp and not _is_untouched(check, rows)):
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
     for each in branch.ranges:
@@ -79,7 +79,7 @@ def find_conflict(branch: PrepareRequest, prepared_locks: PreparedLocks, rows: R
         return None
 
     # The checks have shown that these keys still have a version of the snapshot.
-    unchanged = {check.key for check in branch.checks if 0 < check.stamp <= branch.snapshot}
+    unchanged = {check.key for check in branch.checks if 0 < check.timestamp <= branch.snapshot}
     for command in branch.commands:
         if has_prepared and prepared_locks.blocks_write(command.key):
             return ValidationFailure(Status.CONFLICT.value, place)
@@ -92,23 +92,23 @@ def find_conflict(branch: PrepareRequest, prepared_locks: PreparedLocks, rows: R
     return None
 
 
-def has_expired(branch: PrepareRequest, stamp: int) -> bool:
-    """Return whether a leaderless value that the transaction has read has expired at this stamp of the log."""
-    return 0 < branch.valid_until <= stamp >> COUNTER_BITS
+def has_expired(branch: PrepareRequest, timestamp: int) -> bool:
+    """Return whether a leaderless value that the transaction has read has expired at this timestamp of the log."""
+    return 0 < branch.valid_until <= timestamp >> COUNTER_BITS
 
 
 def _is_untouched(check: Check, rows: Rows) -> bool:
-    """Return whether the key was not written since a negative stamp, which `Check` uses for a missing key."""
-    return check.stamp < 0 and not rows.changed_after(check.key, -check.stamp)
+    """Return whether the key was not written since a negative timestamp, which `Check` uses for a missing key."""
+    return check.timestamp < 0 and not rows.changed_after(check.key, -check.timestamp)
 
 
 def writes_of(
-    branch: PrepareRequest, rows: Rows, stamp: int, places: Iterable[int]
+    branch: PrepareRequest, rows: Rows, timestamp: int, places: Iterable[int]
 ) -> list[Command] | ValidationFailure:
     """Return the commands of a validated branch as plain puts and deletes, or the command that is invalid.
 
     Deletes of absent keys and removals of absent elements write nothing. Each write's sequence is its place in the
-    branch: its stamp is `stamp` plus that place.
+    branch: its timestamp is `timestamp` plus that place.
     """
     reads = len(branch.checks) + len(branch.ranges)  # the place of a failure counts these first
     writes: list[Command] = []
@@ -117,13 +117,13 @@ def writes_of(
     for place in places:
         command = branch.commands[place]
         if command.kind == _UPDATE:
-            updated = rows.write_for_update(command.key, command.value, stamp + place)
+            updated = rows.write_for_update(command.key, command.value, timestamp + place)
             if isinstance(updated, Refusal):
                 if updated.status == Status.NOT_FOUND:
                     continue
                 return ValidationFailure(updated.status, reads + place)
             command = updated
-        elif command.kind == _DELETE and not rows.stamp_of(command.key):
+        elif command.kind == _DELETE and not rows.timestamp_of(command.key):
             continue
 
         size += len(command.value)

@@ -49,7 +49,7 @@ def _runs_of(numbers: list[int]) -> list[OperationRun]:
 def _put_operations_fetched(to: pb.OperationsFetched, message: OperationsFetched) -> None:
     to.id = message.id
     to.upto = message.upto
-    to.stamp = message.stamp
+    to.stamp = message.timestamp
     to.actor = message.actor
     numbers = [number for run in message.runs for number in run]
     differences = (number - before for number, before in zip(numbers, [0, 0, 0, 0, *numbers], strict=False))

@@ -13,7 +13,7 @@ import msgspec
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.commands import StampRun, decode_batch, encode
+from kvstore.core.commands import TimestampRun, decode_batch, encode
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 
@@ -63,7 +63,7 @@ class InstantTransport:
             reply.receipt.node = self._node
             if call.HasField("write"):
                 batch = decode_batch(call.write.commands)
-                reply.results = encode(StampRun(batch.first, len(batch)))
+                reply.results = encode(TimestampRun(batch.first, len(batch)))
             else:
                 reply.versions = msgspec.msgpack.encode([(1, VALUE)] * len(call.read.keys))
         InstantTransport.served_s += time.process_time() - began

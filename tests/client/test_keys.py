@@ -7,7 +7,7 @@ from kvstore.client.records import Record
 from kvstore.client.rpc.routing import Route
 from kvstore.core.commands import Condition
 from kvstore.core.errors import EmptyKey, InvalidRequest, KeyTooLarge, WrongTimeline
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId, TimelineId
 from kvstore.core.versions import Version
 from kvstore.v1 import ring_pb2
@@ -46,24 +46,24 @@ def test_the_limit_counts_the_prefix() -> None:
 
 def test_conditions(route: Route) -> None:
     key = b"a"
-    version = Version(TimelineId(7), route.partition_id_of(key), Stamp(9))
+    version = Version(TimelineId(7), route.partition_id_of(key), Timestamp(9))
     record = Record(key, True, b"1", version)
     assert write_condition_of(route, key, False, None) == (Condition.NONE, 0, b"", 0)
     assert write_condition_of(route, key, True, None) == (Condition.ABSENT, 0, b"", 0)
     for token in (version, str(version), record):
-        assert write_condition_of(route, key, False, token) == (Condition.STAMP, 9, b"", 0)
+        assert write_condition_of(route, key, False, token) == (Condition.TIMESTAMP, 9, b"", 0)
 
 
 def test_invalid_conditions(route: Route) -> None:
     key = b"a"
     ours = route.partition_id_of(key)
-    version = Version(TimelineId(7), ours, Stamp(9))
+    version = Version(TimelineId(7), ours, Timestamp(9))
     with pytest.raises(InvalidRequest, match="cannot be combined"):
         write_condition_of(route, key, True, version)
     with pytest.raises(WrongTimeline):
-        write_condition_of(route, key, False, Version(TimelineId(8), ours, Stamp(9)))
+        write_condition_of(route, key, False, Version(TimelineId(8), ours, Timestamp(9)))
     with pytest.raises(InvalidRequest, match="another partition"):
-        write_condition_of(route, key, False, Version(TimelineId(7), PartitionId(11 - ours), Stamp(9)))
+        write_condition_of(route, key, False, Version(TimelineId(7), PartitionId(11 - ours), Timestamp(9)))
     with pytest.raises(InvalidRequest, match="if_absent"):
         version_of(Record(key, False, None, None))
     with pytest.raises(InvalidRequest, match="not a version token"):

@@ -28,7 +28,7 @@ from kvstore.client.options import (
 from kvstore.client.records import KeyspaceInfo, Record
 from kvstore.client.sync.client import Client, connect
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMode, WrongTimeline
-from kvstore.core.hybrid_clock import Stamp, stamp_at
+from kvstore.core.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.ids import Millis, PartitionId, TimelineId
 from kvstore.core.versions import Version
 from kvstore.placement.keyspaces import CONFLICTS, MODES, TOPOLOGIES
@@ -90,8 +90,8 @@ def test_options_change_one_by_one() -> None:
 
 NOON = datetime(2023, 12, 17, 12, tzinfo=UTC)
 NOON_MS = int(NOON.timestamp()) * 1000
-VERSION = Version(TIMELINE, PartitionId(1), stamp_at(Millis(NOON_MS)))
-NEVER_WRITTEN = Version(TIMELINE, PartitionId(1), Stamp(0))
+VERSION = Version(TIMELINE, PartitionId(1), timestamp_at(Millis(NOON_MS)))
+NEVER_WRITTEN = Version(TIMELINE, PartitionId(1), Timestamp(0))
 
 
 @pytest.mark.parametrize(
@@ -110,10 +110,10 @@ NEVER_WRITTEN = Version(TIMELINE, PartitionId(1), Stamp(0))
     ],
 )
 def test_a_time_is_the_end_of_its_millisecond(as_of: AsOf, wall: int) -> None:
-    assert snapshot_time_of(as_of) == (stamp_at(Millis(wall + 1)) - 1, None)
+    assert snapshot_time_of(as_of) == (timestamp_at(Millis(wall + 1)) - 1, None)
 
 
-def test_a_version_or_a_stamp_is_exactly_that_instant() -> None:
+def test_a_version_or_a_timestamp_is_exactly_that_instant() -> None:
     record = Record(b"key", True, b"value", VERSION)
     for as_of in (VERSION, str(VERSION), record):
         assert snapshot_time_of(as_of) == (VERSION.stamp, VERSION)

@@ -288,7 +288,7 @@ def test_the_time_at_which_a_key_has_fully_expired() -> None:
 
 
 def lww_replicas(rng: Random, *, with_contexts: bool) -> tuple[list[Versions], int]:
-    """Last-writer-wins replicas with skewed clocks, and the largest stamp that was written."""
+    """Last-writer-wins replicas with skewed clocks, and the largest timestamp that was written."""
     known = [EMPTY_VERSIONS] * ACTORS
     read: Context = {}
     largest = 0
@@ -298,10 +298,10 @@ def lww_replicas(rng: Random, *, with_contexts: bool) -> tuple[list[Versions], i
             case "read":
                 read = known[at].context
             case "write":
-                above = max((sibling.stamp for sibling in known[at].siblings), default=0) + 1
+                above = max((sibling.timestamp for sibling in known[at].siblings), default=0) + 1
                 sibling = Sibling(at + 1, number, max(above, number + rng.choice((0, 10))), b"")
                 known[at] = newest_only(after_write(known[at], sibling, read if with_contexts else {}))
-                largest = max(largest, sibling.stamp)
+                largest = max(largest, sibling.timestamp)
             case _:
                 known[at] = newest_only(merged(known[at], rng.choice(known)))
     return known, largest
@@ -316,7 +316,7 @@ def test_where_the_last_writer_wins_the_order_of_merges_does_not_matter() -> Non
     for seed in range(300):
         known, largest = lww_replicas(Random(seed), with_contexts=False)
         ((only,),) = outcomes(known)
-        assert only.stamp == largest
+        assert only.timestamp == largest
 
 
 def test_last_writer_wins_cannot_be_combined_with_contexts() -> None:

@@ -39,8 +39,8 @@ class Clock(NamedTuple):
 
 
 def sibling(node: str, counter: int, value: Any) -> Sibling:
-    stamp = value if isinstance(value, int) else 0
-    return Sibling(ord(node), counter, stamp, json.dumps(value).encode())
+    timestamp = value if isinstance(value, int) else 0
+    return Sibling(ord(node), counter, timestamp, json.dumps(value).encode())
 
 
 def literal(clock: list[Any]) -> Clock:

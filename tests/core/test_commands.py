@@ -13,7 +13,7 @@ from kvstore.core.commands import (
     Kind,
     PutBatch,
     Result,
-    StampRun,
+    TimestampRun,
     WriteBatch,
     batch_of,
     check_command,
@@ -83,7 +83,7 @@ def test_a_batch_of_puts_by_columns_has_the_properties_of_its_commands(puts: Put
         Command(8, Kind.DELETE, b"k"),
         Command(8, Kind.PUT, b"k", b"v", Condition.ABSENT),
         Command(9, Kind.PUT, b"k", b"v"),
-        Command(8, Kind.PUT, b"k", b"v", stamp=5),
+        Command(8, Kind.PUT, b"k", b"v", timestamp=5),
     ],
 )
 def test_any_other_command_makes_a_general_batch(odd: Command) -> None:
@@ -101,10 +101,13 @@ def test_columns_of_different_lengths_are_malformed() -> None:
 
 
 def test_a_run_is_equivalent_to_its_results() -> None:
-    run = StampRun(70, 3)
+    run = TimestampRun(70, 3)
     assert decode_results(encode(run)) == [Result(0, 70), Result(0, 71), Result(0, 72)]
     assert list(run) == [(0, 70), (0, 71), (0, 72)] and len(run) == 3
-    assert decode_results(encode(StampRun(70, 2, [b"x", b"y"]))) == [Result(0, 70, 70, b"x"), Result(0, 71, 71, b"y")]
+    assert decode_results(encode(TimestampRun(70, 2, [b"x", b"y"]))) == [
+        Result(0, 70, 70, b"x"),
+        Result(0, 71, 71, b"y"),
+    ]
 
 
 @given(PAYLOADS)
@@ -172,7 +175,7 @@ def test_invalid_batches_are_refused(command: Command, kind: type[KvError], word
 
 
 def test_the_limits_themselves_are_allowed() -> None:
-    check_command(Command(0, Kind.PUT, b"k" * KEY_BYTES_MAX, b"v" * 10, Condition.STAMP, 1), value_bytes_max=10)
+    check_command(Command(0, Kind.PUT, b"k" * KEY_BYTES_MAX, b"v" * 10, Condition.TIMESTAMP, 1), value_bytes_max=10)
     check_key(b"\0")
 
 

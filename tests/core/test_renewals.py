@@ -24,8 +24,8 @@ def command_of(edit):
     return Command(0, Kind.EDIT, b"k", edits.encode(edit))
 
 
-def renewed(known, stamp, wall, **edit):
-    copies = renewed_values(known, command_of(edits.Expire(**edit)), stamp, wall)
+def renewed(known, timestamp, wall, **edit):
+    copies = renewed_values(known, command_of(edits.Expire(**edit)), timestamp, wall)
     return Versions(known.context, with_renewals(known.siblings, copies))
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.causality import includes
 from kvstore.core.errors import InvalidRequest, WrongTimeline
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId, TimelineId
 from kvstore.core.session_token import KEYS_MAX, SessionState, combine
 from kvstore.core.versions import Version
@@ -30,7 +30,7 @@ def test_a_token_round_trips(seed: int) -> None:
 
 def test_garbage_is_no_token() -> None:
     token = str(memory(Random(1)))
-    version = str(Version(TimelineId(7), PartitionId(1), Stamp(9)))
+    version = str(Version(TimelineId(7), PartitionId(1), Timestamp(9)))
     for wrong in ("", "x", "äöü", token[:-1], token[:30] + "A" + token[31:], version, version + token):
         with pytest.raises(InvalidRequest, match="is not a session token"):
             SessionState.parse(wrong)

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 
 from kvstore.core.causality import encode_context
 from kvstore.core.errors import InvalidRequest, WrongTimeline
-from kvstore.core.hybrid_clock import Stamp, stamp_at
+from kvstore.core.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.ids import Millis, PartitionId, TimelineId
 from kvstore.core.versions import CausalVersion, Version
 
 U32, U64 = st.integers(0, (1 << 32) - 1), st.integers(0, (1 << 64) - 1)
 VERSIONS = st.builds(Version, U32, U32, U64)
-ONE = Version(TimelineId(7), PartitionId(3), Stamp(9))
+ONE = Version(TimelineId(7), PartitionId(3), Timestamp(9))
 ACTORS = st.integers(1 - (1 << 63), (1 << 63) - 1).filter(bool)
 CONTEXTS = st.dictionaries(ACTORS, st.integers(1, (1 << 63) - 1), max_size=5)
 CAUSAL = st.builds(CausalVersion, U32, U32, U64, U64, CONTEXTS.map(encode_context))
@@ -72,15 +72,15 @@ def test_a_token_of_another_partition_is_refused() -> None:
         ONE.check_group(PartitionId(ONE.group + 1), b"key")
 
 
-def test_versions_of_a_key_are_ordered_by_stamp_and_have_a_time() -> None:
-    early, late = (Version(TimelineId(1), PartitionId(1), stamp_at(Millis(ms))) for ms in (5, 6))
+def test_versions_of_a_key_are_ordered_by_timestamp_and_have_a_time() -> None:
+    early, late = (Version(TimelineId(1), PartitionId(1), timestamp_at(Millis(ms))) for ms in (5, 6))
     assert early < late and late.wall == 6
 
 
 def seen(**counters: int) -> CausalVersion:
     """Return a version of one key with this context: a=3 covers the first three writes of actor 10."""
     context = {int(actor, 16): counter for actor, counter in counters.items()}
-    return CausalVersion(TimelineId(7), PartitionId(3), Stamp(9), 5, encode_context(context))
+    return CausalVersion(TimelineId(7), PartitionId(3), Timestamp(9), 5, encode_context(context))
 
 
 @given(CAUSAL, st.data())
@@ -123,7 +123,7 @@ def test_released_tokens_stay_valid() -> None:
 
 
 def test_a_version_that_covers_one_write_is_smaller_than_one_that_covers_all_before_it() -> None:
-    alone = CausalVersion(TimelineId(7), PartitionId(3), Stamp(9), 5, encode_context({10: 1, -10: 4}))
+    alone = CausalVersion(TimelineId(7), PartitionId(3), Timestamp(9), 5, encode_context({10: 1, -10: 4}))
     assert Version.parse(str(alone)) == alone
     assert seen(a=1) < alone < seen(a=4) and not (alone <= seen(a=3) or seen(a=3) <= alone)
 
@@ -134,5 +134,5 @@ def test_causal_versions_and_others_are_not_compared() -> None:
             _ = left < right
         with pytest.raises(TypeError):
             _ = left >= right
-    foreign = CausalVersion(TimelineId(7), PartitionId(3), Stamp(9), 6, encode_context({10: 5}))
+    foreign = CausalVersion(TimelineId(7), PartitionId(3), Timestamp(9), 6, encode_context({10: 5}))
     assert not (seen(a=1) <= foreign or foreign <= seen(a=1))

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import Event, EventKind
 from kvstore.core.change_feed import Cursor
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.versions import Version
 from tests.support.examples.scripts import import_script
 
@@ -20,7 +20,7 @@ IDLE = Event(EventKind.PROGRESS)
 
 
 def change(event, partition=0, kind=EventKind.PUT, scanned=None):
-    version = Version(1, partition, stamp_at(WRITTEN_S * 1000))
+    version = Version(1, partition, timestamp_at(WRITTEN_S * 1000))
     return Event(kind, event.key.encode(), b"", version, place=lambda: Cursor(1, 1, {}, scanned))
 
 

@@ -98,4 +98,4 @@ def test_a_new_leader_with_a_slower_clock_writes_after_the_uncommitted_entries_o
     second = cluster.answer(cluster.leader_of(KEY), cluster.put(KEY, b"second"))
     (earlier,) = decode_results(write(cluster, first).results)
     (later,) = decode_results(second.results)
-    assert earlier.stamp < later.stamp
+    assert earlier.timestamp < later.timestamp

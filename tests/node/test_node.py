@@ -44,9 +44,9 @@ def statuses(answer: Answer) -> list[int]:
     return [result.status for result in decode_results(answer.results)]
 
 
-def stamp_of(answer: Answer) -> int:
+def timestamp_of(answer: Answer) -> int:
     assert isinstance(answer, Written), answer
-    return decode_results(answer.results)[0].stamp
+    return decode_results(answer.results)[0].timestamp
 
 
 def values(answer: Answer) -> list[bytes | None]:
@@ -102,10 +102,10 @@ def test_conditions_hold_or_nothing_is_written(cluster: SteppedCluster) -> None:
     first = cluster.answer("n1", cluster.put(b"key", b"1", condition=Condition.ABSENT.value))
     assert statuses(first) == [Status.WRITTEN]
     again = cluster.answer("n1", cluster.put(b"key", b"2", condition=Condition.ABSENT.value))
-    assert statuses(again) == [Status.FAILED_CONDITION] and stamp_of(again) == stamp_of(first)
-    swap = cluster.put(b"key", b"3", condition=Condition.STAMP.value, stamp=stamp_of(first))
+    assert statuses(again) == [Status.FAILED_CONDITION] and timestamp_of(again) == timestamp_of(first)
+    swap = cluster.put(b"key", b"3", condition=Condition.TIMESTAMP.value, timestamp=timestamp_of(first))
     assert statuses(cluster.answer("n2", swap)) == [Status.WRITTEN]
-    late = cluster.put(b"key", b"4", condition=Condition.STAMP.value, stamp=stamp_of(first))
+    late = cluster.put(b"key", b"4", condition=Condition.TIMESTAMP.value, timestamp=timestamp_of(first))
     assert statuses(cluster.answer("n3", late)) == [Status.FAILED_CONDITION]
     assert values(get(cluster, "n1", b"key")) == [b"3"]
 
@@ -116,7 +116,7 @@ def test_a_retry_gets_the_first_answer_and_changes_nothing(cluster: SteppedClust
     first = cluster.answer("n1", write)
     cluster.answer("n1", cluster.put(b"key", b"2"))
     again = cluster.answer("n2", write)
-    assert statuses(again) == [Status.WRITTEN] and stamp_of(again) == stamp_of(first)
+    assert statuses(again) == [Status.WRITTEN] and timestamp_of(again) == timestamp_of(first)
     assert values(get(cluster, "n1", b"key")) == [b"2"]
 
 
@@ -128,7 +128,7 @@ def test_a_retry_is_exact_after_the_leader_crashed_and_every_state_was_flushed(c
         cluster.crash(name)
         cluster.start(name)
     cluster.run(FOUNDED_MS)
-    assert stamp_of(cluster.answer("n3", write)) == stamp_of(first)
+    assert timestamp_of(cluster.answer("n3", write)) == timestamp_of(first)
 
 
 def test_outcome_reports_how_an_operation_ended(cluster: SteppedCluster) -> None:

@@ -286,7 +286,7 @@ async def test_a_node_whose_clock_is_far_ahead_uses_the_time_of_the_others(tmp_p
         node = cluster.runtimes[name].node
         await until(lambda: node.clock_guard.ahead_ms > 5_000, "it did not notice")
         written = await cluster.kv(name).Put(pb.PutRequest(key=b"key", value=b"2"))
-        assert written.receipt.stamp - before.receipt.stamp < 3_000_000 << 16, "a stamp of its clock got in"
+        assert written.receipt.stamp - before.receipt.stamp < 3_000_000 << 16, "a timestamp of its clock got in"
         [report] = (await cluster.admin(name).Status(admin_pb2.StatusRequest())).nodes_json
         problems = msgspec.json.decode(report)["problems"]
         assert any("clock is 3" in problem and "ahead of most others" in problem for problem in problems)
@@ -301,7 +301,7 @@ async def test_a_node_whose_clock_is_far_behind_does_no_harm(tmp_path: Path) -> 
         first = await cluster.kv().Put(pb.PutRequest(key=b"key", value=b"1"))
         put_forward(cluster, name, -3_600_000)
         second = await cluster.kv(name).Put(pb.PutRequest(key=b"key", value=b"2", if_version=first.version))
-        assert second.receipt.stamp > first.receipt.stamp, "stamps never go back"
+        assert second.receipt.stamp > first.receipt.stamp, "timestamps never go back"
         peers = [runtime.node.liveness.peers.get(NodeId(name)) for runtime in cluster.runtimes.values()]
         await until(lambda: any(peer and peer.clock_ahead_ms < -3_000_000 for peer in peers), "nobody noticed")
         assert (await cluster.kv().Get(pb.GetRequest(key=b"key"))).record.value == b"2"

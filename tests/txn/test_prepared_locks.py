@@ -27,7 +27,7 @@ def test_locked_keys_and_ranges(seed):
             ranges = [some_range() for _ in range(rng.randrange(3))]
             locks.add(Prepared(1, number, 1, number, rng.sample(KEYS, 2), ranges, writes))
         held = locks.prepared.values()
-        written = {command.key: each.stamp for each in held for command in each.writes}
+        written = {command.key: each.timestamp for each in held for command in each.writes}
         for key in KEYS:
             is_read = any(key in each.reads or any(is_within(key, *span) for span in each.ranges) for each in held)
             assert locks.blocks_write(key) == (key in written or is_read)

@@ -297,7 +297,7 @@ RULES = (
     ),
     _multileader_rule(
         "repairs-advance-the-clock",
-        "A write after the repair of a row gets a larger stamp than the repaired value.",
+        "A write after the repair of a row gets a larger timestamp than the repaired value.",
         replace_with(row_repair, "observe_writes", do_nothing),
     ),
     _multileader_rule(

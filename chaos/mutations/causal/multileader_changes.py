@@ -82,7 +82,7 @@ RULES = (
     ),
     _rule(
         "new-leader-observes-clocks",
-        "The stamps of a new leader are larger than those of collected tombstones.",
+        "The timestamps of a new leader are larger than those of collected tombstones.",
         replace_with(partition, "observe_clocks", do_nothing),
     ),
     _rule(

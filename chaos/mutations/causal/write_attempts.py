@@ -39,7 +39,7 @@ RULES = (
     Rule(
         "retries-keep-their-time",
         "Where the last writer wins, a retry is stamped with the time of the first attempt.",
-        replace_with(Attempt, "lww_stamp", lambda self, now, fresh, *others: fresh),
+        replace_with(Attempt, "lww_timestamp", lambda self, now, fresh, *others: fresh),
         mode="leaderless",
     ),
     Rule(
@@ -50,8 +50,8 @@ RULES = (
     ),
     Rule(
         "retries-follow-removed-tombstones",
-        "A leader stamps a retry after the tombstones that it has removed, which other leaders may still have.",
-        replace_with(TombstoneCollector, "stamp_min", 0),
+        "A leader timestamps a retry after the tombstones that it has removed, which other leaders may still have.",
+        replace_with(TombstoneCollector, "timestamp_min", 0),
         mode="multileader",
     ),
     Rule(

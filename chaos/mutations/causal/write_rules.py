@@ -9,8 +9,8 @@ from kvstore.replication.leaderless import range_reads, writes
 RULES = (
     Rule(
         "batches-have-one-stamp",
-        "All writes of an atomic batch have the same stamp.",
-        replace_with(write_rules, "_one_stamp", lambda stamps: stamps),
+        "All writes of an atomic batch have the same timestamp.",
+        replace_with(write_rules, "_one_timestamp", lambda timestamps: timestamps),
         mode="multileader",
     ),
     Rule(

@@ -8,7 +8,7 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.recipes import renewal
 from kvstore.client.recipes.election import AsyncElection
 from kvstore.client.recipes.held_job import HeldJob
-from kvstore.client.recipes.job_store import STAMPS_PER_S, Claim, Entry, JobStore
+from kvstore.client.recipes.job_store import TIMESTAMPS_PER_S, Claim, Entry, JobStore
 from kvstore.client.recipes.mirror_state import MirrorState
 
 Method = Callable[..., Any]
@@ -40,7 +40,7 @@ async def _claim_without_transaction(self: JobStore, entry: Entry) -> Claim | No
 def _expiring_with_visibility(claim: Method) -> Method:
     async def broken(self: JobStore, entry: Entry) -> Any:
         if taken := await claim(self, entry):
-            await self.keys.expire(taken.entry.key, 0.9 * self.visibility / STAMPS_PER_S)
+            await self.keys.expire(taken.entry.key, 0.9 * self.visibility / TIMESTAMPS_PER_S)
         return taken
 
     return broken

@@ -62,7 +62,7 @@ RULES: Final = (
     Rule(
         "redis-watch-reads-history",
         "A watched key that was created and deleted again counts as changed.",
-        replace_with(multi, "_last_stamp", _find_no_version),
+        replace_with(multi, "_last_timestamp", _find_no_version),
     ),
     Rule(
         "redis-wait-asks-replicas",

@@ -13,7 +13,7 @@ from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.in_place import InPlaceDestination
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
 from kvstore.core import causality
-from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.session_token import LOG
 from kvstore.node.backup.causal_sources import LeaderlessSource
 from kvstore.node.backup.raft_source import ExecutedWrites
@@ -25,16 +25,16 @@ from kvstore.server.admin.backup import BackupApi
 Function = Callable[..., Any]
 
 
-def _at_own_stamps(in_entry: Function) -> Function:
+def _at_own_timestamps(in_entry: Function) -> Function:
     def broken(self: ExecutedWrites, logged: Any) -> Any:
-        return [replace(each, committed=each.stamp) for each in in_entry(self, logged)]
+        return [replace(each, committed=each.timestamp) for each in in_entry(self, logged)]
 
     return broken
 
 
 def _to_the_end(method: Function) -> Function:
     def broken(self: Any, *args: Any) -> Any:
-        self._instant = STAMP_MAX
+        self._instant = TIMESTAMP_MAX
         return method(self, *args)
 
     return broken
@@ -73,8 +73,8 @@ def _without_deleted(encode: Function) -> Function:
 RULES = (
     Rule(
         "backup-has-whole-transactions",
-        "A backup includes the writes of a transaction by the stamp at which it took effect.",
-        wrap_with(ExecutedWrites, "in_entry", _at_own_stamps),
+        "A backup includes the writes of a transaction by the timestamp at which it took effect.",
+        wrap_with(ExecutedWrites, "in_entry", _at_own_timestamps),
     ),
     Rule(
         "backup-closes-its-instant",

@@ -16,8 +16,8 @@ from kvstore.server.admin.alter_keyspace import KeyspaceAlteration
 
 
 def _collect_by_new_history(alter: Callable[..., bool]) -> Callable[..., bool]:
-    def broken(self: PartitionState, stamp: int, change: AlterPartition) -> bool:
-        has_effect = alter(self, stamp, change)
+    def broken(self: PartitionState, timestamp: int, change: AlterPartition) -> bool:
+        has_effect = alter(self, timestamp, change)
         self.rows.flushed_history = self.rows.history
         return has_effect
 
@@ -39,7 +39,7 @@ RULES = (
     Rule(
         "longer-history-begins-at-the-change",
         "A longer history does not include the time in which replicas have deleted old versions.",
-        replace_with(History, "complete_from", lambda self, stamp, versions: 0),
+        replace_with(History, "complete_from", lambda self, timestamp, versions: 0),
     ),
     Rule(
         "shorter-history-waits-for-the-flush",

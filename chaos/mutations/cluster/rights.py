@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Break, Patch, Rule, combine, do_nothing, replace_with, return_true, wrap_with
 from kvstore.node.feeds import change_search
-from kvstore.server.access import data_rules, guard, stamps, sync_rules, views
+from kvstore.server.access import data_rules, guard, sync_rules, timestamps, views
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.data_rules import DataRules
 from kvstore.server.access.fairness import Share
@@ -106,8 +106,8 @@ RULES = (
     ),
     Rule(
         "users-do-not-advance-clocks",
-        "The stamp of a user's request is accepted only once the clock of a node has reached it.",
-        replace_with(stamps, "ms_ahead", lambda node, wall, stamp: 0),
+        "The timestamp of a user's request is accepted only once the clock of a node has reached it.",
+        replace_with(timestamps, "ms_ahead", lambda node, wall, timestamp: 0),
     ),
     Rule(
         "rings-hide-keyspaces",

@@ -32,13 +32,13 @@ RULES = (
     ),
     Rule(
         "future-stamps-expire-nothing",
-        "A stamp that is far ahead does not advance the time by which leaderless and multi-leader values expire.",
+        "A timestamp that is far ahead does not advance the time by which leaderless and multi-leader values expire.",
         replace_with(HybridClock, "expiry_time", lambda self, wall: max(wall, wall_of(self.latest))),
         mode="multileader",
     ),
     Rule(
         "offline-leaders-use-the-cluster-time",
-        "An offline leader with a wrong clock stamps writes and expires values by the time of its cluster.",
+        "An offline leader with a wrong clock timestamps writes and expires values by the time of its cluster.",
         replace_with(HomeClock, "follow", do_nothing),
         mode="multileader",
     ),

@@ -30,7 +30,7 @@ def _forget_recent(freeze: Callable[..., None]) -> Callable[..., None]:
 
 
 def _for_any_key(find: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda self, stamp, key: self._recent.get(stamp) or find(self, stamp, key)
+    return lambda self, timestamp, key: self._recent.get(timestamp) or find(self, timestamp, key)
 
 
 RULES = (

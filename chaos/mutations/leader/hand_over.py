@@ -96,7 +96,7 @@ RULES = (
     ),
     Rule(
         "adoption-moves-the-clock",
-        "The stamps of an adopted partition continue after those of its former group.",
+        "The timestamps of an adopted partition continue after those of its former group.",
         wrap_with(SharedPartitionChanges, "_missing_adoption", _keep_clock),
     ),
     Rule(

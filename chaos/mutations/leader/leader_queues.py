@@ -36,15 +36,15 @@ def _drop_with_locks(start_queued: Function) -> Function:
     return broken
 
 
-def _prefer_cached_stamp(stamp_of: Function) -> Function:
-    return lambda self, key: self._large_stamps.get(key) or stamp_of(self, key)
+def _prefer_cached_timestamp(timestamp_of: Function) -> Function:
+    return lambda self, key: self._large_timestamps.get(key) or timestamp_of(self, key)
 
 
-def _keep_cached_stamps(freeze: Function) -> Function:
+def _keep_cached_timestamps(freeze: Function) -> Function:
     def broken(self: PartitionRows, *arguments: Any) -> Any:
-        stamps = dict(self._large_stamps)
+        timestamps = dict(self._large_timestamps)
         flush = freeze(self, *arguments)
-        self._large_stamps = stamps
+        self._large_timestamps = timestamps
         return flush
 
     return broken
@@ -86,12 +86,12 @@ RULES = (
     ),
     Rule(
         "cached-stamps-follow-writes",
-        "A condition on a large value uses its cached stamp only while the key was not written.",
-        wrap_with(PartitionRows, "stamp_of", _prefer_cached_stamp),
+        "A condition on a large value uses its cached timestamp only while the key was not written.",
+        wrap_with(PartitionRows, "timestamp_of", _prefer_cached_timestamp),
     ),
     Rule(
         "cached-stamps-end-with-flushes",
-        "The cached stamps of large values are dropped when a flush begins.",
-        wrap_with(PartitionRows, "freeze", _keep_cached_stamps),
+        "The cached timestamps of large values are dropped when a flush begins.",
+        wrap_with(PartitionRows, "freeze", _keep_cached_timestamps),
     ),
 )

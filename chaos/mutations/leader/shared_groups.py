@@ -31,10 +31,10 @@ def _write_group_row_first(flush_slice: Callable[..., int]) -> Callable[..., int
     return broken
 
 
-def _save_latest_stamp(flush_slice: Callable[..., int]) -> Callable[..., int]:
+def _save_latest_timestamp(flush_slice: Callable[..., int]) -> Callable[..., int]:
     def broken(self: SharedState, batch: DiskBatch, rows_max: int) -> int:
         if self._flush is not None:
-            self._flush.after = self._flush.after._replace(stamp=self.stamp)
+            self._flush.after = self._flush.after._replace(timestamp=self.timestamp)
         return flush_slice(self, batch, rows_max)
 
     return broken
@@ -89,7 +89,7 @@ RULES = (
     Rule(
         "stamp-of-the-flushed-index",
         "The row of a group has the time of its index, not the latest one.",
-        wrap_with(SharedState, "flush_slice", _save_latest_stamp),
+        wrap_with(SharedState, "flush_slice", _save_latest_timestamp),
     ),
     Rule(
         "partitions-ahead-skip",

@@ -27,10 +27,10 @@ from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch
 
 
-def _apply_separately(state: PartitionState, batch: WriteBatch, window: Window, first_stamp: int) -> list[Any]:
+def _apply_separately(state: PartitionState, batch: WriteBatch, window: Window, first_timestamp: int) -> list[Any]:
     answers = []
-    for stamp, command in enumerate(batch.commands, first_stamp):
-        answers.append(write_batches._apply_command(state, command, stamp))
+    for timestamp, command in enumerate(batch.commands, first_timestamp):
+        answers.append(write_batches._apply_command(state, command, timestamp))
         window.record_answer(command.sequence, answers[-1])
     return answers
 
@@ -70,7 +70,7 @@ def _use_local_clock(finish: Callable[..., bool]) -> Callable[..., bool]:
 def _remove_unflushed(remove: Callable[..., None]) -> Callable[..., None]:
     def broken(self: Reclaimer, *args: Any, **kwargs: Any) -> None:
         meta = self._rows.meta
-        self._rows.meta = PartitionMeta(meta.applied, self._rows.stamp, meta.redo_until)
+        self._rows.meta = PartitionMeta(meta.applied, self._rows.timestamp, meta.redo_until)
         remove(self, *args, **kwargs)
         self._rows.meta = meta
 
@@ -133,7 +133,7 @@ RULES = (
     ),
     Rule(
         "stamps-after-own-entry",
-        "A new leader assigns stamps only after it has applied all earlier ones.",
+        "A new leader assigns timestamps only after it has applied all earlier ones.",
         replace_with(PartitionGroup, "_is_catching_up", property(return_false)),
     ),
     Rule(

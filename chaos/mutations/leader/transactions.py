@@ -68,21 +68,25 @@ def _decide_before_prepared(begin: Callable[..., list[LogRequest]]) -> Callable[
     return broken
 
 
-def _answer_without_record(self: PartitionState, query: DecisionQuery, stamp: int) -> Answer:
+def _answer_without_record(self: PartitionState, query: DecisionQuery, timestamp: int) -> Answer:
     decided = self.open.decided.get((query.client, query.sequence))  # type: ignore[call-overload]
-    known = self.client_table.known_answer(query.client, query.sequence, stamp)
-    return (Status.WRITTEN.value, decided.committed, stamp) if decided else known or (Status.ABORTED.value, 0, stamp)
+    known = self.client_table.known_answer(query.client, query.sequence, timestamp)
+    return (
+        (Status.WRITTEN.value, decided.committed, timestamp)
+        if decided
+        else known or (Status.ABORTED.value, 0, timestamp)
+    )
 
 
-def _use_snapshot_stamp(stamp_before: Callable[[LogBatch], int]) -> Callable[[LogBatch], int]:
-    return lambda batch: batch.snapshot if isinstance(batch, PrepareRequest) else stamp_before(batch)
+def _use_snapshot_timestamp(timestamp_before: Callable[[LogBatch], int]) -> Callable[[LogBatch], int]:
+    return lambda batch: batch.snapshot if isinstance(batch, PrepareRequest) else timestamp_before(batch)
 
 
-def _ignore_commit_stamp(put: Callable[..., None]) -> Callable[..., None]:
-    return lambda self, command, stamp, committed: put(self, command, stamp, 0)
+def _ignore_commit_timestamp(put: Callable[..., None]) -> Callable[..., None]:
+    return lambda self, command, timestamp, committed: put(self, command, timestamp, 0)
 
 
-def _ignore_applied_stamp(now: Callable[..., int]) -> Callable[..., int]:
+def _ignore_applied_timestamp(now: Callable[..., int]) -> Callable[..., int]:
     return lambda self, wall, applied: now(self, wall, 0)
 
 
@@ -94,7 +98,7 @@ async def _skip_confirmation(*arguments: Any) -> None:
     """Do not read again."""
 
 
-def _forget_results(self: ClientTable, client: int, sequence: int, stamp: int) -> None:
+def _forget_results(self: ClientTable, client: int, sequence: int, timestamp: int) -> None:
     return None
 
 
@@ -115,10 +119,10 @@ def _ignore_writes(self: LeaderPartition, state: PartitionState, key: bytes, loc
     return self.admission.locks.is_free(lock, key)
 
 
-def _move_stamp_early(apply: Callable[..., Any]) -> Callable[..., Any]:
-    def broken(self: PartitionState, index: int, stamp: int, batches: list[LogBatch]) -> Any:
-        answers = apply(self, index, stamp, batches)
-        self.rows.stamp = stamp + sum(map(len, batches))
+def _move_timestamp_early(apply: Callable[..., Any]) -> Callable[..., Any]:
+    def broken(self: PartitionState, index: int, timestamp: int, batches: list[LogBatch]) -> Any:
+        answers = apply(self, index, timestamp, batches)
+        self.rows.timestamp = timestamp + sum(map(len, batches))
         return answers
 
     return broken
@@ -135,8 +139,8 @@ def _validate_at_every_level(read: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _skip_wait_of_validated_reads(awaits_decision: Callable[..., bool]) -> Callable[..., bool]:
-    def broken(state: PartitionState, request: Any, arrival_stamp: int) -> bool:
-        return not getattr(request, "is_validated", False) and awaits_decision(state, request, arrival_stamp)
+    def broken(state: PartitionState, request: Any, arrival_timestamp: int) -> bool:
+        return not getattr(request, "is_validated", False) and awaits_decision(state, request, arrival_timestamp)
 
     return broken
 
@@ -198,27 +202,27 @@ RULES = (
     ),
     _rule(
         "decided-after-prepared",
-        "The stamp of the decision is later than the stamps of all preparations.",
-        wrap_with(partition, "latest_earlier_stamp", _use_snapshot_stamp),
+        "The timestamp of the decision is later than the timestamps of all preparations.",
+        wrap_with(partition, "latest_earlier_timestamp", _use_snapshot_timestamp),
     ),
     _rule(
         "one-instant-for-all",
-        "Snapshot reads see all writes of a transaction from the same stamp on.",
-        wrap_with(PartitionRows, "put", _ignore_commit_stamp),
+        "Snapshot reads see all writes of a transaction from the same timestamp on.",
+        wrap_with(PartitionRows, "put", _ignore_commit_timestamp),
     ),
     _rule(
         "told-binds-successors",
-        "A new leader writes with stamps later than all snapshot reads that earlier leaders may have served.",
+        "A new leader writes with timestamps later than all snapshot reads that earlier leaders may have served.",
         replace_with(ClosedTimestamps, "begin_term", do_nothing),
     ),
     _rule(
         "snapshots-after-the-log",
         "A snapshot begins after all writes of earlier leaders.",
-        wrap_with(ClosedTimestamps, "now", _ignore_applied_stamp),
+        wrap_with(ClosedTimestamps, "now", _ignore_applied_timestamp),
     ),
     _rule(
         "snapshots-wait-for-writes",
-        "A snapshot read is served after all writes with earlier stamps are finished.",
+        "A snapshot read is served after all writes with earlier timestamps are finished.",
         replace_with(LeaderPartition, "is_writing", return_false),
     ),
     _rule(
@@ -278,18 +282,18 @@ RULES = (
     ),
     _rule(
         "batched-commits-are-admitted",
-        "A commit in a batch gets a stamp after its snapshot, like one that is sent alone.",
+        "A commit in a batch gets a timestamp after its snapshot, like one that is sent alone.",
         replace_with(one_phase_commit, "_try_to_admit", _admit_everything),
     ),
     _rule(
         "stamp-moves-between-entries",
-        "Every replica validates the transactions of an entry with the stamp of the previous entry.",
-        wrap_with(shared_entry, "apply_batches", _move_stamp_early),
+        "Every replica validates the transactions of an entry with the timestamp of the previous entry.",
+        wrap_with(shared_entry, "apply_batches", _move_timestamp_early),
     ),
     _rule(
         "checks-at-the-entrys-time",
         "A condition or check finds no value that has expired by the time of its entry.",
-        replace_with(PartitionRows, "lasting_stamp", PartitionRows.stamp_of),
+        replace_with(PartitionRows, "lasting_timestamp", PartitionRows.timestamp_of),
     ),
     _rule(
         "retries-wait-for-all-replicas",

@@ -37,7 +37,7 @@ class IntentInvariants:
         """By partition of intents: the leaderless keyspace to which they are published."""
         self._writes_seen: Counter[PartitionId] = Counter()
         self._applied_at: defaultdict[tuple[PartitionId, bytes], dict[int, Micros]] = defaultdict(dict)
-        """By partition and key: when the intent with each stamp was first applied, in the order of the log."""
+        """By partition and key: when the intent with each timestamp was first applied, in the order of the log."""
 
     def observe(self, now: Micros) -> None:
         """Check the intents that were deleted since the last call. Raises Violation."""
@@ -53,7 +53,7 @@ class IntentInvariants:
                 if write.value is None:
                     self._check_published(partition_id, write.key, max(applied_at))
                 else:
-                    applied_at[write.stamp] = now
+                    applied_at[write.timestamp] = now
             self._writes_seen[partition_id] = len(writes)
 
     def check_commit(self, request: WriteRequest, answer: Written) -> None:
@@ -71,7 +71,7 @@ class IntentInvariants:
             assert isinstance(branch, PrepareRequest), "the node has accepted the commit"
             if result.context == PUBLISHED and partition_id in self.owners:
                 for command in branch.commands:
-                    self._check_published(partition_id, command.key, result.stamp)
+                    self._check_published(partition_id, command.key, result.timestamp)
 
     def check_read(self, request: ReadRequest, answer: Found) -> None:
         """Check a linearizable read, which publishes the intents that it finds and returns none. Raises Violation."""
@@ -80,11 +80,11 @@ class IntentInvariants:
             if (row := oracle.read(key, answer.receipt.index)) is not None:
                 self._check_published(request.group, key, row[0])
 
-    def _check_published(self, intents: PartitionId, key: bytes, stamp: int) -> None:
-        """Check that a majority has an intent of the key with this stamp or a later one."""
-        since = next((at for each, at in self._applied_at[intents, key].items() if each >= stamp), None)
+    def _check_published(self, intents: PartitionId, key: bytes, timestamp: int) -> None:
+        """Check that a majority has an intent of the key with this timestamp or a later one."""
+        since = next((at for each, at in self._applied_at[intents, key].items() if each >= timestamp), None)
         if since is None:
-            raise Violation(CHECK, f"group {intents} has not applied the intent {stamp} of {key!r}")
+            raise Violation(CHECK, f"group {intents} has not applied the intent {timestamp} of {key!r}")
 
         invariants = self._invariants
         owner = self.owners[intents]
@@ -103,7 +103,7 @@ class IntentInvariants:
 
         def has_intent(name: NodeId) -> bool:
             return any(
-                last_commit_of(self._disk_of(name, partition_id).versions_of(key)) >= stamp
+                last_commit_of(self._disk_of(name, partition_id).versions_of(key)) >= timestamp
                 for partition_id in partition_ids
             )
 
@@ -114,7 +114,7 @@ class IntentInvariants:
 
         machines = (invariants.machines[name] for name in nodes)
         lost = {each.name for each in machines if invariants.losses.overlaps(each, since) or was_flipped(each, key)}
-        what = f"the intent {stamp} of {key!r}"
+        what = f"the intent {timestamp} of {key!r}"
         if not is_majority(have | lost):
             raise Violation(CHECK, f"group {partition}: {what} is on the disks of {sorted(have)}, of {sorted(nodes)}")
         invariants.excused.add(Excused(Reason.LOST_COPY, what))

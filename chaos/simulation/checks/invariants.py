@@ -7,11 +7,11 @@ What must hold at any moment (Ongaro's thesis, figure 3.2, and the guarantees of
 - entries that a follower has truncated are deleted from its disk;
 - a state that is read back from disk, or installed from a snapshot, is that of its applied index, neither more nor
   less, and has the outcomes of the latest operations;
-- stamps rise, operations are applied once, responses are those of the log (all by comparison with the oracle);
+- timestamps rise, operations are applied once, responses are those of the log (all by comparison with the oracle);
 - an acknowledged write is on the disks of a majority, or of all replicas if the request required it, when its response
   leaves;
 - replicas of a group that carries many partitions have the same ones, and the same time, at each index;
-- one group at a time serves a partition, and its stamps and positions rise across hand-overs;
+- one group at a time serves a partition, and its timestamps and positions rise across hand-overs;
 - a read returns the state at the index that its receipt names; a linearizable read is not older than any write that was
   acknowledged before the read arrived, and returns nothing that has expired by the clock of the serving node; a
   follower read is no staler than its receipt states.
@@ -72,7 +72,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft.replica import RaftReplica
@@ -435,7 +435,7 @@ class Invariants:
             expected = oracle.answers.get((batch.client, sequence))
             if expected is None and self._has_dropped_state(NodeId(receipt.node), request.group):
                 return
-            if expected is None or expected != (result.status, result.stamp):
+            if expected is None or expected != (result.status, result.timestamp):
                 logged = "no result" if expected is None else Status(expected[0]).name
                 if expected is not None and expected[0] == result.status:
                     logged += " at another time"
@@ -526,7 +526,7 @@ class Invariants:
     def _check_new_snapshot(self, request: ReadRequest, receipt: Receipt, asked_at: Micros) -> None:
         """Check that a new snapshot includes what was acknowledged before the request arrived."""
         required = self._acknowledged_by(request.group, asked_at)
-        if required and receipt.stamp < (latest := self.oracle.partition(request.group).stamp_at(required)):
+        if required and receipt.stamp < (latest := self.oracle.partition(request.group).timestamp_at(required)):
             raise Violation(
                 "snapshots are fresh",
                 f"group {request.group}: {receipt.node} begins a snapshot at {receipt.stamp}, but a write at "
@@ -620,11 +620,12 @@ def check_partitions(oracle: LogOracle, state: SharedState, name: str) -> None:
     """Check that a group that has applied the same entries has the same partitions and the same time."""
     partitions = {partition for partition, row in state.partitions.rows.items() if not row.dropped_at}
     opened = state.partitions.opened
-    if (partitions, opened, state.stamp) != (set(oracle.carried), oracle.opened, oracle.next_stamp):
+    if (partitions, opened, state.timestamp) != (set(oracle.carried), oracle.opened, oracle.next_timestamp):
         raise Violation(
             "members agree on partitions",
-            f"group {oracle.id}: {name} at {state.applied} has {sorted(partitions)} up to {opened} and stamp "
-            f"{state.stamp}, the log {sorted(oracle.carried)} up to {oracle.opened} and stamp {oracle.next_stamp}",
+            f"group {oracle.id}: {name} at {state.applied} has {sorted(partitions)} up to {opened} and timestamp "
+            f"{state.timestamp}, the log {sorted(oracle.carried)} up to {oracle.opened} and timestamp "
+            f"{oracle.next_timestamp}",
         )
 
 
@@ -637,7 +638,7 @@ def _partition_states(state: SharedState) -> Iterator[tuple[PartitionId, Partiti
         found = state.partitions._load(row) if known is None else state.partition(partition)
         assert found is not None, "the partition is not dropped"
         if not found.has_applied(state.applied.index):
-            found.advance(state.applied, state.stamp, state.closed_timestamp)
+            found.advance(state.applied, state.timestamp, state.closed_timestamp)
         yield partition, found
 
 
@@ -665,7 +666,7 @@ def _check_outcomes(oracle: LogOracle, state: PartitionState, name: str) -> None
     """Check that a state has the outcomes of the latest operations that it has applied."""
     applied = ((operation, at) for operation, at in reversed(oracle.answered_at.items()) if at <= state.applied.index)
     for (client, sequence), at in islice(applied, OUTCOMES_CHECKED):
-        is_recent = oracle.stamp_at(at) > state.stamp - WINDOW_STAMPS // 2
+        is_recent = oracle.timestamp_at(at) > state.timestamp - WINDOW_TIMESTAMPS // 2
         found = state.client_table.recorded(client, sequence)
         expected = oracle.answers[client, sequence]
         if is_recent and (found is None or found[:2] != expected):

@@ -18,7 +18,7 @@ from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import MergedValues
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.causality import Versions, decode, encode, may_expire
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.faults.units import MILLI, SECOND
 from kvstore.node.causal.causal_partition import CausalPartition
@@ -190,7 +190,7 @@ def _all_records(host: CausalPartition) -> list[tuple[bytes, bytes]]:
 
 def _is_future_tombstone(record: bytes, wall: Millis) -> bool:
     """Return whether a record is a tombstone from a clock that was ahead. Each leader collects it by its own clock."""
-    return all(each.value is None and wall_of(Stamp(each.stamp)) > wall for each in decode(record).siblings)
+    return all(each.value is None and wall_of(Timestamp(each.timestamp)) > wall for each in decode(record).siblings)
 
 
 def _without_expiring(records: list[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:

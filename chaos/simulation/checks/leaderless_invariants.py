@@ -19,7 +19,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, covers, de
 from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.crdt.state import EMPTY_EXPIRES
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import ClientId, NodeId, OperationId, PartitionId
 from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
@@ -58,7 +58,7 @@ class LeaderlessInvariants(Invariants):
         self.logged_at: dict[Sibling, Micros] = {}
         """When a replica first logged each copy of a write."""
         self.executed_twice: set[OperationId] = set()
-        """Operations that two coordinators have acknowledged, each with a stamp of its own."""
+        """Operations that two coordinators have acknowledged, each with a timestamp of its own."""
 
     def set_cluster(self, cluster: Simulator) -> None:
         super().set_cluster(cluster)
@@ -118,7 +118,7 @@ class LeaderlessInvariants(Invariants):
             self.executed_twice.update(
                 OperationId(ClientId(batch.client), command.sequence)
                 for command, one, other in results
-                if one.stamp != other.stamp
+                if one.timestamp != other.timestamp
             )
 
     @staticmethod
@@ -126,7 +126,7 @@ class LeaderlessInvariants(Invariants):
         machine: Machine, partition_id: PartitionId, key: bytes, returned: Versions, receipt: Receipt
     ) -> None:
         """Check that no expired value is returned, and that no value is returned as deleted too early."""
-        wall = max(machine.wall_at(machine.stepped_at), wall_of(Stamp(receipt.stamp)))
+        wall = max(machine.wall_at(machine.stepped_at), wall_of(Timestamp(receipt.stamp)))
         host = machine.node.replicas.leaderless_partition(partition_id) if machine.node is not None else None
         try:
             known = {each.dot: each for each in host.state.known(key).siblings} if host is not None else {}
@@ -189,7 +189,7 @@ class LeaderlessInvariants(Invariants):
         for command, result in zip(batch.commands, decode_results(answer.results), strict=True):
             if result.status == Status.WRITTEN:
                 self._check_quorum(request.write_quorum or own, receipt, history)
-                operation = (batch.client, command.sequence, result.stamp)
+                operation = (batch.client, command.sequence, result.timestamp)
                 for replicas in _read_later(history[-1]):
                     needed = min(request.write_quorum or own, len(replicas)) or majority(len(replicas))
                     self._check_on_disks(
@@ -206,7 +206,9 @@ class LeaderlessInvariants(Invariants):
         needed: int,
         asked_at: Micros,
     ) -> None:
-        """Check one write; `operation` is (client, sequence, stamp). A write that has been replaced already passes."""
+        """Check one write; `operation` is (client, sequence, timestamp). A write that has been replaced
+        already passes.
+        """
         node = self.machines[NodeId(coordinator)].node
         host = node.replicas.leaderless_partition(partition_id) if node is not None else None
         try:
@@ -214,8 +216,8 @@ class LeaderlessInvariants(Invariants):
         except Corruption:
             return  # only the coordinator's row tells the dot of the write
 
-        dots = [each.dot for each in known.siblings if (*each.operation, each.stamp) == operation]
-        # Two tries may have the same stamp by chance: then the acknowledgement refers to one of them.
+        dots = [each.dot for each in known.siblings if (*each.operation, each.timestamp) == operation]
+        # Two tries may have the same timestamp by chance: then the acknowledgement refers to one of them.
         found = [
             [name for name in replicas if covers(self._view(name, partition_id).versions_of(key).context, dot)]
             for dot in dots

@@ -84,7 +84,7 @@ class ChangeSetIndex:
         self.change_sets: dict[tuple[int, int], KnownChangeSet] = {}
         """By origin and last number."""
         self.operations: dict[tuple[int, int, int], list[Dot]] = {}
-        """By (client, sequence, stamp): the dots of the writes. Two tries may have the same stamp by chance."""
+        """By (client, sequence, timestamp): the dots of the writes. Two tries may have the same timestamp by chance."""
         self._by_order: dict[bytes, list[tuple[Sibling, int]]] = {}
         """The writes of each key with the bits of their change sets, in the order of last writer wins."""
         self._count = 0
@@ -95,7 +95,7 @@ class ChangeSetIndex:
         known = self.change_sets[logged.origin, logged.last] = KnownChangeSet(1 << self._count, causes, changes)
         self._count += 1
         for change in changes:
-            operation = (*change.sibling.operation, change.sibling.stamp)
+            operation = (*change.sibling.operation, change.sibling.timestamp)
             self.operations.setdefault(operation, []).append(change.sibling.dot)
             if not change.renewed:
                 writes = self._by_order.setdefault(change.key, [])
@@ -355,7 +355,7 @@ class MultileaderInvariants(Invariants):
         vectors = {name: self._applied_on_disk(self.machines[name], partition_id) for name in sets[-1].nodes}
         promised = min(receipt.on_disk, len(sets[-1].replicas))
         for command, result in zip(batch.commands, results, strict=True):
-            dots = change_sets.operations.get((batch.client, command.sequence, result.stamp), [])
+            dots = change_sets.operations.get((batch.client, command.sequence, result.timestamp), [])
             if result.status != Status.WRITTEN or not dots:
                 continue
             have = max(({name for name, vector in vectors.items() if covers(vector, dot)} for dot in dots), key=len)
@@ -435,7 +435,9 @@ def _is_as_expected(found: bytes | None, expected: bytes | None) -> bool:
     due = decode(expected).siblings if expected else ()
     missing = [each for each in due if each not in there]
     tombstones = {msgspec.structs.replace(each, value=None, expires=0) for each in due if each.expires}
-    tombstones |= {each for each in there if each.value is None and any(each.stamp <= gone.stamp for gone in missing)}
+    tombstones |= {
+        each for each in there if each.value is None and any(each.timestamp <= gone.timestamp for gone in missing)
+    }
     return {*there} <= {*due, *tombstones} and all(each.value is None or each.expires for each in missing)
 
 

@@ -29,7 +29,7 @@ def check_feed(oracle: LogOracle, node: str, request: FeedRequest, answer: FeedF
     changes = [change for _, together in decode_changes(answer.feed) for change in together]
     if request.expirations:
         for change in filter(_is_expiration, changes):
-            if not oracle.has_expired(change.key, change.stamp, change.expires):
+            if not oracle.has_expired(change.key, change.timestamp, change.expires):
                 raise Violation("no early expiry", f"group {oracle.id}: {node} reports the expiration {change}")
         changes = [change for change in changes if not _is_expiration(change)]
 
@@ -38,14 +38,14 @@ def check_feed(oracle: LogOracle, node: str, request: FeedRequest, answer: FeedF
     first = bisect_right(oracle.writes, begin, key=_command_of)
     last = bisect_right(oracle.writes, end, key=_command_of)
     expected = [
-        (wrote.key, wrote.stamp, wrote.value, wrote.expires)
+        (wrote.key, wrote.timestamp, wrote.value, wrote.expires)
         for wrote in oracle.writes[first:last]
         if (wrote.key == request.prefix if request.is_key else wrote.key.startswith(request.prefix))
     ]
     received = [
-        (change.key, change.stamp, change.value, change.expires)
+        (change.key, change.timestamp, change.value, change.expires)
         for change in changes
-        if change.value is not None or oracle.has_deleted(change.key, change.stamp)
+        if change.value is not None or oracle.has_deleted(change.key, change.timestamp)
     ]
 
     if received != expected or end < begin:

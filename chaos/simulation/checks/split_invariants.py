@@ -48,7 +48,7 @@ class Child(NamedTuple):
 
 class Acknowledgement(NamedTuple):
     partition_id: PartitionId
-    stamp: int
+    timestamp: int
 
 
 class SplitHistory:
@@ -125,8 +125,8 @@ class SplitHistory:
             if result.status != Status.WRITTEN:
                 continue
             operation = (machine.incarnation, batch.client, command.sequence)
-            first = self._acknowledged.setdefault(operation, Acknowledgement(request.group, result.stamp))
-            if first.partition_id != request.group and first.stamp != result.stamp:
+            first = self._acknowledged.setdefault(operation, Acknowledgement(request.group, result.timestamp))
+            if first.partition_id != request.group and first.timestamp != result.timestamp:
                 what = f"{machine.name} writes {command.key!r} again, as it did in group {first.partition_id}"
                 raise Violation("exactly once", f"group {request.group}: {what}")
 

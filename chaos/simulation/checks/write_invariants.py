@@ -64,10 +64,10 @@ def _broken_rules(
         if writer.settings.lww and is_first_attempt and decision.after.siblings != (sibling,):
             yield "a new write loses against a value of its own replica"
 
-    stamps = [each.write.sibling.stamp for each in decisions if each.write is not None]
+    timestamps = [each.write.sibling.timestamp for each in decisions if each.write is not None]
     if request.atomic and len({each.is_accepted for each in decisions}) > 1:
         yield "a part of an atomic batch is refused"
-    if request.atomic and len(set(stamps)) > 1:
-        yield "an atomic batch has several stamps"
-    if is_one_write and 0 < len(stamps) < len(decisions):
+    if request.atomic and len(set(timestamps)) > 1:
+        yield "an atomic batch has several timestamps"
+    if is_one_write and 0 < len(timestamps) < len(decisions):
         yield "a part of an atomic batch competes alone"

@@ -10,7 +10,7 @@ from kvstore.client.deadlines import Duration, clocks
 from kvstore.client.keys import encode_key_part
 from kvstore.client.options import check_limit
 from kvstore.client.records import Written, expiry_time
-from kvstore.client.results import LostCount, LostValue, LostValues, LostVersion, time_of_stamp
+from kvstore.client.results import LostCount, LostValue, LostValues, LostVersion, time_of_timestamp
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.read_requests import OperationReference, operation_of
 from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
@@ -136,7 +136,7 @@ class AsyncConflicts(ViewHolder[V]):
             reason=value.reason,
             loser=self._to_lost_version(value.key, value.loser),
             winner=self._to_lost_version(value.key, value.winner) if value.HasField("winner") else None,
-            noted=time_of_stamp(value.noted),
+            noted=time_of_timestamp(value.noted),
             keyspace=self._view.keyspace,
             partition=value.partition,
             node=value.node,
@@ -144,4 +144,4 @@ class AsyncConflicts(ViewHolder[V]):
 
     def _to_lost_version(self, stored: bytes, version: pb.LostVersion) -> LostVersion[V]:
         value = self._view.decode(stored, version.value) if version.HasField("value") else None
-        return LostVersion(value, time_of_stamp(version.stamp), expiry_time(version.expires_ms))
+        return LostVersion(value, time_of_timestamp(version.stamp), expiry_time(version.expires_ms))

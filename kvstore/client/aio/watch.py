@@ -42,7 +42,7 @@ from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Versions
 from kvstore.core.change_feed import Cursor, FeedChange, Positions, RecentWrites, Source, session_position
 from kvstore.core.errors import CodecError, DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, WrongPartition
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import ClientId, OperationId, PartitionId
 from kvstore.core.ranges import range_after
 from kvstore.core.versions import CausalVersion, Version
@@ -432,7 +432,7 @@ class AsyncWatch(ViewHolder[V]):
         route = self._route_found
 
         if isinstance(row, FeedChange):
-            version = Version(route.timeline, route.partition_id_of(stored), Stamp(row.stamp))
+            version = Version(route.timeline, route.partition_id_of(stored), Timestamp(row.timestamp))
             operation = OperationId(ClientId(row.client), row.sequence) if row.client else None
             if row.value is None:
                 kind = EventKind.EXPIRE if row.expires else EventKind.DELETE

@@ -1,6 +1,6 @@
 """Reads partitions as of one instant, from any replica.
 
-1. Each leader returns a stamp that is not before any write it has acknowledged. The largest one is the instant.
+1. Each leader returns a timestamp that is not before any write it has acknowledged. The largest one is the instant.
 2. Each leader serves a snapshot read of the range at the instant. It first waits until all writes up to the instant are
    applied and no further one can come (`group/closed_timestamps.py`). The receipt has its position in the log.
 3. Pages are follower reads as of the instant. A replica serves them once it has applied the log up to that position,
@@ -24,7 +24,7 @@ from kvstore.client.sync.space import Space
 from kvstore.core.causality import encode_context
 from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace
 from kvstore.core.format_levels import Feature
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId
 from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
@@ -69,7 +69,7 @@ class _PlanCursor(ScanCursor):
 
 
 async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int) -> dict[PartitionId, bytes]:
-    """Read one key of the range at each leader, as of a stamp (0: the present). Return their positions."""
+    """Read one key of the range at each leader, as of a timestamp (0: the present). Return their positions."""
     page = pb.Page(start=what.start, end=what.end, limit=1, keys_only=True, level=pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
     tracker = SessionTracker()
     partition_ids = route.partition_ids_in(what.start, what.end)
@@ -100,9 +100,9 @@ async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool
     with _explained():
         if not as_of:
             await _probe(view, route, what, 0)
-            as_of = view.runtime.latest_stamp
+            as_of = view.runtime.latest_timestamp
         positions = await _probe(view, route, what, as_of)
-    return ReadPlan(what, positions, Version(route.timeline, route.partition_ids[0], Stamp(as_of)))
+    return ReadPlan(what, positions, Version(route.timeline, route.partition_ids[0], Timestamp(as_of)))
 
 
 def read_chunks(space: Space[Any], plan: ReadPlan) -> Iterator[tuple[ScanCursor, list[PageRow]]]:

@@ -6,7 +6,7 @@ snapshot open for it. Instead the client
 1. notes the position of a partition's log, and from then on copies the log continuously;
 2. copies the partition's rows in pages. Each page has the position at which it was read;
 3. when all pages of all partitions are copied, chooses the instant and closes it at the nodes, so that later writes
-   get later stamps;
+   get later timestamps;
 4. copies the logs up to there, and writes the manifest, with which the backup exists.
 
 A backup that follows the logs repeats steps 3 and 4 every second, without the manifest. It ends at the last of these

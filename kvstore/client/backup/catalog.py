@@ -9,7 +9,14 @@ from typing import Final, NamedTuple
 from kvstore.client.backup.blocks import check_file, read_block
 from kvstore.client.backup.manifest import FILE_NAME, Block, Manifest, PartitionCopy, read_manifest
 from kvstore.client.backup.markers import SUFFIX
-from kvstore.client.backup.results import BackupInfo, BackupProgress, Location, ProgressCallback, format_stamp, time_of
+from kvstore.client.backup.results import (
+    BackupInfo,
+    BackupProgress,
+    Location,
+    ProgressCallback,
+    format_timestamp,
+    time_of,
+)
 from kvstore.client.backup.targets import Target, open_target
 from kvstore.core.errors import BackupError, MissingFile
 from kvstore.core.text_format import format_names
@@ -17,13 +24,13 @@ from kvstore.core.text_format import format_names
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{4}")
 
 
-def name_of(stamp: int, random_bits: int) -> str:
-    """Return the name of a backup that begins at a stamp. Names are in the order of time.
+def name_of(timestamp: int, random_bits: int) -> str:
+    """Return the name of a backup that begins at a timestamp. Names are in the order of time.
 
     >>> name_of(1_500 << 16, 0xBEEF)
     '19700101T000001.500Z-beef'
     """
-    return f"{re.sub('[-:]', '', format_stamp(stamp))}-{random_bits:04x}"
+    return f"{re.sub('[-:]', '', format_timestamp(timestamp))}-{random_bits:04x}"
 
 
 def began_ms_of(name: str) -> int:
@@ -136,13 +143,15 @@ def _with_problem(info: BackupInfo, problem: BackupError) -> BackupInfo:
 
 
 def info_of(manifest: Manifest) -> BackupInfo:
-    stamps = [min(copy.earliest, manifest.instant) for keyspace in manifest.keyspaces for copy in keyspace.partitions]
+    timestamps = [
+        min(copy.earliest, manifest.instant) for keyspace in manifest.keyspaces for copy in keyspace.partitions
+    ]
     return BackupInfo(
         manifest.name,
         "complete",
         manifest.cluster,
         time_of(manifest.instant),
-        time_of(max(stamps, default=manifest.instant)),
+        time_of(max(timestamps, default=manifest.instant)),
         manifest.parent,
         tuple(keyspace.name for keyspace in manifest.named_keyspaces),
         sum(manifest.files),

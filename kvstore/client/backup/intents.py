@@ -19,26 +19,28 @@ from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 def records_by_partition(intents: list[Row], owner: Route) -> dict[PartitionId, list[Row]]:
     """Convert rows of intents to those of their owner."""
     records: defaultdict[PartitionId, list[Row]] = defaultdict(list)
-    for key, stamp, value, *_ in intents:
-        records[owner.partition_id_of(key)].append((key, causality.encode(decode_intent(value).record(stamp))))
+    for key, timestamp, value, *_ in intents:
+        records[owner.partition_id_of(key)].append((key, causality.encode(decode_intent(value).record(timestamp))))
     return records
 
 
-def with_actor(rows: list[Row], actor: int, stamp_max: int) -> list[Row]:
-    """Give the writes of transactions an ordinary actor, and stamps up to `stamp_max`.
+def with_actor(rows: list[Row], actor: int, timestamp_max: int) -> list[Row]:
+    """Give the writes of transactions an ordinary actor, and timestamps up to `timestamp_max`.
 
-    Their counters are stamps, which may be ahead of this cluster's clocks. Their tombstones can be collected, too.
+    Their counters are timestamps, which may be ahead of this cluster's clocks. Their tombstones can be collected, too.
     """
-    return [(key, _with_actor(record, actor, stamp_max)) for key, record in rows]
+    return [(key, _with_actor(record, actor, timestamp_max)) for key, record in rows]
 
 
-def _with_actor(record: bytes, actor: int, stamp_max: int) -> bytes:
+def _with_actor(record: bytes, actor: int, timestamp_max: int) -> bytes:
     versions = causality.decode(record)
     if TRANSACTION_ACTOR not in versions.context:
         return record
     context = {actor if each == TRANSACTION_ACTOR else each: counter for each, counter in versions.context.items()}
     siblings = [
-        replace(each, actor=actor, stamp=min(each.stamp, stamp_max)) if each.actor == TRANSACTION_ACTOR else each
+        replace(each, actor=actor, timestamp=min(each.timestamp, timestamp_max))
+        if each.actor == TRANSACTION_ACTOR
+        else each
         for each in versions.siblings
     ]
     return causality.encode(causality.Versions(context, tuple(sorted(siblings, key=lambda each: each.dot))))

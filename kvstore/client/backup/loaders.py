@@ -20,7 +20,7 @@ from kvstore.v1 import admin_pb2 as pb
 
 
 class Loader:
-    """Writes rows in leader mode as puts, to any partitions. They get new stamps, and keep their times of expiry."""
+    """Writes rows in leader mode as puts, to any partitions. They get new timestamps, and keep their expiry."""
 
     def __init__(self, calls: Calls, route: Route, partition_id: PartitionId, wall_offset_ms: float) -> None:
         self._calls = calls

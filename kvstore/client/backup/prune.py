@@ -17,7 +17,7 @@ from kvstore.client.backup.retention import Reason, State, Stored
 from kvstore.client.backup.targets import Target, open_target
 from kvstore.client.deadlines import Duration, clocks, seconds_of
 from kvstore.core.errors import BackupError
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import origin_of
 
 _OWN_FILE: Final = re.compile(rf"(\d+\.data|{re.escape(FILE_NAME)})(\.part)?")
@@ -138,7 +138,7 @@ class Prune:
         if manifest is None:
             return Stored(name, State.INTERRUPTED if is_marked else State.UNMARKED, began_ms)
         only = frozenset(keyspace.name for keyspace in manifest.named_keyspaces) if manifest.is_partial else None
-        instant_ms = wall_of(Stamp(manifest.instant))
+        instant_ms = wall_of(Timestamp(manifest.instant))
         return Stored(name, State.COMPLETE, instant_ms, manifest.parent, origin_of(manifest.timeline), only)
 
     def _verify_latest(self, kept: dict[str, Reason]) -> bool:

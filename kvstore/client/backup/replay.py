@@ -80,25 +80,25 @@ class LeaderReplay(Replay):
         if write.kind == Kind.EDIT:
             return _edited_row(row, write)
         if write.kind in (Kind.PUT, Kind.PUT_UNTIL):
-            return (write.key, write.stamp, write.value, write.expires)
-        exists = row is not None and not 0 < expiry_of(row) <= write.stamp >> COUNTER_BITS
-        value = value_after(row[2] if row and exists else None, write.value, write.stamp, RECORD_BYTES_MAX)
+            return (write.key, write.timestamp, write.value, write.expires)
+        exists = row is not None and not 0 < expiry_of(row) <= write.timestamp >> COUNTER_BITS
+        value = value_after(row[2] if row and exists else None, write.value, write.timestamp, RECORD_BYTES_MAX)
         if isinstance(value, Refusal):  # a transaction removed an element that did not exist
             return row
         expires = expiry_of(row) if row and exists and keeps_expiry(write.value) else 0
-        return None if value is None else (write.key, write.stamp, value, expires)
+        return None if value is None else (write.key, write.timestamp, value, expires)
 
 
 def _edited_row(row: Row | None, write: LoggedWrite) -> Row | None:
     """Apply an edit that has changed its key."""
     value, expires = (row[2], expiry_of(row)) if row else (None, 0)
-    now = write.stamp >> COUNTER_BITS
+    now = write.timestamp >> COUNTER_BITS
     edit = edits.decode(write.value)
     default_ttl_ms = write.expires and write.expires - now
     value, expires, _ = edits.apply_edit(
         value, expires, now, edit, bytes_max=RECORD_BYTES_MAX, default_ttl_ms=default_ttl_ms
     )
-    return None if value is None else (write.key, write.stamp, value, expires)
+    return None if value is None else (write.key, write.timestamp, value, expires)
 
 
 def expiry_of(row: Row) -> int:
@@ -107,8 +107,8 @@ def expiry_of(row: Row) -> int:
 
 
 class MultileaderReplay(Replay):
-    """A leader's clock is beyond the stamps of all that it has applied. So the change sets up to a stamp contain
-    everything that they depend on.
+    """A leader's clock is beyond the timestamps of all that it has applied. So the change sets up to a timestamp
+    contain everything that they depend on.
     """
 
     _BLOCK: Final = msgspec.msgpack.Decoder(list[list[bytes]])
@@ -118,7 +118,7 @@ class MultileaderReplay(Replay):
         for change_set in (
             decode_change_set(data) for change_sets in self._BLOCK.decode(block) for data in change_sets
         ):
-            if all(change.sibling.stamp <= self._instant for change in change_set.changes):
+            if all(change.sibling.timestamp <= self._instant for change in change_set.changes):
                 yield from ((change.key, _encode(change)) for change in change_set.changes)
 
     def apply(self, key: bytes, row: Row | None, position: Context, writes: Iterator[bytes]) -> Row | None:
@@ -145,7 +145,7 @@ class LeaderlessReplay(Replay):
         beside_later: set[Sibling] = set()
         operations = {each.dot: each.operation for each in versions.siblings}
         for logged in map(causality.decode, writes):
-            earlier = [each for each in logged.siblings if max(each.stamp, each.renewed) <= self._instant]
+            earlier = [each for each in logged.siblings if max(each.timestamp, each.renewed) <= self._instant]
             operations.update((each.dot, each.operation) for each in earlier)
             if len(earlier) == len(logged.siblings):
                 versions = self._resolved(causality.merged(versions, logged))

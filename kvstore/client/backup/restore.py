@@ -29,7 +29,7 @@ from kvstore.client.backup.results import (
     Location,
     ProgressCallback,
     RestoreResult,
-    format_stamp,
+    format_timestamp,
     time_of,
 )
 from kvstore.client.backup.room import wait_for_room
@@ -50,7 +50,7 @@ from kvstore.core.errors import (
     UnknownKeyspace,
 )
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, stamp_at, wall_of
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
@@ -63,7 +63,7 @@ from kvstore.v1 import admin_pb2 as pb
 
 PARTITIONS_AT_ONCE: Final = 4
 ATTEMPTS_MAX: Final = 4
-CLOCKS_DIFFER_MAX: Final = stamp_at(Millis(AHEAD_MS_MAX // 2))
+CLOCKS_DIFFER_MAX: Final = timestamp_at(Millis(AHEAD_MS_MAX // 2))
 """How far a backup may be ahead of the cluster's clocks without a warning."""
 SET_LAST: Final = ("ttl_ms", "quota_bytes")
 """Settings that would change or refuse the restored rows. They are set after the rows."""
@@ -101,7 +101,7 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
     Raises BackupError, InvalidRequest or UnknownKeyspace.
     """
     catalog.check_not_empty()
-    instant = None if options.at is None else snapshot_time_of(options.at).stamp
+    instant = None if options.at is None else snapshot_time_of(options.at).timestamp
 
     found: list[Selection] = []
     names: set[str] = set()
@@ -132,8 +132,8 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
     nearest = sorted(each.instant for each in found if each.instant < instant)[-1:]
     nearest += sorted(_earliest(each) for each in found if each.instant >= instant)[:1]
     raise InvalidRequest(
-        f"{catalog.target} does not have the state of {format_stamp(instant)}; the nearest that it has: "
-        f"{' and '.join(map(format_stamp, nearest))}. `kvstore backup list` shows the times of each backup"
+        f"{catalog.target} does not have the state of {format_timestamp(instant)}; the nearest that it has: "
+        f"{' and '.join(map(format_timestamp, nearest))}. `kvstore backup list` shows the times of each backup"
     )
 
 
@@ -149,8 +149,8 @@ def _newest_first(catalog: Catalog, instant: int | None) -> Iterator[Manifest]:
 
 def _earliest(selection: Selection) -> int:
     keyspaces = selection.keyspaces + selection.manifest.intents_of(selection.keyspaces)
-    stamps = [copy.earliest for keyspace in keyspaces for copy in keyspace.partitions]
-    return min(max(stamps, default=0), selection.manifest.instant)
+    timestamps = [copy.earliest for keyspace in keyspaces for copy in keyspace.partitions]
+    return min(max(timestamps, default=0), selection.manifest.instant)
 
 
 def _has(selection: Selection, instant: int) -> bool:
@@ -261,7 +261,7 @@ class RestoreRun:
         self._done_bytes = Counter[int]()
         self._attempts = self._total_bytes = 0
         self._began = 0
-        """The stamp of the cluster when the restore began."""
+        """The timestamp of the cluster when the restore began."""
         self._wall_offset_ms = 0.0
         """The time of the cluster minus the clock of the client."""
 
@@ -281,10 +281,11 @@ class RestoreRun:
             self._warnings += await to_thread(_left_out, self._catalog, manifest)
 
         self._began = await self._calls.cluster_time()
-        self._wall_offset_ms = wall_of(Stamp(self._began)) - 1000 * self._runtime.clock()
+        self._wall_offset_ms = wall_of(Timestamp(self._began)) - 1000 * self._runtime.clock()
         if instant > self._began + CLOCKS_DIFFER_MAX:
             self._warnings.append(
-                f"the backup is of {format_stamp(instant)}, which is ahead of this cluster's clocks: later times of "
+                f"the backup is of {format_timestamp(instant)}, which is ahead of this cluster's clocks: "
+                "later times of "
                 "writes were lowered, and values with a ttl live longer by the difference"
             )
 
@@ -541,13 +542,13 @@ class RestoreRun:
             await loader.finish()
 
 
-def _fitted_to_clock(rows: list[Row], route: Route, instant: int, stamp_max: int) -> list[Row]:
+def _fitted_to_clock(rows: list[Row], route: Route, instant: int, timestamp_max: int) -> list[Row]:
     """Prepare rows for a cluster whose clocks are before the instant of the backup.
 
-    Values that had expired by then are left out. Stamps are lowered to `stamp_max`, in their order: nodes advance their
-    clocks to the stamps that they store, and keep tombstones until the time of their stamps.
+    Values that had expired by then are left out. Timestamps are lowered to `timestamp_max`, in their order: nodes
+    advance their clocks to the timestamps that they store, and keep tombstones until the time of their timestamps.
     """
-    wall = wall_of(Stamp(instant))
+    wall = wall_of(Timestamp(instant))
     if not route.is_causal:
         return [row for row in rows if not 0 < expiry_of(row) <= wall]
     is_crdt = route.info.conflicts.startswith("crdt")
@@ -556,9 +557,9 @@ def _fitted_to_clock(rows: list[Row], route: Route, instant: int, stamp_max: int
         versions = causality.decode(record)
         if not is_crdt:  # an empty CRDT counts as expired, but its state records what was removed
             versions = _without_expired_values(versions, wall)
-        stamps = sorted({each.stamp for each in versions.siblings}, reverse=True)
-        lowered = {stamp: min(stamp, stamp_max - rank) for rank, stamp in enumerate(stamps)}
-        if siblings := tuple(replace(each, stamp=lowered[each.stamp]) for each in versions.siblings):
+        timestamps = sorted({each.timestamp for each in versions.siblings}, reverse=True)
+        lowered = {timestamp: min(timestamp, timestamp_max - rank) for rank, timestamp in enumerate(timestamps)}
+        if siblings := tuple(replace(each, timestamp=lowered[each.timestamp]) for each in versions.siblings):
             fitted.append((key, causality.encode(Versions(versions.context, siblings))))
     return fitted
 
@@ -594,7 +595,7 @@ def _in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[li
 
 def _newest_that_fit(record: bytes) -> bytes:
     versions = causality.decode(record)
-    newest = sorted(versions.siblings, key=lambda each: each.stamp, reverse=True)
+    newest = sorted(versions.siblings, key=lambda each: each.timestamp, reverse=True)
     sizes = accumulate(len(each.value or b"") for each in newest)
     kept = newest[: max(1, sum(size <= VALUE_BYTES_MAX for size in sizes))]
     return causality.encode(Versions(versions.context, tuple(each for each in versions.siblings if each in kept)))

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from os import PathLike
 from typing import Literal
 
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,14 +64,14 @@ Location = str | PathLike[str]
 ProgressCallback = Callable[[BackupProgress], None]
 
 
-def time_of(stamp: int) -> datetime:
-    """Return the time of a hybrid stamp, to the millisecond."""
-    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=wall_of(Stamp(stamp)))
+def time_of(timestamp: int) -> datetime:
+    """Return the time of a hybrid timestamp, to the millisecond."""
+    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=wall_of(Timestamp(timestamp)))
 
 
-def format_stamp(stamp: int) -> str:
+def format_timestamp(timestamp: int) -> str:
     """
-    >>> format_stamp(1_500 << 16)
+    >>> format_timestamp(1_500 << 16)
     '1970-01-01T00:00:01.500Z'
     """
-    return time_of(stamp).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return time_of(timestamp).isoformat(timespec="milliseconds").replace("+00:00", "Z")

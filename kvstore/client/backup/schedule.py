@@ -21,7 +21,7 @@ from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.access.state import Access
 from kvstore.core.errors import BackupError, InvalidRequest, NotYetAvailable, UnknownKeyspace
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import origin_of
 from kvstore.core.rights import BACKUP_SCHEDULE, CLUSTER, Right
 from kvstore.core.text_format import format_names, quoted
@@ -99,7 +99,7 @@ async def set_schedule(runtime: ClientRuntime, settings: Settings, deadline: flo
     create = pb.CreateKeyspaceRequest(name=BACKUP_SCHEDULE, mode="leader", partitions=1, if_absent=True)
     await call_admin(runtime, create, deadline, repeatable=True)
     await fetch_ring(runtime, deadline, latest=True)
-    new = ScheduleState(settings, origin_of(runtime.cluster_map.timeline), wall_of(Stamp(mark.stamp)))
+    new = ScheduleState(settings, origin_of(runtime.cluster_map.timeline), wall_of(Timestamp(mark.stamp)))
 
     def change(data: bytes | None) -> bytes:
         old = None

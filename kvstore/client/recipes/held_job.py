@@ -7,12 +7,12 @@ import asyncio
 from typing import Any, Final
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.recipes.job_store import DEAD, STAMPS_PER_S, Claim, Entry, JobStore
+from kvstore.client.recipes.job_store import DEAD, TIMESTAMPS_PER_S, Claim, Entry, JobStore
 from kvstore.client.transactions.attempt import DURATION_S_MAX
 from kvstore.core.errors import LockLost, TransactionConflict
 
-TRANSACTION_MAX: Final = round(DURATION_S_MAX * STAMPS_PER_S)
-"""The longest duration of a transaction, in stamps."""
+TRANSACTION_MAX: Final = round(DURATION_S_MAX * TIMESTAMPS_PER_S)
+"""The longest duration of a transaction, in timestamps."""
 
 
 class HeldJob:
@@ -43,7 +43,7 @@ class HeldJob:
     # --- keeping the job ----------------------------------------------------------------------------------------------
 
     async def extend(self, duration: int) -> None:
-        """Hide the job for this many stamps from now on, even beyond the time limit."""
+        """Hide the job for this many timestamps from now on, even beyond the time limit."""
         async with self._exclusive():
             await self._hide_until(await self._store.now() + duration)
 
@@ -95,7 +95,7 @@ class HeldJob:
             self._finishing = keys
 
     async def retry(self, delay: int) -> None:
-        """Return the job to the queue, due after this many stamps."""
+        """Return the job to the queue, due after this many timestamps."""
         entry = self._claim.entry
         async with self._exclusive():
             due = await self._store.now() + delay

@@ -12,7 +12,7 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.codecs import Codec
 from kvstore.client.options import Ttl
 from kvstore.client.recipes.held_job import HeldJob
-from kvstore.client.recipes.job_store import STAMPS_PER_S, Claim, JobStore, delay_of, log, stamps_of
+from kvstore.client.recipes.job_store import TIMESTAMPS_PER_S, Claim, JobStore, delay_of, log, timestamps_of
 from kvstore.client.recipes.renewal import Heartbeat
 from kvstore.client.recipes.retries import MissingKeyspace
 from kvstore.core.errors import ClientClosed, KvError, LockLost, Unavailable, UnknownKeyspace
@@ -98,7 +98,7 @@ class AsyncJob(Generic[V]):
 
         A `with` block does this by itself. An explicit call may go beyond the queue's `time_limit`.
         """
-        duration = self._store.visibility if visibility is None else stamps_of(visibility, "visibility")
+        duration = self._store.visibility if visibility is None else timestamps_of(visibility, "visibility")
         await self._held.extend(duration)
 
     # --- the block ----------------------------------------------------------------------------------------------------
@@ -123,7 +123,7 @@ class AsyncJob(Generic[V]):
             await self._store.check_mode()  # the first call after a fork starts the client
             self._client = self._runtime.operation_ids.client
 
-        visibility_s = self._store.visibility / STAMPS_PER_S
+        visibility_s = self._store.visibility / TIMESTAMPS_PER_S
         self._heartbeat = Heartbeat(self._runtime, visibility_s, self._renew, self._on_renewal_ended)
         self._heartbeat.start(self._taken_at)
         self._runtime.last_calls[self._release] = None
@@ -169,7 +169,7 @@ class AsyncJob(Generic[V]):
                     raise
             attempts.stop()
 
-        visibility_s = self._store.visibility / STAMPS_PER_S
+        visibility_s = self._store.visibility / TIMESTAMPS_PER_S
         attempts = Heartbeat(self._runtime, visibility_s, finish, on_end=lambda reason: None)
         attempts.start(renewed_at=-inf)
 

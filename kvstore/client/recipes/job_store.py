@@ -7,7 +7,7 @@ A worker takes a job by renaming its key, in a transaction, to the time at which
 of a dead worker becomes due again without further writes, and a worker has a job for as long as that key exists.
 A renewal renames the key again.
 
-Times are stamps of the cluster's hybrid clock. The clocks of the clients measure only how long they wait.
+Times are timestamps of the cluster's hybrid clock. The clocks of the clients measure only how long they wait.
 """
 
 import logging
@@ -29,7 +29,7 @@ V = TypeVar("V")
 DUE: Final = "due/"
 DEAD: Final = "dead/"
 ATTEMPTS_MAX: Final = 999_999
-STAMPS_PER_S: Final = 1000 << COUNTER_BITS
+TIMESTAMPS_PER_S: Final = 1000 << COUNTER_BITS
 _KEY: Final = re.compile(rb"due/([0-9a-f]{16})/([0-9a-f]+)/(\d{6})/(waiting|running)")
 
 log = logging.getLogger("kvstore.client")
@@ -62,20 +62,20 @@ class Claim(NamedTuple):
     entry: Entry
     data: bytes
     taken_at: int
-    """The time of the cluster, as a stamp."""
+    """The time of the cluster, as a timestamp."""
     former_due: int
     """Its place in the queue before it was taken."""
 
 
-def stamps_of(duration: Ttl, what: str) -> int:
-    """Convert a positive duration to a difference of stamps. Raises InvalidRequest."""
+def timestamps_of(duration: Ttl, what: str) -> int:
+    """Convert a positive duration to a difference of timestamps. Raises InvalidRequest."""
     seconds = seconds_of(duration.total_seconds() if isinstance(duration, timedelta) else duration, what)
-    return round(seconds * STAMPS_PER_S)
+    return round(seconds * TIMESTAMPS_PER_S)
 
 
 def delay_of(duration: Ttl, what: str = "delay") -> int:
     """Convert a duration that may be zero."""
-    return stamps_of(duration, what) if duration else 0
+    return timestamps_of(duration, what) if duration else 0
 
 
 def list_of_values(values: Iterable[V]) -> list[V]:
@@ -88,7 +88,7 @@ def list_of_values(values: Iterable[V]) -> list[V]:
 class JobStore:
     """The keys below the name of a queue, and the settings that the queue shares with its jobs.
 
-    Its durations are differences of stamps.
+    Its durations are differences of timestamps.
     """
 
     def __init__(
@@ -104,8 +104,8 @@ class JobStore:
 
         self.attempts = attempts
         self.backoff = delay_of(backoff, "backoff")
-        self.time_limit = None if time_limit is None or time_limit == inf else stamps_of(time_limit, "time_limit")
-        self.visibility = stamps_of(visibility, "visibility")
+        self.time_limit = None if time_limit is None or time_limit == inf else timestamps_of(time_limit, "time_limit")
+        self.visibility = timestamps_of(visibility, "visibility")
         if self.time_limit is not None:
             self.visibility = min(self.visibility, self.time_limit)
 

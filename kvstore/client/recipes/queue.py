@@ -10,7 +10,7 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.options import Ttl
 from kvstore.client.recipes.job import AsyncJob
 from kvstore.client.recipes.job_search import Delivery, JobSearch
-from kvstore.client.recipes.job_store import DEAD, DUE, STAMPS_PER_S, Entry, JobStore, delay_of, list_of_values
+from kvstore.client.recipes.job_store import DEAD, DUE, TIMESTAMPS_PER_S, Entry, JobStore, delay_of, list_of_values
 from kvstore.client.recipes.location import Location
 from kvstore.client.recipes.retries import Retries
 from kvstore.core.errors import KvError
@@ -85,7 +85,7 @@ class AsyncQueue(Generic[V]):
 
         If the call is cancelled or interrupted, a job that it was taking returns to its place in the queue.
         """
-        wait_s = inf if timeout in (None, inf) else delay_of(timeout or 0, "timeout") / STAMPS_PER_S
+        wait_s = inf if timeout in (None, inf) else delay_of(timeout or 0, "timeout") / TIMESTAMPS_PER_S
         delivery = Delivery(self._store)
         try:
             claim = await self._search.take(delivery, wait_s)

@@ -118,7 +118,7 @@ class WriteBatcher(Batcher, Generic[R]):
         key: bytes,
         value: bytes,
         condition: int,
-        stamp: int,
+        timestamp: int,
         deadline: float,
         context: bytes = b"",
         ttl_ms: int = 0,
@@ -132,15 +132,15 @@ class WriteBatcher(Batcher, Generic[R]):
             ids = self._runtime.operation_ids
             batch = self._batch_type(route, route.partition_id_of(key), deadline, self.mode, ids, self._full)
             if kind or condition or ttl_ms or context:
-                batch.set_next_fields(kind, condition, stamp, context, ttl_ms)
+                batch.set_next_fields(kind, condition, timestamp, context, ttl_ms)
             batch.keys.append(key)
             batch.values.append(value)
             batch.size = weight
             return self._direct.call(batch)
 
         if route.is_valid and self._runtime.in_flight_limit.try_acquire(1, weight):
-            return self.add(kind, key, value, condition, stamp, deadline, context, ttl_ms, operations_max)
-        add = partial(self.add, kind, key, value, condition, stamp, deadline, context, ttl_ms, operations_max)
+            return self.add(kind, key, value, condition, timestamp, deadline, context, ttl_ms, operations_max)
+        add = partial(self.add, kind, key, value, condition, timestamp, deadline, context, ttl_ms, operations_max)
         return self._add_after_waiting(weight, deadline, add)
 
     def add(
@@ -149,7 +149,7 @@ class WriteBatcher(Batcher, Generic[R]):
         key: bytes,
         value: bytes,
         condition: int,
-        stamp: int,
+        timestamp: int,
         deadline: float,
         context: bytes = b"",
         ttl_ms: int = 0,
@@ -176,7 +176,7 @@ class WriteBatcher(Batcher, Generic[R]):
             self._runtime.dispatcher.enqueue(batch)
 
         if kind or condition or ttl_ms or context:
-            batch.set_next_fields(kind, condition, stamp, context, ttl_ms)
+            batch.set_next_fields(kind, condition, timestamp, context, ttl_ms)
         batch.keys.append(key)
         batch.partitions.append(partition)
         batch.values.append(value)
@@ -296,7 +296,7 @@ class Batchers:
         return batcher
 
     def snapshot_reads(self, route: Route, as_of: int, is_validated: bool = False) -> ReadBatcher[FullRow]:
-        """Return a batcher with `full` responses for a snapshot (0: a new one). Of a receipt only `stamp`,
+        """Return a batcher with `full` responses for a snapshot (0: a new one). Of a receipt only `timestamp`,
         `covers_keyspace` and `covers_partition` apply to every key. Transactions that began with the same response have
         the same snapshot, and share batches. `is_validated` is as in `ReadMode`.
         """

@@ -47,8 +47,8 @@ class DirectCalls:
         self._runtime = runtime
         self.thread = 0
         """The id of the thread that runs a direct call; 0 if none does. Set by `LoopThread.run_direct`."""
-        self.latest_stamp = 0
-        """The largest stamp in the receipts that calling threads have received."""
+        self.latest_timestamp = 0
+        """The largest timestamp in the receipts that calling threads have received."""
 
     def is_current(self) -> bool:
         """Return whether this code runs on a calling thread."""
@@ -126,7 +126,7 @@ class DirectCalls:
             return False
 
         if not batch.route.is_causal:
-            self.latest_stamp = max(self.latest_stamp, receipt.stamp)
+            self.latest_timestamp = max(self.latest_timestamp, receipt.stamp)
         connection.on_message(reply)
         connection.on_answered(batch, answer)
         self._runtime.timeout_monitor.budget.deposit()

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from kvstore.client.options import Ttl
 from kvstore.client.recipes.job import AsyncJob
 from kvstore.client.recipes.job_search import Delivery
-from kvstore.client.recipes.job_store import STAMPS_PER_S, delay_of, list_of_values
+from kvstore.client.recipes.job_store import TIMESTAMPS_PER_S, delay_of, list_of_values
 from kvstore.client.recipes.queue import AsyncQueue, JobCounts
 from kvstore.client.sync.exclusive_runner import inner_of, runner_of
 from kvstore.client.sync.job import Job
@@ -53,7 +53,7 @@ class Queue(Handle, Generic[V]):
 
         If the call is cancelled or interrupted, a job that it was taking returns to its place in the queue.
         """
-        wait_s = inf if timeout in (None, inf) else delay_of(timeout or 0, "timeout") / STAMPS_PER_S
+        wait_s = inf if timeout in (None, inf) else delay_of(timeout or 0, "timeout") / TIMESTAMPS_PER_S
         delivery = Delivery(self._inner._store)
         try:
             claim = self._thread.run(self._inner._search.take(delivery, wait_s))

@@ -249,7 +249,7 @@ class Transaction(TransactionSpace[V]):
 
     @property
     def started(self) -> int:
-        """Age of the transaction, to be kept when it is run again: the stamp of its first response, 0 before that."""
+        """The transaction's age, which a rerun keeps: the timestamp of its first response, 0 before that."""
         return self._inner.started
 
     @property

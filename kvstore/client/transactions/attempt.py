@@ -1,9 +1,9 @@
 """One attempt of a transaction: reads rows, acquires locks, and commits or rolls back.
 
-    stamp       a timestamp of the cluster's hybrid clock; that of a row is its version, and 0 stands for no row
-    snapshot    the stamp as of which all reads without a lock are served; the first of them determines it
-    age         the stamp of the first response to any attempt; the older transaction wins a lock
-    check       the stamp of a key that was read, which must be the same at the commit
+    timestamp   that of a row is its version, and 0 stands for no row
+    snapshot    the timestamp as of which all reads without a lock are served; the first of them determines it
+    age         the timestamp of the first response to any attempt; the older transaction wins a lock
+    check       the timestamp of a key that was read, which must be the same at the commit
     intent      the write of a leaderless key, which is committed in a hidden keyspace with a leader (`leaderless.py`)
 
 A *direct* call runs on the calling thread of a synchronous client (`rpc/direct_calls.py`). It takes no locks.
@@ -134,7 +134,7 @@ class Attempt:
     """Whether a majority acknowledges its commit even in a keyspace that waits for all replicas."""
 
     committed = 0
-    """The stamp of its commit, if it has written intents."""
+    """The timestamp of its commit, if it has written intents."""
     is_published = False
     """Whether the answer to its commit has confirmed that plain reads find its intents."""
 
@@ -150,7 +150,7 @@ class Attempt:
         self.expires_at = runtime.clock() + seconds
         self._written = earlier.written
         self.started = earlier.started
-        """The stamp of the first response, kept when the transaction is run again: the older transaction wins a
+        """The timestamp of the first response, kept when the transaction is run again: the older transaction wins a
         lock. 0: not known yet.
         """
         self._is_repeated = earlier is not FIRST_ATTEMPT
@@ -199,7 +199,7 @@ class Attempt:
     @property
     def precedence(self) -> Precedence:
         keys = self._written.union((route.info.name, key) for route, key in self.read_write_set.writes)
-        started = self.started or self.runtime.latest_stamp  # a scan without a lock sets no age
+        started = self.started or self.runtime.latest_timestamp  # a scan without a lock sets no age
         return Precedence(started, keys, self._uses_leaderless)
 
     @property
@@ -309,15 +309,15 @@ class Attempt:
                     raise
                 row = await self._read(route, key, deadline, locks=False, exclusive=False)
 
-            stamp = 0 if row is None else row.stamp
+            timestamp = 0 if row is None else row.stamp
             if is_checked:
-                self.read_write_set.read(route, key, stamp)
+                self.read_write_set.read(route, key, timestamp)
 
             # A locking read returns the present row. At level snapshot, that must not be newer than the snapshot.
             if locks and not self.is_serializable:
                 if not self.as_of:  # reads without a lock use a snapshot from a time at which this lock was held
                     await self._read(route, key, deadline, locks=False, exclusive=False)
-                if stamp > self.as_of:
+                if timestamp > self.as_of:
                     raise conflict_error(key)
 
             if locks and exclusive:
@@ -351,7 +351,7 @@ class Attempt:
             self._waiting_reads.append(turn := runtime.loop.create_future())
             await turn
 
-        known = runtime.latest_stamp
+        known = runtime.latest_timestamp
         weight = len(key) + OPERATION_BYTES + route.value_bytes
         if self.expires_at < deadline:
             deadline = self.expires_at
@@ -364,7 +364,7 @@ class Attempt:
             row: Any
             if locks:
                 await self.acquire_capacity(route, weight, deadline)
-                (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
+                (row,), timestamp = await self._lock(route, key, deadline, weight, exclusive)
             else:  # batched with all other reads of the same snapshot
                 batcher = runtime.batchers.snapshot_reads(route, self.as_of, is_first and is_validated)
                 # An attempt that holds locks may use the reserve of the in-flight limit. `submit` never uses that.
@@ -373,7 +373,7 @@ class Attempt:
                     row, receipt = await batcher.add(key, deadline, weight)
                 else:
                     row, receipt = await batcher.submit(key, deadline)
-                stamp = receipt.stamp
+                timestamp = receipt.stamp
         finally:
             if is_first:
                 waiting = self._waiting_reads
@@ -383,12 +383,13 @@ class Attempt:
                         turn.set_result(None)
 
         if is_first:
-            self._clock_offset_ms = (stamp >> COUNTER_BITS) - int(sent_at * 1000)  # the response may wait for a lock
-            self.started = self.started or stamp
+            # the response may wait for a lock
+            self._clock_offset_ms = (timestamp >> COUNTER_BITS) - int(sent_at * 1000)
+            self.started = self.started or timestamp
             if not locks:
-                self.as_of = stamp
+                self.as_of = timestamp
                 self.first_key = (route, key)
-                if stamp < known:  # that node's clock is behind: the client has already seen a later stamp
+                if timestamp < known:  # that node's clock is behind: the client has already seen a later timestamp
                     self.as_of = known
                     return await self._read(route, key, deadline, locks=False, exclusive=False)
                 self.covered = route if receipt.covers_keyspace else None
@@ -610,7 +611,7 @@ class Attempt:
 
         if result.status != _WRITTEN:
             raise error_of_result(result, list(branches.values()))
-        self.committed = result.stamp
+        self.committed = result.timestamp
         self.is_published = result.context == PUBLISHED
 
     def _commit_directly(self, route: Route, branches: Branches, size: int, deadline: float) -> Awaitable[Result]:
@@ -649,14 +650,14 @@ class Attempt:
         runtime.dispatcher.enqueue(request)
         return future
 
-    async def _write_one(self, route: Route, command: Command, condition: int, stamp: int, deadline: float) -> None:
+    async def _write_one(self, route: Route, command: Command, condition: int, timestamp: int, deadline: float) -> None:
         """Commit a transaction with a single key as a compare-and-set, which is batched with other writes."""
         runtime = self.runtime
         key = command.key
         value = command.value
         batcher = runtime.batchers.writes(route, self._mode_of(route))
         try:
-            await batcher.submit(command.kind, key, value, condition, stamp, deadline, b"", command.ttl_ms)
+            await batcher.submit(command.kind, key, value, condition, timestamp, deadline, b"", command.ttl_ms)
         except PreconditionFailed:
             raise conflict_error(key) from None
 
@@ -737,7 +738,7 @@ def error_of_result(result: Result, branches: list[PrepareRequest]) -> KvError:
     """Return the error for a transaction that was refused."""
     key = result.context
     if not key and len(branches) == 1 and result.status != Status.ABORTED:
-        key = branches[0].key_at(result.stamp)
+        key = branches[0].key_at(result.timestamp)
 
     match result.status:
         case Status.WRONG_TYPE:

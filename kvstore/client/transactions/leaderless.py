@@ -1,11 +1,12 @@
 """The keys of leaderless keyspaces in an attempt, which reads, locks and writes their intents (`core/intents.py`).
 
-A read gets the key's intent as of some stamp, and then its record from a majority. An intent is deleted only after a
-majority has it, so the two together include every commit up to that stamp. The commit checks that the key has got no
-other intent since.
+A read gets the key's intent as of some timestamp, and then its record from a majority. An intent is deleted only after
+a majority has it, so the two together include every commit up to that timestamp. The commit checks that the key has got
+no other intent since.
 
-The stamps of the intents' log also decide whether a value has expired. A read judges that at the stamp of its snapshot,
-which no later entry precedes. The commit has the earliest expiry that was read, and fails if its own stamp is later.
+The timestamps of the intents' log also decide whether a value has expired. A read judges that at the timestamp of its
+snapshot, which no later entry precedes. The commit has the earliest expiry that was read, and fails if its own
+timestamp is later.
 """
 
 from collections import defaultdict
@@ -26,7 +27,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Versions
 from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError, OutcomeUnknown, TransactionConflict
 from kvstore.core.format_levels import Feature
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import PartitionId
 from kvstore.core.intents import Intent, decode_intent, last_commit_of
 from kvstore.core.staged_names import intents_name
@@ -45,7 +46,7 @@ class Committed(NamedTuple):
 
 
 class LeaderlessRead(NamedTuple):
-    """The state of a key at the stamp of an attempt's read. Siblings that had expired by then are plain tombstones."""
+    """The state of a key as of an attempt's read. Siblings that had expired by then are plain tombstones."""
 
     owner: Route
     versions: Versions
@@ -58,7 +59,7 @@ class LeaderlessRead(NamedTuple):
 
     @property
     def lacks_value(self) -> bool:
-        """Whether a value that lived at that stamp has expired since, by the clock of a replica."""
+        """Whether a value that lived at that timestamp has expired since, by the clock of a replica."""
         return any(each.value is None and each.expires for each in self.versions.siblings)
 
 
@@ -131,7 +132,7 @@ async def _read_once(
     row = await attempt.get(intents, key, deadline, exclusive=exclusive)
     has_snapshot = attempt.reads_snapshot or not attempt.is_serializable
     snapshot = attempt.as_of if has_snapshot else 0
-    if row is None and not snapshot:  # a lock has no stamp, and may be lost
+    if row is None and not snapshot:  # a lock has no timestamp, and may be lost
         snapshot = await _confirm(attempt, intents, key, row, deadline)
     as_of = snapshot if row is None else row.stamp
 
@@ -152,12 +153,12 @@ async def _read_once(
 
 
 async def _confirm(attempt: "Attempt", intents: Route, key: bytes, row: StoredValue | None, deadline: float) -> int:
-    """Read a locked intent again, from a new snapshot, and return the stamp of that. Raises TransactionConflict."""
+    """Read a locked intent again, from a new snapshot, and return the timestamp of that. Raises TransactionConflict."""
     later, receipt = await _submit(attempt, attempt.runtime.batchers.snapshot_reads(intents, 0), key, deadline)
     if later != row:
         raise attempt.fail(conflict_error(key))
-    stamp: int = receipt.stamp
-    return stamp
+    timestamp: int = receipt.stamp
+    return timestamp
 
 
 def _present_majority(attempt: "Attempt", receipt: Receipt) -> int:
@@ -183,7 +184,7 @@ def _with_intent(versions: Versions, row: StoredValue) -> Versions:
 
 
 def _as_of(versions: Versions, snapshot: int) -> Versions:
-    return causality.decode(causality.visible_at(causality.encode(versions), wall_of(Stamp(snapshot))))
+    return causality.decode(causality.visible_at(causality.encode(versions), wall_of(Timestamp(snapshot))))
 
 
 async def complete_commit(attempt: "Attempt", deadline: float) -> None:

@@ -51,7 +51,7 @@ class LockTurn:
         self._lease_s = min(ttl_s, LEASE_S_MAX)
         self._operation: OperationId | None = None
         self._started = 0
-        """The stamp of its arrival, once it has had the turn."""
+        """The timestamp of its arrival, once it has had the turn."""
         self._renew_at = -inf
 
     async def wait(self, deadline: float) -> None:

@@ -35,7 +35,7 @@ KeyRow = tuple[bytes, StoredValue]
 RoutedKey = tuple[Route, bytes]
 """A key, and its keyspace."""
 _NONE = int(Condition.NONE)
-_STAMP = int(Condition.STAMP)
+_TIMESTAMP = int(Condition.TIMESTAMP)
 _ABSENT = int(Condition.ABSENT)
 _UPDATE = int(Kind.UPDATE)
 
@@ -67,9 +67,9 @@ class ReadWriteSet:
 
     def __init__(self) -> None:
         self.checks: dict[RoutedKey, int] = {}
-        """The stamp that each key had when it was read; 0: it did not exist."""
+        """The timestamp that each key had when it was read; 0: it did not exist."""
         self.absent_since: dict[RoutedKey, int] = {}
-        """The stamp as of which each leaderless key was read. An intent may come and go before the commit."""
+        """The timestamp as of which each leaderless key was read. An intent may come and go before the commit."""
         self.valid_until = 0
         """The earliest expiry of the leaderless values that were read; 0: none. The commit must come before it."""
         self.ranges: list[tuple[Route, PartitionId, RangeCheck]] = []
@@ -86,15 +86,15 @@ class ReadWriteSet:
         self.refusal = copy_error(error)  # the frames of the original refer to this object
         return error
 
-    def read(self, route: Route, key: bytes, stamp: int) -> None:
+    def read(self, route: Route, key: bytes, timestamp: int) -> None:
         """Record the version of a key that was read. Raises TransactionConflict if it differs from an earlier read,
         or TransactionTooLarge.
         """
         earlier = self.checks.get((route, key))
         if earlier is None:
             self._grow(1, len(key) + OPERATION_BYTES)
-            self.checks[route, key] = stamp
-        elif earlier != stamp:
+            self.checks[route, key] = timestamp
+        elif earlier != timestamp:
             raise conflict_error(key)
 
     def read_until(self, expires: int) -> None:
@@ -175,22 +175,22 @@ class ReadWriteSet:
         return Remaining(OPERATIONS_MAX - self.operations, REQUEST_BYTES_MAX - self.size, max(0.0, seconds))
 
     def absence_of(self, route: Route, key: bytes) -> int:
-        """Return the stamp with which a `Check` confirms that a key is still missing."""
+        """Return the timestamp with which a `Check` confirms that a key is still missing."""
         return -self.absent_since.get((route, key), 0)
 
     def single_write(self) -> tuple[Route, Command, int, int] | None:
-        """Return route, command, condition and stamp if the transaction only puts or deletes one key and has read no
-        other.
+        """Return route, command, condition and timestamp if the transaction only puts or deletes one key and has read
+        no other.
         """
         if len(self.writes) != 1:
             return None
         ((key, command),) = self.writes.items()
-        stamp = self.checks.get(key)
-        if command.kind == _UPDATE or self.operations != (1 if stamp is None else 2):
+        timestamp = self.checks.get(key)
+        if command.kind == _UPDATE or self.operations != (1 if timestamp is None else 2):
             return None
-        if stamp is None:
+        if timestamp is None:
             return key[0], command, _NONE, 0
-        return key[0], command, _STAMP if stamp else _ABSENT, stamp
+        return key[0], command, _TIMESTAMP if timestamp else _ABSENT, timestamp
 
     def branches(
         self, client: int, answered_below: int, sequence: int, snapshot: int
@@ -210,10 +210,10 @@ class ReadWriteSet:
         for (route, key), command in self.writes.items():
             partition_id = route.partition_id_of(key)
             (branches[partition_id] if partition_id in branches else add(partition_id)).commands.append(command)
-        for (route, key), stamp in self.checks.items():
+        for (route, key), timestamp in self.checks.items():
             partition_id = route.partition_id_of(key)
             (branches[partition_id] if partition_id in branches else add(partition_id)).checks.append(
-                Check(key, stamp or self.absence_of(route, key))
+                Check(key, timestamp or self.absence_of(route, key))
             )
         for _, partition_id, what in self.ranges:
             (branches[partition_id] if partition_id in branches else add(partition_id)).ranges.append(what)
@@ -272,8 +272,10 @@ class TrackedPages(PartitionPages):
         self._on_read = on_read
 
     def on_page(self, rows: list[PageRow], start: bytes, end: bytes) -> None:
-        stamps = [(key, row.stamp) for key, row in rows if isinstance(row, StoredValue)]
-        self._on_read(self.partition_id, RangeCheck(start, end or self._range_end, digest_of(stamps), len(stamps)))
+        timestamps = [(key, row.stamp) for key, row in rows if isinstance(row, StoredValue)]
+        self._on_read(
+            self.partition_id, RangeCheck(start, end or self._range_end, digest_of(timestamps), len(timestamps))
+        )
 
 
 class TransactionScan(ScanCursor):

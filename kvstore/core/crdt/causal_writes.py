@@ -22,12 +22,14 @@ from kvstore.core.limits import RECORD_BYTES_MAX
 class CrdtWrite:
     """One command. `seen` is the context of its client; None stands for all that the replica has."""
 
-    def __init__(self, before: State, command: Command, seen: Context | None, dot: Dot, stamp: int, wall: int) -> None:
+    def __init__(
+        self, before: State, command: Command, seen: Context | None, dot: Dot, timestamp: int, wall: int
+    ) -> None:
         self._before = before
         self._command = command
         self._seen = seen
         self._dot = dot
-        self._stamp = stamp
+        self._timestamp = timestamp
         self._wall = wall
         self._edit = edits.decode(command.value) if command.kind == Kind.EDIT else None
         self._histories = before.fields.get(Type.SUM_HISTORY, EMPTY_STORE)
@@ -37,10 +39,10 @@ class CrdtWrite:
     def updated(self) -> State | Refusal:
         """Return the content after an update, or after one of the two edits that CRDTs have."""
         if self._edit is None:
-            return apply_update(self.content, self._command.value, self._dot, self._stamp, self._seen)
+            return apply_update(self.content, self._command.value, self._dot, self._timestamp, self._seen)
         if isinstance(self._edit, edits.Increment):
             addition = Update(Type.COUNTER, Verb.ADD, (self._edit.amount,))
-            return apply_update(self.content, updates.encode(addition), self._dot, self._stamp)
+            return apply_update(self.content, updates.encode(addition), self._dot, self._timestamp)
         return State(joined(self.content.seen, dict([self._dot])), self.content.fields)
 
     def with_metadata(self, after: State, level: int) -> Fields:
@@ -48,14 +50,14 @@ class CrdtWrite:
         before = self._before.fields
         if not Feature.CRDT_RESETS.is_at(max(level, level_of(before))):
             entries = before.get(Type.EXPIRY, EMPTY_STORE)
-            write = (self._command, self._dot, self._stamp, self._wall)
+            write = (self._command, self._dot, self._timestamp, self._wall)
             return older_expiry.with_expiry(after.fields, entries, *write, is_created=self.content.is_empty)
 
         content, seen_parts = self._without_seen_additions(after.fields)
         histories, removed = self._replaced_parts(content)
         removed += seen_parts + self._times.expired_parts(self._wall)
         resets = before.get(Type.RESET, EMPTY_STORE)
-        resets = counter_resets.with_reset(resets, removed, histories, self._dot, self._stamp)
+        resets = counter_resets.with_reset(resets, removed, histories, self._dot, self._timestamp)
 
         register = self._expiry_after(content, joined(after.seen, dict([self._dot])), histories) if content else {}
         fields = {**content, **register, Type.SUM_HISTORY: histories, Type.RESET: resets}
@@ -140,15 +142,15 @@ class CrdtWrite:
         present = newest if exists and newest and newest.expires == self._times.next_after(wall) else None
 
         if isinstance(self._edit, edits.Expire):
-            entry = Expiry(self._stamp, expiry.time_of(self._edit, wall), present.created if present else wall)
+            entry = Expiry(self._timestamp, expiry.time_of(self._edit, wall), present.created if present else wall)
         elif present is not None:
             return self._times.repeated(self._dot, seen)
         elif exists and self._times.last != NEVER:  # updates have outlasted the newest expiry, and keep their own
-            entry = Expiry(self._stamp, self._times.last, wall)
+            entry = Expiry(self._timestamp, self._times.last, wall)
         elif ttl_ms and (newest or not exists):  # the key begins again, possibly with updates that missed the expiry
-            entry = Expiry(self._stamp, wall + ttl_ms, wall)
+            entry = Expiry(self._timestamp, wall + ttl_ms, wall)
         elif newest and Type.EXPIRY_SCOPE not in self._before.fields:  # a copy in transit would hide the new content
-            entry = Expiry(self._stamp, NEVER, wall)
+            entry = Expiry(self._timestamp, NEVER, wall)
         else:
             return {}
 

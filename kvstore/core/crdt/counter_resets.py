@@ -108,7 +108,7 @@ def as_seen(part: Part, histories: Leaf, seen: Context) -> Part | None:
     return None
 
 
-def with_reset(resets: Leaf, removed: list[Part], histories: Leaf, dot: Dot, stamp: int) -> Leaf:
+def with_reset(resets: Leaf, removed: list[Part], histories: Leaf, dot: Dot, timestamp: int) -> Leaf:
     """Return the resets after a write has removed these parts. It drops superseded ones, and the oldest unused ones."""
     if not removed:
         return resets
@@ -117,7 +117,7 @@ def with_reset(resets: Leaf, removed: list[Part], histories: Leaf, dot: Dot, sta
     latest = {(each.path_hash, each.actor): each for each in sorted([*removed_parts(resets), *removed])}
     relevant = set(latest.values())
 
-    kept: Leaf = {dot: (stamp, tuple(sorted(set(removed))))}
+    kept: Leaf = {dot: (timestamp, tuple(sorted(set(removed))))}
     count = 0
     for earlier in sorted(resets, key=lambda each: (resets[each][0], each), reverse=True):
         parts = [Part(*each) for each in resets[earlier][1] if each in relevant]

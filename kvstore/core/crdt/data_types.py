@@ -64,7 +64,7 @@ class BoundsExceeded(Exception):
     """The sum would leave the bounds of the update."""
 
 
-def update_counter(store: Leaf, update: Update, dot: Dot, stamp: int, seen: Context) -> Leaf:
+def update_counter(store: Leaf, update: Update, dot: Dot, timestamp: int, seen: Context) -> Leaf:
     """Add an amount. Raises OverflowError if the sum does not fit into 64 bits, BoundsExceeded.
 
     Bounds are only safe where one node knows the whole sum: with several actors each would need a share of the
@@ -87,14 +87,14 @@ def counter_value(store: Leaf) -> Any:
 # ── registers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def update_register(store: Leaf, update: Update, dot: Dot, stamp: int, seen: Context) -> Leaf:
+def update_register(store: Leaf, update: Update, dot: Dot, timestamp: int, seen: Context) -> Leaf:
     """Assign a value; it replaces all that were there."""
     (assigned,) = update.arguments
-    return {dot: (stamp, assigned)}
+    return {dot: (timestamp, assigned)}
 
 
 def newest_value(store: Leaf) -> Any:
-    """Return the value of the last writer: the one with the largest stamp, then dot."""
+    """Return the value of the last writer: the one with the largest timestamp, then dot."""
     _, (_, last) = max(store.items(), key=lambda item: (item[1][0], item[0]))
     return last
 
@@ -110,7 +110,7 @@ def all_values(store: Leaf) -> list[Any]:
 # ── flags ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def update_flag(store: Leaf, update: Update, dot: Dot, stamp: int, seen: Context) -> Leaf:
+def update_flag(store: Leaf, update: Update, dot: Dot, timestamp: int, seen: Context) -> Leaf:
     """Enable or disable."""
     if update.verb == Verb.REMOVE:
         return merged_leaves(store, EMPTY_STORE, EMPTY_STORE, seen)
@@ -125,7 +125,7 @@ def flag_value(store: Leaf) -> bool:
 # ── maxima and minima ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def update_extreme(store: Leaf, update: Update, dot: Dot, stamp: int, seen: Context) -> Leaf:
+def update_extreme(store: Leaf, update: Update, dot: Dot, timestamp: int, seen: Context) -> Leaf:
     """Assign a number. The extreme gets the new dot even if it does not change, so that it survives a concurrent
     delete.
     """
@@ -149,7 +149,7 @@ def _is_float(number: float) -> bool:
 # ── sets ──────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def update_set(store: Store, update: Update, dot: Dot, stamp: int, seen: Context) -> Store:
+def update_set(store: Store, update: Update, dot: Dot, timestamp: int, seen: Context) -> Store:
     """Add or remove elements. An element that is present already gets the new dot, so that it survives a concurrent
     removal.
     """

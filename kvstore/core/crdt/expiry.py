@@ -23,17 +23,17 @@ from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import EMPTY_EXPIRES, State
 from kvstore.core.crdt.updates import METADATA_TYPES, Type
 from kvstore.core.edits import Expire
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
+from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.limits import TTL_MS_MAX
 
-NEVER: Final = STAMP_MAX >> COUNTER_BITS
+NEVER: Final = TIMESTAMP_MAX >> COUNTER_BITS
 """The time that `persist` assigns. Removing the register instead would lose to any concurrent update."""
 
 
 class Expiry(NamedTuple):
     """One entry of the register. The times are milliseconds since 1970."""
 
-    stamp: int
+    timestamp: int
     """When it was assigned."""
     expires: int
     created: int
@@ -42,8 +42,8 @@ class Expiry(NamedTuple):
 
 def merged_entry(entries: Leaf) -> Expiry:
     """Return the value of a register that has entries."""
-    stamp, expires, _ = max(entries.values())
-    return Expiry(stamp, expires, max(created for _, _, created in entries.values()))
+    timestamp, expires, _ = max(entries.values())
+    return Expiry(timestamp, expires, max(created for _, _, created in entries.values()))
 
 
 def time_of(edit: Expire, wall: int) -> int:

@@ -17,7 +17,7 @@ from kvstore.core.crdt import data_types
 from kvstore.core.crdt.branches import ActorIndexes, Columns, Store, columns_of, ordered, with_stores
 from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, Merge, merged_branches, merged_leaves
 from kvstore.core.crdt.updates import DEPTH_MAX, Element, Scalar, Type, Update, Verb
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
+from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 
 Fields = dict[int, Store]
 
@@ -30,7 +30,7 @@ class Rules(NamedTuple):
     """The functions of one type."""
 
     updated: Callable[[Store, Update, Dot, int, Context], Store]
-    """Return the store after an update under a new dot, at a stamp; a removal drops the dots that `seen` covers."""
+    """Return the store after an update under a new dot, at a timestamp; a removal drops the dots that `seen` covers."""
     merged: Merge
     value: Callable[[Store], Any]
     pack: Callable[[Store, ActorIndexes], Any]
@@ -42,7 +42,7 @@ class Rules(NamedTuple):
 # ── fields ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def updated_fields(fields: Fields, update: Update, depth: int, dot: Dot, stamp: int, seen: Context) -> Fields:
+def updated_fields(fields: Fields, update: Update, depth: int, dot: Dot, timestamp: int, seen: Context) -> Fields:
     """Update the store that is `depth` names down the update's path. Raises TypeDiffers, OverflowError."""
     inside = depth < len(update.path)
     kind = Type.MAP if inside else update.type
@@ -51,10 +51,10 @@ def updated_fields(fields: Fields, update: Update, depth: int, dot: Dot, stamp: 
     store = fields.get(kind, EMPTY_STORE)
     if inside:
         name = update.path[depth]
-        below = updated_fields(store.get(name, EMPTY_STORE), update, depth + 1, dot, stamp, seen)
+        below = updated_fields(store.get(name, EMPTY_STORE), update, depth + 1, dot, timestamp, seen)
         after = with_stores(store, {name: below})
     else:
-        after = RULES[kind].updated(store, update, dot, stamp, seen)
+        after = RULES[kind].updated(store, update, dot, timestamp, seen)
     left = {**fields, int(kind): after}
     if not after:
         del left[kind]
@@ -109,7 +109,7 @@ def unpack_fields(packed: msgspec.Raw, actors: list[int], depth: int) -> Fields:
 # ── maps ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _remove_fields(store: Store, update: Update, dot: Dot, stamp: int, seen: Context) -> Store:
+def _remove_fields(store: Store, update: Update, dot: Dot, timestamp: int, seen: Context) -> Store:
     """Remove fields: all their dots that were seen."""
     assert update.verb == Verb.REMOVE, "the only update of a map itself removes fields"
     left = {
@@ -158,7 +158,7 @@ def _leaf_unpacker(payload: Any) -> Callable[[msgspec.Raw, list[int], int], Stor
 
 _unpack_stamped_leaf = _leaf_unpacker(tuple[int, Any])
 _unpack_number_leaf = _leaf_unpacker(int | float)
-_Time = Annotated[int, msgspec.Meta(ge=0, le=STAMP_MAX >> COUNTER_BITS)]
+_Time = Annotated[int, msgspec.Meta(ge=0, le=TIMESTAMP_MAX >> COUNTER_BITS)]
 _Pairs = tuple[tuple[int, int], ...]
 _Parts = tuple[tuple[int, int, int, int, int], ...]
 

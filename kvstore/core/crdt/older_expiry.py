@@ -13,7 +13,7 @@ from kvstore.core.crdt.updates import Type
 
 
 def with_expiry(
-    content: Fields, entries: Leaf, command: Command, dot: Dot, stamp: int, wall: int, *, is_created: bool
+    content: Fields, entries: Leaf, command: Command, dot: Dot, timestamp: int, wall: int, *, is_created: bool
 ) -> Fields:
     """Return the whole value after a command, given its new content and the register before."""
     if not content:
@@ -24,9 +24,9 @@ def with_expiry(
     is_addition = dot in content.get(Type.COUNTER, EMPTY_STORE)
 
     if isinstance(edit, edits.Expire):
-        entries = {dot: Expiry(stamp, time_of(edit, wall), present.created)}
+        entries = {dot: Expiry(timestamp, time_of(edit, wall), present.created)}
     elif is_created and (entries or command.ttl_ms):
-        entries = {dot: Expiry(stamp, wall + command.ttl_ms if command.ttl_ms else NEVER, wall)}
+        entries = {dot: Expiry(timestamp, wall + command.ttl_ms if command.ttl_ms else NEVER, wall)}
     elif is_addition and entries:
         of_others = {each: entry for each, entry in entries.items() if each[0] != dot[0]}
         entries = {**of_others, dot: present}

@@ -15,7 +15,7 @@ LEADER: Final = 1
 """The only actor."""
 
 
-def value_after(current: bytes | None, update: bytes, stamp: int, bytes_max: int) -> bytes | Refusal | None:
+def value_after(current: bytes | None, update: bytes, timestamp: int, bytes_max: int) -> bytes | Refusal | None:
     """Return the value of a key after an update, None if it is empty then; or the reason why nothing is written.
 
     `current` is the present value, None if the key does not exist; `update` was checked. Deterministic: this is part of
@@ -31,7 +31,7 @@ def value_after(current: bytes | None, update: bytes, stamp: int, bytes_max: int
     dot = (LEADER, state.seen.get(LEADER, 0) + 1)
     if dot[1] > updates.INTEGER_MAX:  # only replicas that have the result in their cache could decode it
         return Refusal(Status.OUT_OF_RANGE, 0)
-    made = apply_and_encode(state, update, dot, stamp, bytes_before=len(current or b""), bytes_max=bytes_max)
+    made = apply_and_encode(state, update, dot, timestamp, bytes_before=len(current or b""), bytes_max=bytes_max)
     if isinstance(made, Refusal):
         return made
 

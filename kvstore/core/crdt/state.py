@@ -1,7 +1,7 @@
 """The state of a key that holds a CRDT: its stores (`maps.Fields`) and the causal context of everything that was seen.
 
-    applied(state, update, dot, stamp)   the state after an update, under a new dot
-    merged(one, other)                   the merged state: commutative, associative, idempotent
+    applied(state, update, dot, timestamp)   the state after an update, under a new dot
+    merged(one, other)                       the merged state: commutative, associative, idempotent
 
 Storage and replication treat an encoded state like any other value. `encode` gives equal bytes for equal states; they
 begin with `MAGIC`, with which no text and no MessagePack begins.
@@ -59,12 +59,12 @@ class State(NamedTuple):
 EMPTY_STATE: Final = State({}, {})
 
 
-def applied(state: State, update: Update, dot: Dot, stamp: int, seen: Context | None = None) -> State:
+def applied(state: State, update: Update, dot: Dot, timestamp: int, seen: Context | None = None) -> State:
     """Apply an update. A removal drops what `seen` covers; without it, everything in the state.
 
     Raises `maps.TypeDiffers` if the value has another type, OverflowError if a counter would leave 64 bits.
     """
-    fields = updated_fields(state.fields, update, 0, dot, stamp, state.seen if seen is None else seen)
+    fields = updated_fields(state.fields, update, 0, dot, timestamp, state.seen if seen is None else seen)
     return State(joined(state.seen, {dot[0]: dot[1]}), fields)
 
 
@@ -190,7 +190,7 @@ def encode_parts(seen: list[Dot], fields: bytes) -> bytes:
 
 
 class Refusal(NamedTuple):
-    """A refused update: a Status, and the `stamp` of the command's result."""
+    """A refused update: a Status, and the `timestamp` of the command's result."""
 
     status: int
     detail: int
@@ -203,10 +203,10 @@ class Value(NamedTuple):
     is_empty: bool
 
 
-def apply_update(state: State, update: bytes, dot: Dot, stamp: int, seen: Context | None = None) -> State | Refusal:
+def apply_update(state: State, update: bytes, dot: Dot, timestamp: int, seen: Context | None = None) -> State | Refusal:
     """Apply an update that was checked."""
     try:
-        return applied(state, updates.decode(update), dot, stamp, seen)
+        return applied(state, updates.decode(update), dot, timestamp, seen)
     except TypeDiffers as other:
         return Refusal(Status.WRONG_TYPE, other.args[0])
     except BoundsExceeded:
@@ -224,10 +224,17 @@ def encode_within_limit(state: State, bytes_before: int, bytes_max: int) -> Valu
 
 
 def apply_and_encode(
-    state: State, update: bytes, dot: Dot, stamp: int, *, bytes_before: int, bytes_max: int, seen: Context | None = None
+    state: State,
+    update: bytes,
+    dot: Dot,
+    timestamp: int,
+    *,
+    bytes_before: int,
+    bytes_max: int,
+    seen: Context | None = None,
 ) -> Value | Refusal:
     """Apply an update that was checked, and encode the new state within the limit."""
-    after = apply_update(state, update, dot, stamp, seen)
+    after = apply_update(state, update, dot, timestamp, seen)
     return after if isinstance(after, Refusal) else encode_within_limit(after, bytes_before, bytes_max)
 
 
@@ -265,7 +272,7 @@ def merge_siblings(known: Versions) -> Versions:
     if not known.siblings or (len(known.siblings) == 1 and known.siblings[0].expires != EMPTY_EXPIRES):
         return known  # the usual case
     state = merge_states(known)
-    newest = max(known.siblings, key=lambda each: (each.stamp, each.dot))
+    newest = max(known.siblings, key=lambda each: (each.timestamp, each.dot))
     value = None if state.is_empty else encode(state)
-    one = Sibling(newest.actor, newest.counter, newest.stamp, value, newest.client, newest.sequence)
+    one = Sibling(newest.actor, newest.counter, newest.timestamp, value, newest.client, newest.sequence)
     return Versions(known.context, (one,))

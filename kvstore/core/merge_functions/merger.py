@@ -114,7 +114,7 @@ class Merger:
         replaced: Context = {}
         for each in surplus:
             replaced[each.actor] = max(each.counter, replaced.get(each.actor, 0))
-        return Sibling(*dot, one.stamp, one.value), replaced
+        return Sibling(*dot, one.timestamp, one.value), replaced
 
     def _merge_siblings(self, siblings: Sequence[Sibling], wall: Millis) -> Sibling | None:
         """Return the newest sibling with the merged value of all; tombstones are ignored. None if the merge fails.
@@ -122,7 +122,7 @@ class Merger:
         It expires when the last of them does.
         """
         present = [each for each in siblings if each.value is not None]
-        newest = max(present or siblings, key=lambda each: (each.stamp, each.dot))
+        newest = max(present or siblings, key=lambda each: (each.timestamp, each.dot))
         if not present:
             return newest
         value = self._merge_values((each.value for each in present if each.value is not None), wall)

@@ -18,13 +18,13 @@ from kvstore.gateway.grpc_services.records import encode_record
 from kvstore.v1 import kv_pb2 as pb
 
 _NO_VERSION: Final = 2
-"""A stamp that no row has."""
+"""A timestamp that no row has."""
 
 
 class _Read(NamedTuple):
     owner: Route
     intents: Route
-    stamp: int
+    timestamp: int
     """That of its `Check`."""
     versions: Versions
     record: Record[bytes]
@@ -71,9 +71,9 @@ class LeaderlessKeys:
 
             # The read has left one check, of the key's intent. The commit of the call takes it over.
             seen = attempt.read_write_set
-            (((intents, _), stamp),) = seen.checks.items()
+            (((intents, _), timestamp),) = seen.checks.items()
             record = view.record(route, key, known)
-            return _Read(route, intents, stamp or seen.absence_of(intents, key), known, record, seen.valid_until)
+            return _Read(route, intents, timestamp or seen.absence_of(intents, key), known, record, seen.valid_until)
 
         with view.time_limit(self._call.client_timeout_s):
             return await space.run_transaction(read, strategy="optimistic")
@@ -86,7 +86,7 @@ class LeaderlessKeys:
 
     def check(self, keyspace: str, key: bytes) -> Check:
         """After a mismatch it fails. The log is still asked: an earlier copy of the call may have committed."""
-        return Check(key, self.reads[keyspace, key].stamp if self.mismatch is None else _NO_VERSION)
+        return Check(key, self.reads[keyspace, key].timestamp if self.mismatch is None else _NO_VERSION)
 
     def command(self, keyspace: str, command: Command) -> Command:
         """Return a put or delete as it is committed: unchanged in leader mode."""

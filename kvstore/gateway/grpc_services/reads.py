@@ -34,7 +34,7 @@ def _space_of(call: Call, request: _Read) -> CallSpace:
 
 def _mode_of(call: Call, request: _Read) -> ReadMode:
     versions = call.versions_of(request.keyspace)
-    as_of = versions.snapshot_stamp(request)
+    as_of = versions.snapshot_timestamp(request)
     level = request.level
     if as_of:
         level = pb.READ_LEVEL_SNAPSHOT

@@ -17,7 +17,7 @@ from kvstore.client.options import Level, Quorum
 from kvstore.core.causality import EMPTY_VERSIONS, encode_context
 from kvstore.core.commands import Command, Kind, Result, Status, encode
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
@@ -76,8 +76,8 @@ async def write_if(writer: Writer, call: Call, request: pb.PutRequest | pb.Delet
         raise precondition_failed(key, current.version if current.exists else None)
     if not is_put and _expects_no_value(request.if_version):
         return pb.WriteReply(receipt=reply.receipt)
-    stamp = Version.parse(reply.version).stamp
-    version = call.versions_of(request.keyspace).version(key, stamp, encode_context({TRANSACTION_ACTOR: stamp}))
+    timestamp = Version.parse(reply.version).stamp
+    version = call.versions_of(request.keyspace).version(key, timestamp, encode_context({TRANSACTION_ACTOR: timestamp}))
     return pb.WriteReply(version=version, found=True, receipt=reply.receipt)
 
 
@@ -127,7 +127,9 @@ class _Transaction:
             return pb.TransactReply(otherwise=otherwise, receipt=receipt)
 
         await leaderless.complete_commit(result, self.write_level)
-        version = Version(self.call.versions_of(self._operations()[0].keyspace).timeline, primary, Stamp(result.stamp))
+        version = Version(
+            self.call.versions_of(self._operations()[0].keyspace).timeline, primary, Timestamp(result.timestamp)
+        )
         return pb.TransactReply(committed=True, version=str(version), committed_ms=version.wall, receipt=receipt)
 
     async def _read_leaderless(self) -> LeaderlessKeys:
@@ -180,8 +182,8 @@ class _Transaction:
         for compare in request.compares:
             if (compare.keyspace, compare.key) in leaderless.reads:
                 continue
-            stamp = keyspaces[compare.keyspace].write_condition(compare.key, if_version=compare.version).stamp
-            branch_of(compare.keyspace, compare.key).checks.append(Check(compare.key, stamp))
+            timestamp = keyspaces[compare.keyspace].write_condition(compare.key, if_version=compare.version).timestamp
+            branch_of(compare.keyspace, compare.key).checks.append(Check(compare.key, timestamp))
         return list(branches.items())
 
     def _operations(self) -> list[pb.Compare | pb.TransactPut | pb.TransactDelete]:
@@ -191,7 +193,7 @@ class _Transaction:
         """Return the key whose version differs. Raises TransactionConflict if it matches now: another client was
         writing it.
         """
-        key = result.context or (first.key_at(result.stamp) if result.status == Status.CONFLICT else b"")
+        key = result.context or (first.key_at(result.timestamp) if result.status == Status.CONFLICT else b"")
         try:
             leaderless = await self._read_leaderless()
             if leaderless.mismatch is not None:

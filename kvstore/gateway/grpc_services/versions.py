@@ -6,7 +6,7 @@ from kvstore.client.keys import WriteCondition
 from kvstore.core.commands import Condition, Result, Status
 from kvstore.core.crdt.state import Refusal, error_of
 from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
-from kvstore.core.hybrid_clock import Stamp, last_stamp_at
+from kvstore.core.hybrid_clock import Timestamp, last_timestamp_at
 from kvstore.core.ids import Millis, PartitionId, TimelineId
 from kvstore.core.text_format import quoted
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
@@ -34,8 +34,8 @@ class KeyspaceVersions:
         """Return whether a context may be from a split that this node has not applied. Raises InvalidRequest."""
         return bool(context) and self.is_causal and Version.parse(context).group > self.keyspace.partitions[-1].id
 
-    def snapshot_stamp(self, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> int:
-        """Return the stamp of a snapshot read, or 0 for the latest values. Raises InvalidRequest or WrongTimeline."""
+    def snapshot_timestamp(self, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> int:
+        """Return the timestamp of a snapshot read; 0 for the latest values. Raises InvalidRequest or WrongTimeline."""
         match request.WhichOneof("as_of"):
             case "as_of_version":
                 version = Version.parse(request.as_of_version)
@@ -44,17 +44,17 @@ class KeyspaceVersions:
                     raise InvalidRequest("as_of_version: the version of a key that was never written has no time")
                 return version.stamp
             case "as_of_ms":
-                return last_stamp_at(Millis(request.as_of_ms))
+                return last_timestamp_at(Millis(request.as_of_ms))
         if request.level == pb.READ_LEVEL_SNAPSHOT:
             raise InvalidRequest("READ_LEVEL_SNAPSHOT requires as_of_version or as_of_ms")
         return 0
 
-    def version(self, key: bytes, stamp: int, context: bytes = NOTHING_SEEN) -> str:
+    def version(self, key: bytes, timestamp: int, context: bytes = NOTHING_SEEN) -> str:
         """Return the token of a version of a key."""
         partition_id = self.partition_id_of(key)
         if not self.is_causal:
-            return str(Version(self.timeline, partition_id, Stamp(stamp)))
-        return str(CausalVersion(self.timeline, partition_id, Stamp(stamp), key_hash(key), context))
+            return str(Version(self.timeline, partition_id, Timestamp(timestamp)))
+        return str(CausalVersion(self.timeline, partition_id, Timestamp(timestamp), key_hash(key), context))
 
     def written(self, key: bytes, result: Result) -> str:
         """Return the token of the version that a command wrote, or "" if there was nothing to delete. Raises the
@@ -62,21 +62,21 @@ class KeyspaceVersions:
         """
         match result.status:
             case Status.WRITTEN:
-                return self.version(key, result.stamp, result.context or NOTHING_SEEN)
+                return self.version(key, result.timestamp, result.context or NOTHING_SEEN)
             case Status.NOT_FOUND:
                 return ""
             case Status.TOO_MANY_SIBLINGS:
                 raise SiblingsExceeded(
-                    f"{quoted(key)} has {result.stamp} unresolved siblings, too many or too large for one more; "
+                    f"{quoted(key)} has {result.timestamp} unresolved siblings, too many or too large for one more; "
                     "nothing was written",
                     key=key,
                 )
             case Status.NOT_EXECUTED:
                 raise InvalidRequest("not executed, because another operation of its batch was refused", key=key)
-        refused = error_of(Refusal(result.status, result.stamp), key)
+        refused = error_of(Refusal(result.status, result.timestamp), key)
         if refused is not None:
             raise refused
-        raise precondition_failed(key, self.version(key, result.stamp) if result.stamp else None)
+        raise precondition_failed(key, self.version(key, result.timestamp) if result.timestamp else None)
 
     def write_condition(
         self, key: bytes, *, if_absent: bool = False, if_version: str | None = None, context: str = ""
@@ -97,7 +97,7 @@ class KeyspaceVersions:
         version = Version.parse(if_version)
         version.check(self.timeline)
         version.check_group(self.partition_id_of(key), key)
-        return WriteCondition(Condition.STAMP.value, version.stamp)
+        return WriteCondition(Condition.TIMESTAMP.value, version.stamp)
 
     def causal_version(self, key: bytes, token: str) -> CausalVersion:
         """Parse a token, and check that it is of this key. Raises InvalidRequest, WrongTimeline or WrongMode."""

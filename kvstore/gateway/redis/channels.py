@@ -97,7 +97,7 @@ class Feed:
         self.has_messages = source.keyspace == CHANNELS
         """Otherwise it has expirations."""
         self.subscribers: dict[Topic, dict[Session, float]] = {}
-        """For each subscriber, the stamp after which it gets messages."""
+        """For each subscriber, the timestamp after which it gets messages."""
         self.patterns: dict[Topic, Callable[[bytes], object]] = {}
         self.has_ended = False
         """Whether the watch has failed, for example because the caller has lost its right."""
@@ -121,8 +121,8 @@ class Feed:
             del self.subscribers[topic]
             self.patterns.pop(topic, None)
 
-    async def present_stamp(self) -> int:
-        """Start the watch if necessary, and return the stamp of the latest message: the watch may be behind it."""
+    async def present_timestamp(self) -> int:
+        """Start the watch if necessary, and return the timestamp of the latest message: the watch may be behind it."""
         async with self._beginning:
             if self._task is None and not self.has_ended:
                 await self._watch.begin()
@@ -164,14 +164,14 @@ class Feed:
             if separator:
                 await self._deliver(channel, to_plain_value(event.value), event.version.stamp)
 
-    async def _deliver(self, channel: bytes, message: bytes, stamp: int) -> None:
+    async def _deliver(self, channel: bytes, message: bytes, timestamp: int) -> None:
         async for topic in self.topics_of(channel):
             head = (b"pmessage", topic.name) if topic.is_pattern else (b"message",)
             push = Push((*head, channel, message))
             for step, session in enumerate(list(self.subscribers.get(topic, ()))):
                 if step % _STEPS == 0:
                     await asyncio.sleep(0)
-                if self.subscribers.get(topic, {}).get(session, math.inf) < stamp:
+                if self.subscribers.get(topic, {}).get(session, math.inf) < timestamp:
                     session.push(push)
 
     def close(self) -> None:
@@ -205,16 +205,16 @@ class Channels:
             for topic in new:
                 await self._add(session, topic)
                 await asyncio.sleep(0)
-            stamps = {feed: await feed.present_stamp() for feed in {own[topic] for topic in new}}
+            timestamps = {feed: await feed.present_timestamp() for feed in {own[topic] for topic in new}}
         except BaseException:
             for topic in new:
                 self._remove(session, topic)
             raise
 
-        # A new subscriber has an infinite stamp, and so gets no message, until its subscription is confirmed.
+        # A new subscriber has an infinite timestamp, and so gets no message, until its subscription is confirmed.
         for topic in topics:
             if topic in new and (sessions := own[topic].subscribers[topic])[session] == math.inf:
-                sessions[session] = stamps[own[topic]]
+                sessions[session] = timestamps[own[topic]]
                 session.subscriptions += 1
             _confirm(session, b"subscribe", topic)
 

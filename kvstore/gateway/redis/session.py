@@ -23,8 +23,8 @@ class WatchedKey(NamedTuple):
     """The state of a key at WATCH."""
 
     exists: bool
-    stamp: int
-    """The stamp of its value; if it does not exist, that of its last version, or 0."""
+    timestamp: int
+    """The timestamp of its value; if it does not exist, that of its last version, or 0."""
 
 
 class OpenMulti:

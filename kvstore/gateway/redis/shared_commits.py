@@ -95,7 +95,7 @@ class SharedCommits:
         self._queues: dict[Hashable, tuple[_Queue, asyncio.Task[None]]] = {}
 
     async def run(self, session: Session, work: Work, keys: Sequence[bytes], writes: bool) -> Reply:
-        """Like `run_in_transaction`. `work` must not depend on the stamps of rows, and its connection must wait."""
+        """Like `run_in_transaction`. `work` must not depend on the timestamps of rows, and its connection must wait."""
         if not (writes and keys):
             return await run_in_transaction(session, work, keys, writes)
         name = (session.caller, session.keyspace, frozenset(keys))

@@ -50,7 +50,7 @@ class MultileaderSource(Source):
     def __init__(self, partition: MultileaderPartition, me: NodeId) -> None:
         if partition.replica.is_recovering or partition.replica.state_transfer is not None:
             raise catching_up(me)
-        super().__init__(me, partition.replica.vector, partition.state.stamp)
+        super().__init__(me, partition.replica.vector, partition.state.timestamp)
         self._partition = partition
 
     def mark(self) -> BackupAnswer:
@@ -92,7 +92,7 @@ class MultileaderSource(Source):
                 if size >= PAGE_BYTES:
                     break
 
-        return BackupAnswer(encode_context(vector), self._stamp, encode(change_sets), count, more=index < log.last)
+        return BackupAnswer(encode_context(vector), self._timestamp, encode(change_sets), count, more=index < log.last)
 
 
 class LeaderlessSource(Source):
@@ -102,7 +102,7 @@ class LeaderlessSource(Source):
         if partition.replica.is_recovering:
             raise catching_up(me)
         position = {LOG: partition.replica.last.index, ACTOR_KEY: partition.replica.log_id}
-        super().__init__(me, position, partition.state.stamp)
+        super().__init__(me, position, partition.state.timestamp)
         self._partition = partition
 
     def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
@@ -113,7 +113,7 @@ class LeaderlessSource(Source):
         if not request.others:
             return super().page(request)
         rows = [(key, self._merged(key, theirs)) for key, theirs in decode_rows(request.others, merges=False).items()]
-        return BackupAnswer(b"", self._stamp, encode(rows), len(rows))
+        return BackupAnswer(b"", self._timestamp, encode(rows), len(rows))
 
     def _merged(self, key: bytes, theirs: Versions) -> bytes:
         """Return a record without other attempts of writes that were replaced here. Nothing is stored."""
@@ -153,4 +153,4 @@ class LeaderlessSource(Source):
 
         reached = encode_context({**position, LOG: index})
         more = index < self._position[LOG]
-        return BackupAnswer(reached, self._stamp, encode(records), len(records), more=more)
+        return BackupAnswer(reached, self._timestamp, encode(records), len(records), more=more)

@@ -4,7 +4,6 @@ A backup copies pages of rows, and polls `log` for the writes since. The log is 
 which it may share with others. Writes that were cut from it may still be in the group's *archive*.
 
     position  the number of a log entry, as the partition counts them
-    stamp     a timestamp of the hybrid clock; the commands of a subentry have consecutive ones
     stretch   as much of a log as is searched at a time; the reader yields a `StretchEnd` after each
 
 The log also has commands that were refused or were retries, which a restore must not apply. `ExecutedWrites` leaves
@@ -30,7 +29,7 @@ from kvstore.node.backup.sources import LOG_STEPS_MAX, PAGE_BYTES, Source, catch
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.log_reader import LogReader, StretchEnd
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.storage.answers import STAMP, STATUS, Answer
+from kvstore.node.storage.answers import STATUS, TIMESTAMP, Answer
 from kvstore.placement.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
 
@@ -57,7 +56,7 @@ class RaftSource(Source):
         if is_ahead_of_group or not state.rows.is_consistent:
             raise catching_up(me)
 
-        super().__init__(me, {LOG: state.applied.index}, state.stamp)
+        super().__init__(me, {LOG: state.applied.index}, state.timestamp)
         self._partition = partition
         self._state = state
         self._writes = ExecutedWrites(partition, me, place, reader)
@@ -91,7 +90,7 @@ class RaftSource(Source):
 
         return BackupAnswer(
             encode_context({LOG: reached}),
-            self._stamp,
+            self._timestamp,
             encode(writes),
             len(writes),
             more=reached < self._state.last_change,
@@ -108,11 +107,11 @@ class RaftSource(Source):
         return is_far and (has_writes or not raft_group.archive.has(self._partition.id))
 
 
-def _expiry_of(command: Command, stamp: int, wall: int) -> int:
+def _expiry_of(command: Command, timestamp: int, wall: int) -> int:
     """Return when the value expires. A TTL counts from `wall`, the time of the subentry; for an edit, from
-    its stamp.
+    its timestamp.
     """
-    return command.expiry(stamp >> COUNTER_BITS if command.kind == Kind.EDIT else wall)
+    return command.expiry(timestamp >> COUNTER_BITS if command.kind == Kind.EDIT else wall)
 
 
 class ExecutedWrites(LogFeed):
@@ -128,47 +127,52 @@ class ExecutedWrites(LogFeed):
 
         writes = []
         for subentry in subentries:
-            stamp = subentry.first_stamp
-            wall = subentry.first_stamp >> COUNTER_BITS
+            timestamp = subentry.first_timestamp
+            wall = subentry.first_timestamp >> COUNTER_BITS
             for batch in map(decode_logged, subentry.batches):
-                for each, own_stamp, committed in self._executed(batch, stamp):
-                    expires = _expiry_of(each, own_stamp, wall)
-                    writes.append(LoggedWrite(each.key, position, own_stamp, committed, each.kind, each.value, expires))
-                stamp += len(batch)
+                for each, own_timestamp, committed in self._executed(batch, timestamp):
+                    expires = _expiry_of(each, own_timestamp, wall)
+                    writes.append(
+                        LoggedWrite(each.key, position, own_timestamp, committed, each.kind, each.value, expires)
+                    )
+                timestamp += len(batch)
         return writes
 
-    def _executed(self, batch: LogBatch, stamp: int) -> Iterator[tuple[Command, int, int]]:
-        """Yield each command that was executed, its stamp, and the stamp at which it took effect.
+    def _executed(self, batch: LogBatch, timestamp: int) -> Iterator[tuple[Command, int, int]]:
+        """Yield each command that was executed, its timestamp, and the timestamp at which it took effect.
 
-        `stamp` is the batch's first. All commands of an atomic batch or a transaction take effect at one stamp.
+        `timestamp` is the batch's first. All commands of an atomic batch or a transaction take effect at one timestamp.
         """
         recorded = self._state.client_table.recorded
         if isinstance(batch, PLAIN_BATCHES):
-            for own_stamp, command in enumerate(batch.commands, stamp):
+            for own_timestamp, command in enumerate(batch.commands, timestamp):
                 answer = recorded(batch.client, command.sequence)
-                if answer == (_WRITTEN, own_stamp) or self._was_written(command.key, answer, own_stamp):
-                    yield command, own_stamp, stamp if batch.atomic else own_stamp
-        elif isinstance(batch, PrepareRequest) and not batch.primary and self._was_committed(batch, stamp):
+                if answer == (_WRITTEN, own_timestamp) or self._was_written(command.key, answer, own_timestamp):
+                    yield command, own_timestamp, timestamp if batch.atomic else own_timestamp
+        elif isinstance(batch, PrepareRequest) and not batch.primary and self._was_committed(batch, timestamp):
             # The request names no other partition as `primary` to decide the transaction, so it was written at once.
             answer = recorded(batch.client, batch.sequence)
             assert answer is not None, "a committed transaction has an answer"
-            yield from ((command, own_stamp, answer[STAMP]) for own_stamp, command in enumerate(batch.commands, stamp))
+            yield from (
+                (command, own_timestamp, answer[TIMESTAMP])
+                for own_timestamp, command in enumerate(batch.commands, timestamp)
+            )
         elif isinstance(batch, Decision) and batch.committed:
             # Another partition has committed the transaction. A decision that was logged twice wrote only once.
             for command in batch.commands:
-                own_stamp = stamp + command.sequence  # these sequences count from 0
-                if self._may_have_version(command.key, own_stamp):
-                    yield command, own_stamp, batch.committed
+                own_timestamp = timestamp + command.sequence  # these sequences count from 0
+                if self._may_have_version(command.key, own_timestamp):
+                    yield command, own_timestamp, batch.committed
 
-    def _was_written(self, key: bytes, answer: Answer | None, stamp: int) -> bool:
-        """Return whether a command was executed at this stamp. If its answer is not kept, the row of the key
+    def _was_written(self, key: bytes, answer: Answer | None, timestamp: int) -> bool:
+        """Return whether a command was executed at this timestamp. If its answer is not kept, the row of the key
         decides.
         """
-        if not self._may_be_forgotten(answer, stamp):
-            return answer is not None and answer[STATUS] == _WRITTEN and answer[STAMP] == stamp
+        if not self._may_be_forgotten(answer, timestamp):
+            return answer is not None and answer[STATUS] == _WRITTEN and answer[TIMESTAMP] == timestamp
 
-        # A row with an older stamp shows that the command was not executed. A newer or missing row may hide either.
-        newest = self._state.rows.row_stamp(key)
-        if not 0 < newest <= stamp:
+        # A row with an older timestamp shows that the command was not executed. A newer or missing row may hide either.
+        newest = self._state.rows.row_timestamp(key)
+        if not 0 < newest <= timestamp:
             raise FeedCompacted("it is not known any more which writes of the log were executed")
-        return newest == stamp
+        return newest == timestamp

@@ -28,14 +28,14 @@ LOG_STEPS_MAX: Final = 2_000
 class Source(ABC):
     """One replica. The constructor raises NotReady if its state is incomplete; all methods raise Corruption."""
 
-    def __init__(self, me: NodeId, position: Context, stamp: int) -> None:
+    def __init__(self, me: NodeId, position: Context, timestamp: int) -> None:
         self._me = me
         self._position = position
-        self._stamp = stamp
+        self._timestamp = timestamp
 
     def mark(self) -> BackupAnswer:
         """Return the present position."""
-        return BackupAnswer(encode_context(self._position), self._stamp)
+        return BackupAnswer(encode_context(self._position), self._timestamp)
 
     def check_applied(self, after: bytes) -> None:
         """Raise NotReady unless the replica has reached a position."""
@@ -50,7 +50,7 @@ class Source(ABC):
         digest = self._digest(data)
         if digest and digest == request.digest:
             data = b""
-        return BackupAnswer(encode_context(self._position), self._stamp, data, len(rows), upto, digest=digest)
+        return BackupAnswer(encode_context(self._position), self._timestamp, data, len(rows), upto, digest=digest)
 
     def _digest(self, rows: bytes) -> bytes:
         """Return a hash by which the pages of replicas are compared; empty in the modes that read only one."""

@@ -4,8 +4,7 @@ Usually a replica builds these itself, and other replicas store them without che
 the loading of backups call this first, lest a number out of range make a record unreadable later.
 
 A *record* has the concurrent values of a key, its *siblings*. Each write has a *dot*, which is the id of its writer
-(*actor*) and a counter, and a *stamp*, its time by the hybrid clock. `merges` says that the values are CRDTs, whose
-encoding is checked, too.
+(*actor*) and a counter, and a timestamp. `merges` says that the values are CRDTs, whose encoding is checked, too.
 """
 
 from typing import Final
@@ -18,7 +17,7 @@ from kvstore.core.commands import check_key
 from kvstore.core.crdt import deltas, state
 from kvstore.core.crdt.validation import check_actors
 from kvstore.core.errors import Corruption, InvalidRequest
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
+from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import VALUE_BYTES_MAX
 from kvstore.replication.multileader.change_sets import ChangeSet, decode_change_set
@@ -86,9 +85,9 @@ def _check_context(versions: Versions) -> None:
 
 
 def _check_sibling(one: Sibling) -> None:
-    is_negative = min(one.client, one.sequence, one.stamp, one.expires, one.fingerprint, one.renewed) < 0
-    latest = max(one.stamp, one.renewed, one.expires << COUNTER_BITS)
-    if is_negative or one.client > CLIENT_ID_MAX or latest > STAMP_MAX:
+    is_negative = min(one.client, one.sequence, one.timestamp, one.expires, one.fingerprint, one.renewed) < 0
+    latest = max(one.timestamp, one.renewed, one.expires << COUNTER_BITS)
+    if is_negative or one.client > CLIENT_ID_MAX or latest > TIMESTAMP_MAX:
         raise Corruption("a sibling has a number out of range")
 
 

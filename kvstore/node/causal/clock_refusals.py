@@ -14,7 +14,7 @@ from kvstore.core.causality import Sibling
 from kvstore.core.commands import WriteBatch
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Instant, Millis, PartitionId
 from kvstore.node.step_output import StepOutput
 
@@ -66,7 +66,7 @@ class ClockRefusals:
         values = []
         for put in puts:
             expires = put.expiry(now.wall)
-            sibling = Sibling(0, 0, stamp_at(now.wall), put.value, batch.client, put.sequence, expires)
+            sibling = Sibling(0, 0, timestamp_at(now.wall), put.value, batch.client, put.sequence, expires)
             values.append(DroppedValue(put.key, Reason.CLOCK_AHEAD, sibling))
         self._waiting.append(_Refused(Millis(now.monotonic + RETRY_WINDOW_MS), partition, values, size))
         self._size_bytes += size

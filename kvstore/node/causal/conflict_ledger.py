@@ -6,8 +6,7 @@ of the step. So a value is recorded in the batch that makes its loss durable, an
 `kvstore conflicts` reads the ledgers of all nodes through `read_page`.
 
 Several replicas may drop the same value, and one may do so repeatedly. The id of the operation that wrote the value
-identifies it, so it is in each ledger once. Entries are ordered by their *stamp*: the time of their recording, made
-unique by a hybrid clock.
+identifies it, so it is in each ledger once. Entries are ordered by the unique timestamps of their recording.
 
 Refused values have a log of their own with a quarter of the space. So a client that gets a thousand refusals a second
 does not displace the values of others, which were dropped without an error.
@@ -25,7 +24,7 @@ from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, PartitionId
-from kvstore.node.causal.ledger_log import LedgerLog, stamp_of
+from kvstore.node.causal.ledger_log import LedgerLog, timestamp_of
 from kvstore.node.config import ConflictsConfig
 from kvstore.node.requests.messages import ConflictsRequest
 from kvstore.node.step_output import StepOutput
@@ -51,9 +50,9 @@ _ROW = msgspec.msgpack.Decoder(tuple[PartitionId, DroppedValue])
 
 
 class LedgerEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A lost value, and the stamp at which it was recorded."""
+    """A lost value, and the timestamp at which it was recorded."""
 
-    stamp: int
+    timestamp: int
     partition_id: PartitionId
     lost: DroppedValue
 
@@ -64,11 +63,11 @@ class LedgerEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class LedgerPage(msgspec.Struct, frozen=True, gc=False):
-    """Entries recorded before some stamp, newest first."""
+    """Entries recorded before some timestamp, newest first."""
 
     noted: list[LedgerEntry]
     upto: int
-    """The page has all entries from this stamp on; 0: all entries."""
+    """The page has all entries from this timestamp on; 0: all entries."""
 
 
 class ConflictLedger:
@@ -91,7 +90,7 @@ class ConflictLedger:
             self.counts[lost.reason] += 1
 
     def add_transferred(self, out: StepOutput, entries: list[LedgerEntry]) -> None:
-        """Record the entries of a node that leaves. They get new stamps, and are not counted again."""
+        """Record the entries of a node that leaves. They get new timestamps, and are not counted again."""
         self._add(out, [(entry.partition_id, entry.lost) for entry in entries])
 
     def _add(self, out: StepOutput, values: list[tuple[PartitionId, DroppedValue]]) -> list[DroppedValue]:
@@ -140,23 +139,23 @@ class ConflictLedger:
                 found.append(entry.without_values() if request.brief else entry)
             size += _value_bytes(row)
             if count >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX or len(found) >= request.limit > 0:
-                return LedgerPage(found, stamp_of(row))
+                return LedgerPage(found, timestamp_of(row))
         return LedgerPage(found, 0)
 
-    def has_entries_after(self, stamp: int) -> bool:
-        return any(log.entries and log.latest > stamp for log in (self.dropped, self.refused))
+    def has_entries_after(self, timestamp: int) -> bool:
+        return any(log.entries and log.latest > timestamp for log in (self.dropped, self.refused))
 
-    def read_after(self, out: StepOutput, stamp: int) -> LedgerPage:
-        """Return a page of the entries after a stamp, oldest first. Its `upto` is the stamp of its last row."""
+    def read_after(self, out: StepOutput, timestamp: int) -> LedgerPage:
+        """Return a page of the entries after a timestamp, oldest first. Its `upto` is the timestamp of its last row."""
         found: list[LedgerEntry | None] = []
         size = 0
-        for row in merge(self.dropped.oldest_first(stamp), self.refused.oldest_first(stamp), key=stamp_of):
+        for row in merge(self.dropped.oldest_first(timestamp), self.refused.oldest_first(timestamp), key=timestamp_of):
             found.append(_decode_entry(out, row))
-            stamp = stamp_of(row)
+            timestamp = timestamp_of(row)
             size += _value_bytes(row)
             if len(found) >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX:
                 break
-        return LedgerPage([entry for entry in found if entry is not None], stamp)
+        return LedgerPage([entry for entry in found if entry is not None], timestamp)
 
     def _rows(self, request: ConflictsRequest) -> Iterable[Row]:
         """Return the rows, newest first."""
@@ -164,7 +163,7 @@ class ConflictLedger:
         if request.operation is not None:
             return filter(None, [log.get(request.operation) for log in logs])
         rows = [log.newest_first(request.before) for log in logs]
-        return merge(*rows, key=stamp_of, reverse=True)
+        return merge(*rows, key=timestamp_of, reverse=True)
 
 
 def _value_bytes(row: Row) -> int:
@@ -180,4 +179,4 @@ def _decode_entry(out: StepOutput, row: Row) -> LedgerEntry | None:
     except (Corruption, msgspec.DecodeError, msgspec.ValidationError) as error:
         out.damaged.append((METADATA_GROUP, str(error)))
         return None
-    return LedgerEntry(stamp_of(row), partition, lost)
+    return LedgerEntry(timestamp_of(row), partition, lost)

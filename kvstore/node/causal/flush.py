@@ -51,7 +51,9 @@ class CausalFlush:
         prefix = value_prefix(self._storage_id)
         _put_or_delete(batch, [prefix + key for key in keys], [self.records[key] for key in keys])
         if is_first and keys:
-            interrupted = PartitionMeta(self._before.applied, self._before.stamp, redo_until=self.after.applied.index)
+            interrupted = PartitionMeta(
+                self._before.applied, self._before.timestamp, redo_until=self.after.applied.index
+            )
             interrupted.put(batch, self._storage_id)
         return len(keys)
 

@@ -1,14 +1,14 @@
 """Stores the entries of the conflict ledger in the storage engine, oldest first, within limits of age and size.
 
 `ConflictLedger` has two such logs, and encodes their entries. An entry belongs to an *operation*, the (client,
-sequence) of a write, and has a *stamp*, the unique time at which it was recorded. A log has three kinds of rows:
+sequence) of a write, and has the unique timestamp at which it was recorded. A log has three kinds of rows:
 
-    (stamp, operation) -> the entry
-    operation          -> its stamp, to find an entry by its operation
+    (timestamp, operation) -> the entry
+    operation          -> its timestamp, to find an entry by its operation
     totals             -> the number and the size of all entries
 
 The rows are written through the journal, so the engine may not show them, or their removal, for a long time. Therefore
-recent rows are also in memory, and the log remembers up to which stamp it has removed rows.
+recent rows are also in memory, and the log remembers up to which timestamp it has removed rows.
 """
 
 from collections import OrderedDict
@@ -19,16 +19,16 @@ from typing import Final
 
 from kvstore.core.checksummed import CHECKSUM_BYTES, verified_body, with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Stamp, stamp_at
+from kvstore.core.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Engine, Row
 from kvstore.storage.keys import conflict_index_key, conflict_key, conflict_totals_key, parse_conflict_key
 
-_STAMP = Struct(">Q")
+_TIMESTAMP = Struct(">Q")
 
 _TOTALS = Struct(">QQ")
 
-_INDEX_ROW_BYTES: Final = len(conflict_index_key(0, (0, 0))) + CHECKSUM_BYTES + _STAMP.size
+_INDEX_ROW_BYTES: Final = len(conflict_index_key(0, (0, 0))) + CHECKSUM_BYTES + _TIMESTAMP.size
 
 _Operation = tuple[int, int]
 
@@ -43,7 +43,7 @@ class LedgerLog:
         self._bytes_max = bytes_max
         self._end = conflict_key(number + 1, 0)
         self._removed_up_to = 0
-        """Rows up to this stamp are removed, though the engine may still show them."""
+        """Rows up to this timestamp are removed, though the engine may still show them."""
         self._recent_rows: OrderedDict[_Operation, Row] = OrderedDict()
         """Rows that the engine does not show yet. A dict would pass all removed rows to find its first one."""
         self.evicted = 0
@@ -51,21 +51,21 @@ class LedgerLog:
         self.entries, self.size_bytes = self._load_totals()
 
     @property
-    def latest(self) -> Stamp:
-        """Stamp of the newest row; 0 if there is none."""
-        return Stamp(next(map(stamp_of, self.newest_first()), 0))
+    def latest(self) -> Timestamp:
+        """Timestamp of the newest row; 0 if there is none."""
+        return Timestamp(next(map(timestamp_of, self.newest_first()), 0))
 
     # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def put(self, batch: DiskBatch, stamp: Stamp, operation: _Operation, row: bytes) -> None:
-        """Add the row of an operation that has none, with a stamp larger than all before. `sweep` makes space."""
-        key = conflict_key(self._number, stamp, operation)
+    def put(self, batch: DiskBatch, timestamp: Timestamp, operation: _Operation, row: bytes) -> None:
+        """Add the row of an operation that has none, with a timestamp larger than all before. `sweep` makes space."""
+        key = conflict_key(self._number, timestamp, operation)
         size = _size(key, row)
         if not self._kept_ms or size > self._bytes_max or self._engine.is_full():
             self.evicted += 1
             return
         batch.put_log(key, row)
-        batch.put_log(conflict_index_key(self._number, operation), with_checksum(_STAMP.pack(stamp)))
+        batch.put_log(conflict_index_key(self._number, operation), with_checksum(_TIMESTAMP.pack(timestamp)))
         self._recent_rows[operation] = (key, row)
         self._count(batch, 1, size)
 
@@ -78,11 +78,11 @@ class LedgerLog:
         if index_row is None:
             return None
         try:
-            (stamp,) = _STAMP.unpack(verified_body(index_row))
+            (timestamp,) = _TIMESTAMP.unpack(verified_body(index_row))
         except Corruption:
             return None  # `newest_first` still has the row
-        key = conflict_key(self._number, stamp, operation)
-        row = self._engine.get(key) if stamp > self._removed_up_to else None
+        key = conflict_key(self._number, timestamp, operation)
+        row = self._engine.get(key) if timestamp > self._removed_up_to else None
         return (key, row) if row is not None else None
 
     # ── removing ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -92,18 +92,18 @@ class LedgerLog:
         if not self.entries:
             return
 
-        outdated = stamp_at(Millis(max(0, wall - self._kept_ms)))
+        outdated = timestamp_at(Millis(max(0, wall - self._kept_ms)))
         entries = size = 0
         for key, row in self.oldest_first():
-            stamp, operation = parse_conflict_key(key)
-            is_in_time = stamp >= outdated
+            timestamp, operation = parse_conflict_key(key)
+            is_in_time = timestamp >= outdated
             if (is_in_time and self.size_bytes - size <= self._bytes_max) or size >= bytes_max:
                 break
 
             batch.delete_log(key)
             batch.delete_log(conflict_index_key(self._number, operation))
             self._recent_rows.pop(operation, None)
-            self._removed_up_to = stamp
+            self._removed_up_to = timestamp
             self.evicted += is_in_time
             entries += 1
             size += _size(key, row)
@@ -119,14 +119,14 @@ class LedgerLog:
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def newest_first(self, before: int = 0) -> Iterator[Row]:
-        """Return all rows, or those recorded before this stamp, newest first."""
+        """Return all rows, or those recorded before this timestamp, newest first."""
         self._drop_stored_rows()
         end = conflict_key(self._number, before) if before else self._end
         recent = [(key, row) for key, row in reversed(self._recent_rows.values()) if key < end]
         return chain(recent, self._engine.scan(self._start, max(self._start, min(end, self._stored_end)), reverse=True))
 
     def oldest_first(self, after: int = 0) -> Iterator[Row]:
-        """Return all rows, or those recorded after this stamp, oldest first."""
+        """Return all rows, or those recorded after this timestamp, oldest first."""
         self._drop_stored_rows()
         start = max(self._start, conflict_key(self._number, after + 1))
         recent = [(key, row) for key, row in self._recent_rows.values() if key >= start]
@@ -162,11 +162,11 @@ class LedgerLog:
         return entries, size
 
 
-def stamp_of(row: Row) -> int:
-    """Return the stamp at which a row was recorded."""
+def timestamp_of(row: Row) -> int:
+    """Return the timestamp at which a row was recorded."""
     key, _ = row
-    stamp, _ = parse_conflict_key(key)
-    return stamp
+    timestamp, _ = parse_conflict_key(key)
+    return timestamp
 
 
 def _size(key: bytes, row: bytes) -> int:

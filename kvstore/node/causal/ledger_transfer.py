@@ -51,7 +51,7 @@ class LedgerTransfer:
         self._notify = notify
         self._present_ring = present_ring
         self._stored_up_to = 0
-        """Entries up to this stamp are on the disk of another node."""
+        """Entries up to this timestamp are on the disk of another node."""
         self._send_at = Millis(0)
 
     @property

@@ -1,12 +1,11 @@
 """Remembers the recent writes of a leaderless or multileader replica, so that a retry is not executed twice.
 
-An *operation* is one write of a client, named by the client's id and a sequence number. Its *stamp* is the time of the
-hybrid clock at which it was written. The replication protocols record operations and look them up through
-`CausalState`, which also flushes them. They are stored in a `ClientTable`, as in leader mode, with a *window* of recent
-answers for each client.
+An *operation* is one write of a client, named by the client's id and a sequence number. The replication protocols
+record operations and look them up through `CausalState`, which also flushes them. They are stored in a `ClientTable`,
+as in leader mode, with a *window* of recent answers for each client.
 
-Writes of other replicas arrive in any order of their stamps. So the age of an operation is counted from the largest
-stamp that was ever recorded, and it is forgotten at the age of `WINDOW_STAMPS`.
+Writes of other replicas arrive in any order of their timestamps. So the age of an operation is counted from the largest
+timestamp that was ever recorded, and it is forgotten at the age of `WINDOW_TIMESTAMPS`.
 """
 
 from contextlib import suppress
@@ -15,7 +14,7 @@ from kvstore.core.causality import Sibling
 from kvstore.core.commands import Status, StoredResult, WriteBatch, encode
 from kvstore.core.errors import Corruption
 from kvstore.node.storage.answers import Answer
-from kvstore.node.storage.client_table import WINDOW_STAMPS, ClientTable, expired
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS, ClientTable, expired
 from kvstore.replication.leaderless.messages import OperationRun
 
 _WRITTEN = int(Status.WRITTEN)
@@ -24,79 +23,79 @@ _WRITTEN = int(Status.WRITTEN)
 class RecentOperations:
     """The operations that one replica has accepted. Lookups in a damaged row raise Corruption."""
 
-    def __init__(self, client_table: ClientTable, stamp: int) -> None:
+    def __init__(self, client_table: ClientTable, timestamp: int) -> None:
         self._client_table = client_table
-        self.stamp = stamp
-        """The largest stamp that was ever recorded."""
+        self.timestamp = timestamp
+        """The largest timestamp that was ever recorded."""
 
-    def remember(self, client: int, sequence: int, stamp: int) -> None:
+    def remember(self, client: int, sequence: int, timestamp: int) -> None:
         """Record an operation whose write was accepted. Until the next flush, the log must have it, too."""
         window = self._client_table.window(client)
-        if stamp > self.stamp:
-            self.stamp = stamp
+        if timestamp > self.timestamp:
+            self.timestamp = timestamp
             if sequence > window.sequence_max:  # it has arrived in order, and can be stored in a compact run
-                window.written(sequence, 1, stamp)
+                window.written(sequence, 1, timestamp)
                 return
-        elif stamp < self.stamp - WINDOW_STAMPS:
+        elif timestamp < self.timestamp - WINDOW_TIMESTAMPS:
             return  # outdated already
         # It has arrived out of order. The table keeps answers in the order of their third field, the time of their
         # decision, so that is the present.
-        window.record_answer(sequence, (_WRITTEN, stamp, self.stamp))
+        window.record_answer(sequence, (_WRITTEN, timestamp, self.timestamp))
 
-    def remember_all(self, client: int, sequence: int, count: int, stamp: int) -> None:
-        """Record `count` operations that are new (`is_new`), at consecutive stamps."""
-        if stamp <= self.stamp:
+    def remember_all(self, client: int, sequence: int, count: int, timestamp: int) -> None:
+        """Record `count` operations that are new (`is_new`), at consecutive timestamps."""
+        if timestamp <= self.timestamp:
             for offset in range(count):
-                self.remember(client, sequence + offset, stamp + offset)
+                self.remember(client, sequence + offset, timestamp + offset)
             return
-        self.stamp = stamp + count - 1
-        self._client_table.window(client).written(sequence, count, stamp)
+        self.timestamp = timestamp + count - 1
+        self._client_table.window(client).written(sequence, count, timestamp)
 
-    def remember_once(self, client: int, sequence: int, stamp: int) -> None:
+    def remember_once(self, client: int, sequence: int, timestamp: int) -> None:
         """Record an operation, unless an interrupted flush has written it."""
         try:
             is_known = self.outcome(client, sequence) is not None
         except Corruption:
             is_known = False
         if is_known:
-            self.stamp = max(self.stamp, stamp)
+            self.timestamp = max(self.timestamp, timestamp)
         else:
-            self.remember(client, sequence, stamp)
+            self.remember(client, sequence, timestamp)
 
     def remember_fingerprint(self, write: Sibling) -> None:
         """Record the fingerprint of a write whose operation was just remembered. The first one of an id stays."""
-        is_recent = write.stamp >= self.stamp - WINDOW_STAMPS
+        is_recent = write.timestamp >= self.timestamp - WINDOW_TIMESTAMPS
         if is_recent and not self.fingerprint(write.client, write.sequence):
-            self._client_table.record_fingerprint(write.client, write.sequence, write.fingerprint, self.stamp)
+            self._client_table.record_fingerprint(write.client, write.sequence, write.fingerprint, self.timestamp)
 
     def fingerprint(self, client: int, sequence: int) -> int:
         """Return the fingerprint of an operation; 0 if none is known."""
-        return self._client_table.fingerprint(client, sequence, self.stamp + 1)
+        return self._client_table.fingerprint(client, sequence, self.timestamp + 1)
 
     def encode_outcome(self, client: int, sequence: int, outcome: Answer | None) -> bytes:
         """Encode an outcome for a client, with the fingerprint if there is one."""
         if outcome is None or not (fingerprint := self.fingerprint(client, sequence)):
             return encode(outcome)
-        status, stamp = outcome
-        return encode(StoredResult(status, stamp, fingerprint=fingerprint))
+        status, timestamp = outcome
+        return encode(StoredResult(status, timestamp, fingerprint=fingerprint))
 
     def is_new(self, client: int, sequence: int) -> bool:
         """Return whether no operation of the client is recorded from this one on."""
         return sequence > self._client_table.window(client).sequence_max
 
     def outcome(self, client: int, sequence: int) -> Answer | None:
-        """Return (status, stamp) of an accepted operation; None if it is unknown or forgotten. Raises Corruption."""
+        """Return (status, timestamp) of an accepted operation; None if unknown or forgotten. Raises Corruption."""
         if sequence > self._client_table.window(client).sequence_max:
             return None  # the usual case
         answer = self._client_table.recorded(client, sequence)
         if answer is None:
             return None
-        status, stamp = answer[:2]
-        return (status, stamp) if stamp >= self.stamp - WINDOW_STAMPS else None
+        status, timestamp = answer[:2]
+        return (status, timestamp) if timestamp >= self.timestamp - WINDOW_TIMESTAMPS else None
 
     def runs_below(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes]:
-        """Return a page of the flushed operations below the stamp `bound`, and the `start` of the next page."""
-        return self._client_table.written_runs(start, bound - WINDOW_STAMPS, bound, limit)
+        """Return a page of the flushed operations below the timestamp `bound`, and the `start` of the next page."""
+        return self._client_table.written_runs(start, bound - WINDOW_TIMESTAMPS, bound, limit)
 
     def known_outcome(self, client: int, sequence: int) -> Answer | None:
         """Like `outcome`, but None means that it was not executed. Raises OperationExpired if that is unknown."""
@@ -104,7 +103,7 @@ class RecentOperations:
         if answer is None and not self.is_new(client, sequence):
             if self._client_table.recorded(client, sequence) is not None:
                 raise expired(client, sequence)
-            self._client_table.check_age(client, sequence, self.stamp - WINDOW_STAMPS)
+            self._client_table.check_age(client, sequence, self.timestamp - WINDOW_TIMESTAMPS)
         return answer
 
     def check_age(self, batch: WriteBatch) -> None:

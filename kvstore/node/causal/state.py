@@ -80,7 +80,7 @@ class CausalState:
         """The last log entry whose changes are here."""
 
         self._client_table = ClientTable(engine, storage_id, alone=True)
-        self.operations = RecentOperations(self._client_table, self._meta.stamp)
+        self.operations = RecentOperations(self._client_table, self._meta.timestamp)
         # The protocols see records and operations as one table.
         self.remember = self.operations.remember
         self.remember_once = self.operations.remember_once
@@ -115,9 +115,9 @@ class CausalState:
         """Memory tables that are on disk, and can be freed."""
 
     @property
-    def stamp(self) -> int:
-        """The largest stamp of a write that was ever recorded here."""
-        return self.operations.stamp
+    def timestamp(self) -> int:
+        """The largest timestamp of a write that was ever recorded here."""
+        return self.operations.timestamp
 
     # ── records ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -315,7 +315,7 @@ class CausalState:
         """Begin a flush of everything put so far."""
         assert not self.is_flushing, "one flush at a time"
         self._sort_keys()
-        after = PartitionMeta(self.applied, self.stamp)
+        after = PartitionMeta(self.applied, self.timestamp)
         self._flush = CausalFlush(self.data, self._dirty, self._keys.merged(), self._meta, after)
         self._flushing = self._dirty
         self.flushing_bytes = self.dirty_bytes
@@ -342,8 +342,8 @@ class CausalState:
         Earlier rows must be on disk (`end_slice`), or in the same batch.
         """
         assert self._flush is not None, "no flush is in progress"
-        # The stamp is that of the last complete flush, because a crash may undo later ones.
-        self._client_table.sweep(batch, self._meta.stamp, self._client_table.rows_to_sweep(rows_max))
+        # The timestamp is that of the last complete flush, because a crash may undo later ones.
+        self._client_table.sweep(batch, self._meta.timestamp, self._client_table.rows_to_sweep(rows_max))
         flush = self._flush
         rows = flush.put_rows(batch, rows_max)
         if not flush.has_rows:

@@ -29,7 +29,7 @@ from kvstore.node.leader.rows.mvcc_store import NEWER_VERSIONS_MAX
 from kvstore.node.leader.serving.read_results import PAGE_BYTES_MAX
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.multileader.log import decode_step
 from kvstore.storage import entry_log, feed_archive
@@ -87,7 +87,7 @@ def rows_of_raft_log(group: PartitionGroup, place: Place, position: Context) -> 
     evicted = group.raft.log.evicted
     if after - offset >= evicted or storage_id is None or group.state is None:
         return
-    look_ups = _LookUps(group.id, partition, storage_id, group.state.stamp - WINDOW_STAMPS)
+    look_ups = _LookUps(group.id, partition, storage_id, group.state.timestamp - WINDOW_TIMESTAMPS)
     rows_max = EXAMINED_MAX + position.get(COMMANDS_OF_NEXT, 0)
     start = group.log_start_of(partition)
     if after < start + offset:
@@ -126,7 +126,7 @@ class _LookUps(NamedTuple):
     partition: PartitionId
     storage_id: int
     remembered_from: int
-    """From this stamp on, the client table has the results of puts, so they need no rows."""
+    """From this timestamp on, the client table has the results of puts, so they need no rows."""
 
     def of_archived(self, key: bytes, row: bytes) -> Iterator[Span]:
         return self._of_subentries(feed_archive.decode_row(key, row).subentries)
@@ -143,5 +143,5 @@ class _LookUps(NamedTuple):
         for subentry in subentries:
             for batch in map(decode_logged, subentry.batches):
                 is_put = isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write
-                if not is_put or subentry.first_stamp < self.remembered_from:
+                if not is_put or subentry.first_timestamp < self.remembered_from:
                     yield from map(versions.of_key, keys_written(batch))

@@ -52,15 +52,15 @@ class CausalFeed(ABC, Generic[P]):
         return self.partition.replica.persisted
 
     @property
-    def stamp(self) -> int:
-        """The stamp of the last write."""
-        return self.partition.state.stamp
+    def timestamp(self) -> int:
+        """The timestamp of the last write."""
+        return self.partition.state.timestamp
 
     def receipt(self) -> Receipt:
         """Return the receipt for answers of this feed."""
         place = self._partition_place
         mode = place.keyspace.settings.mode
-        return Receipt(mode, self.partition.id, place.number, 0, self._me, index=self.end, stamp=self.stamp)
+        return Receipt(mode, self.partition.id, place.number, 0, self._me, index=self.end, stamp=self.timestamp)
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted or Corruption."""
@@ -78,8 +78,8 @@ class CausalFeed(ABC, Generic[P]):
             oldest = self._oldest_in_log() if history is None else history.first_position
             raise feed_gap(f"{self._me} does not have all changes since this cursor any more", oldest)
         for reached, rows in earlier:
-            yield ChangeBatch(reached, self.stamp, [self._row(key, record) for key, record in rows])
-        yield ChangeBatch(encode_context(history.continues_at), self.stamp, [])
+            yield ChangeBatch(reached, self.timestamp, [self._row(key, record) for key, record in rows])
+        yield ChangeBatch(encode_context(history.continues_at), self.timestamp, [])
         yield from self.after(history.continues_at)
 
     def newest_first(self) -> Iterator[ChangeBatch]:
@@ -90,12 +90,12 @@ class CausalFeed(ABC, Generic[P]):
         yield from self._log_back_to(first)
         if history is not None and first == joins_at:
             for reached, rows in history.newest_first():
-                yield ChangeBatch(reached, self.stamp, [self._row(key, record) for key, record in rows])
+                yield ChangeBatch(reached, self.timestamp, [self._row(key, record) for key, record in rows])
 
     def _row(self, key: bytes, record: bytes) -> tuple[bytes, msgspec.Raw]:
         """Return the row of a change, with one value if there is a merge function."""
         if record and self._merger is not None:
-            record = self._merger.merge_for_reader(record, self.partition.time_of(self.stamp))
+            record = self._merger.merge_for_reader(record, self.partition.time_of(self.timestamp))
         return key, encode_row((key, record))
 
     @property

@@ -14,7 +14,7 @@ from msgspec import Raw
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import FEED_BYTES_MAX, UNKNOWN_CHANGE, ChangeBatch, encode_feed
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis
 from kvstore.core.session_token import decode_position
 from kvstore.node.feeds.examined_keys import ExaminedKeys, ExpiryRange, Span
@@ -88,7 +88,7 @@ class ChangeSearch:
         start = feed.offset_in_log(position) if self.examined_keys.spans else None
         if start is not None and (later := self._skip(position, start, key_filter)) != position:
             if self.examined_keys.would_drop(start):  # the other requests must pass these spans first
-                found.last = ChangeBatch(encode_context(later), feed.stamp, [], ends_answer=True)
+                found.last = ChangeBatch(encode_context(later), feed.timestamp, [], ends_answer=True)
                 return found
             position = later
 
@@ -122,7 +122,7 @@ class ChangeSearch:
         if last is None:
             return FeedFound(changes, encode_context(feed.end_position), 0, feed.receipt())
         is_lagging = found.batches or not last.ends_answer  # otherwise only the writes of other partitions are old
-        behind_ms = wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last.stamp)) if is_lagging else 0
+        behind_ms = wall_of(Timestamp(feed.timestamp)) - wall_of(Timestamp(last.timestamp)) if is_lagging else 0
         upto = self._cursor(last.position, key_filter)
         return FeedFound(changes, upto, min(max(1, behind_ms), BEHIND_MS_MAX), feed.receipt())
 

@@ -62,19 +62,19 @@ class ExpiryFeed(LogFeed):
             reached = watermark.added_to(decode_context(batch.position))
             yield batch._replace(position=encode_context(reached), rows=expired + batch.rows)
         end = super().end_position
-        for expires, key, stamp in state.rows.expired_after(*watermark):
+        for expires, key, timestamp in state.rows.expired_after(*watermark):
             reached = ExpiryWatermark(expires, key).added_to(end)
-            yield ChangeBatch(encode_context(reached), expires << COUNTER_BITS, [_row_of(key, stamp, expires)])
+            yield ChangeBatch(encode_context(reached), expires << COUNTER_BITS, [_row_of(key, timestamp, expires)])
 
     def _expired_before(self, row: msgspec.Raw, watermark: ExpiryWatermark) -> Iterator[tuple[bytes, msgspec.Raw]]:
         """Yield the expiration of the version that a write has replaced, if it had expired after the watermark."""
         if row is UNKNOWN_CHANGE:
             return
         change = _CHANGES.decode(row)
-        stamp, _, expires = self._state.rows.version_before(change.key, change.stamp) or (0, None, 0)
-        if 0 < expires <= change.stamp >> COUNTER_BITS and ExpiryWatermark(expires, change.key) > watermark:
-            yield _row_of(change.key, stamp, expires)
+        timestamp, _, expires = self._state.rows.version_before(change.key, change.timestamp) or (0, None, 0)
+        if 0 < expires <= change.timestamp >> COUNTER_BITS and ExpiryWatermark(expires, change.key) > watermark:
+            yield _row_of(change.key, timestamp, expires)
 
 
-def _row_of(key: bytes, stamp: int, expires: int) -> tuple[bytes, msgspec.Raw]:
-    return key, encode_row(FeedChange(key, stamp, None, expires))
+def _row_of(key: bytes, timestamp: int, expires: int) -> tuple[bytes, msgspec.Raw]:
+    return key, encode_row(FeedChange(key, timestamp, None, expires))

@@ -65,8 +65,8 @@ class Feed(Protocol):
         ...
 
     @property
-    def stamp(self) -> int:
-        """The stamp of the last write."""
+    def timestamp(self) -> int:
+        """The timestamp of the last write."""
         ...
 
     def offset_in_log(self, position: Context) -> LogOffset | None:

@@ -4,7 +4,7 @@
 executed and a later command removed the key, or it was a retry that had no effect. A watch must get it only in the
 first case. Many old puts ask about the same part of the log, so the removals that were read are indexed by key.
 
-A *position* here is the number of an entry in the partition's log. A *stamp* is the timestamp that orders a command.
+A *position* here is the number of an entry in the partition's log.
 """
 
 from collections import defaultdict
@@ -25,9 +25,9 @@ class SearchPaused(Exception):
 
 
 class Removal(NamedTuple):
-    """A delete, an edit, an update or a put with a ttl: its stamp and its operation id."""
+    """A delete, an edit, an update or a put with a ttl: its timestamp and its operation id."""
 
-    stamp: int
+    timestamp: int
     client: int
     sequence: int
 
@@ -83,16 +83,16 @@ class LaterRemovals:
 
     def _add(self, logged: LoggedWrites) -> None:
         for subentry in logged.subentries:
-            stamp = subentry.first_stamp
+            timestamp = subentry.first_timestamp
             for batch in map(decode_logged, subentry.batches):
-                self._add_batch(batch, stamp)
-                stamp += len(batch)
+                self._add_batch(batch, timestamp)
+                timestamp += len(batch)
                 self._commands_left -= len(batch)
         self._end = logged.position
 
-    def _add_batch(self, batch: LogBatch, stamp: int) -> None:
+    def _add_batch(self, batch: LogBatch, timestamp: int) -> None:
         if isinstance(batch, CommandBatch | Decision) or (isinstance(batch, PrepareRequest) and not batch.primary):
-            for own_stamp, command in enumerate(batch.commands, stamp):
+            for own_timestamp, command in enumerate(batch.commands, timestamp):
                 if command.kind != Kind.PUT or command.ttl_ms:
                     sequence = command.sequence if isinstance(batch, CommandBatch) else batch.sequence
-                    self._by_key[command.key].append(Removal(own_stamp, batch.client, sequence))
+                    self._by_key[command.key].append(Removal(own_timestamp, batch.client, sequence))

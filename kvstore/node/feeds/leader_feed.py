@@ -1,8 +1,8 @@
 """The change feed of a partition in leader mode, from which its leader answers watches.
 
 The writes are in the log of the partition's Raft group, which it may share with others; older ones are in the feed
-archive. Each command has its own *stamp*, a timestamp that is one more than that of the command before. A *position* is
-an entry, and how many commands of the next one were read.
+archive. The timestamp of each command is one more than that of the command before. A *position* is an entry, and how
+many commands of the next one were read.
 
 A log entry has the writes that clients requested. Whether they were executed is recorded in the client table
 (`kvstore/node/storage/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
@@ -23,7 +23,7 @@ from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, UNKNOWN_CHANGE, ChangeBatch, FeedChange, encode_row, log_position
 from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
@@ -44,8 +44,8 @@ from kvstore.node.leader.group.archiving import archived_writes_after
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.requests.messages import Receipt
-from kvstore.node.storage.answers import DECIDED, STAMP, STATUS, Answer
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.answers import DECIDED, STATUS, TIMESTAMP, Answer
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.placement.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
 
@@ -98,9 +98,9 @@ class LogFeed:
         return log_position(self.end)
 
     @property
-    def stamp(self) -> int:
-        """The stamp of the last write."""
-        return self._state.stamp
+    def timestamp(self) -> int:
+        """The timestamp of the last write."""
+        return self._state.timestamp
 
     def receipt(self) -> Receipt:
         """Return the receipt for answers of this feed."""
@@ -111,7 +111,7 @@ class LogFeed:
             term=self.partition.raft.term,
             node=self._me,
             index=self.end,
-            stamp=self.stamp,
+            stamp=self.timestamp,
         )
 
     # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -142,7 +142,9 @@ class LogFeed:
             except SearchPaused:
                 # The answer ends before this entry, and the next request continues with it.
                 reached = log_position(self.position_of(logged) - 1, 0 if is_later else delivered)
-                yield ChangeBatch(encode_context(reached), self._writes_in(logged).first_stamp, [], ends_answer=True)
+                yield ChangeBatch(
+                    encode_context(reached), self._writes_in(logged).first_timestamp, [], ends_answer=True
+                )
                 return
 
             for count, batch in changes:
@@ -169,12 +171,12 @@ class LogFeed:
         if isinstance(logged, LoggedWrites):
             return logged
         entry = self._reader.split(logged)
-        return LoggedWrites(self.position_of(logged), entry.first_stamp, entry.subentries_of(self.partition.id))
+        return LoggedWrites(self.position_of(logged), entry.first_timestamp, entry.subentries_of(self.partition.id))
 
     def _stretch_end(self, entry: Entry) -> ChangeBatch:
-        stamp = self._reader.split(entry).first_stamp if entry.payload else 0
+        timestamp = self._reader.split(entry).first_timestamp if entry.payload else 0
         position = encode_context(log_position(self.position_of(entry)))
-        return ChangeBatch(position, stamp or self.stamp, [], ends_answer=True)
+        return ChangeBatch(position, timestamp or self.timestamp, [], ends_answer=True)
 
     def _changes_in(self, logged: LoggedWrites | Entry) -> list[CountedChanges]:
         if isinstance(logged, LoggedWrites):
@@ -185,86 +187,90 @@ class LogFeed:
         return known
 
     def _read(self, logged: LoggedWrites) -> Iterator[CountedChanges]:
-        first = logged.first_stamp
+        first = logged.first_timestamp
         for subentry in logged.subentries:
-            stamp = subentry.first_stamp
-            wall = wall_of(Stamp(subentry.first_stamp))
+            timestamp = subentry.first_timestamp
+            wall = wall_of(Timestamp(subentry.first_timestamp))
             for encoded in subentry.batches:
-                for count, rows in self._rows_of_batch(decode_logged(encoded), logged.position, stamp, wall):
-                    stamp += count
-                    position = encode_context(log_position(logged.position - 1, stamp - first))
-                    yield stamp - first, ChangeBatch(position, stamp - 1, rows)
+                for count, rows in self._rows_of_batch(decode_logged(encoded), logged.position, timestamp, wall):
+                    timestamp += count
+                    position = encode_context(log_position(logged.position - 1, timestamp - first))
+                    yield timestamp - first, ChangeBatch(position, timestamp - 1, rows)
 
-    def _rows_of_batch(self, batch: LogBatch, position: int, stamp: int, wall: Millis) -> Iterator[tuple[int, Rows]]:
-        """Yield the changes of a batch, in parts that must be delivered whole, and how many stamps each part took."""
+    def _rows_of_batch(
+        self, batch: LogBatch, position: int, timestamp: int, wall: Millis
+    ) -> Iterator[tuple[int, Rows]]:
+        """Yield the changes of a batch, in parts that must be delivered whole, and how many timestamps each
+        part took.
+        """
         if not isinstance(batch, PLAIN_BATCHES):
             try:
-                rows = [(each.key, encode_row(each)) for each in self._changes_of_transaction(batch, stamp, wall)]
+                rows = [(each.key, encode_row(each)) for each in self._changes_of_transaction(batch, timestamp, wall)]
             except FeedCompacted:
                 rows = [(key, UNKNOWN_CHANGE) for key in keys_written(batch)]
             yield len(batch), rows
             return
 
         written = [
-            self._rows_of(batch, each, position, own_stamp, wall)
-            for own_stamp, each in enumerate(batch.commands, stamp)
+            self._rows_of(batch, each, position, own_timestamp, wall)
+            for own_timestamp, each in enumerate(batch.commands, timestamp)
         ]
         if batch.atomic:
             yield len(batch), [row for rows in written for row in rows]
         else:
             yield from ((1, rows) for rows in written)
 
-    def _rows_of(self, batch: WriteBatch, command: Command, position: int, stamp: int, wall: Millis) -> Rows:
-        was_executed = self._was_executed(batch, command, position, stamp)
+    def _rows_of(self, batch: WriteBatch, command: Command, position: int, timestamp: int, wall: Millis) -> Rows:
+        was_executed = self._was_executed(batch, command, position, timestamp)
         if was_executed:
-            return [(command.key, encode_row(self._change(command, stamp, wall, batch.client, command.sequence)))]
+            return [(command.key, encode_row(self._change(command, timestamp, wall, batch.client, command.sequence)))]
         if was_executed is None:
             return [(command.key, UNKNOWN_CHANGE)]
         return []
 
-    def _changes_of_transaction(self, batch: TransactionBatch, stamp: int, wall: Millis) -> Iterator[FeedChange]:
+    def _changes_of_transaction(self, batch: TransactionBatch, timestamp: int, wall: Millis) -> Iterator[FeedChange]:
         """Yield the changes of a transaction. If it is only prepared there are none: its decision has them.
 
         A delete of a missing key does nothing, but may be sent all the same.
         """
         match batch:
-            case PrepareRequest() if not batch.primary and self._was_committed(batch, stamp):
-                numbered = list(enumerate(batch.commands, stamp))
+            case PrepareRequest() if not batch.primary and self._was_committed(batch, timestamp):
+                numbered = list(enumerate(batch.commands, timestamp))
             case Decision() if batch.committed:  # older leaders may log it twice; the second has no effect
-                numbered = [(stamp + command.sequence, command) for command in batch.commands]
+                numbered = [(timestamp + command.sequence, command) for command in batch.commands]
             case _:
                 return
-        for own_stamp, command in numbered:
-            if self._may_have_version(command.key, own_stamp):
-                yield self._change(command, own_stamp, wall, batch.client, batch.sequence)
+        for own_timestamp, command in numbered:
+            if self._may_have_version(command.key, own_timestamp):
+                yield self._change(command, own_timestamp, wall, batch.client, batch.sequence)
 
     # ── results of writes ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _was_executed(self, batch: WriteBatch, command: Command, position: int, stamp: int) -> bool | None:
+    def _was_executed(self, batch: WriteBatch, command: Command, position: int, timestamp: int) -> bool | None:
         """Return whether this command wrote its value in the entry at `position`; None: that is not known any more."""
         answer = self._state.client_table.recorded(batch.client, command.sequence)
-        if not self._may_be_forgotten(answer, stamp):
-            return answer is not None and answer[STATUS] == _WRITTEN and answer[STAMP] == stamp
+        if not self._may_be_forgotten(answer, timestamp):
+            return answer is not None and answer[STATUS] == _WRITTEN and answer[TIMESTAMP] == timestamp
 
         # The answer may be forgotten, so the rows have to decide, as the module's docstring describes.
         newest = next((written_at for written_at, _, _ in self._state.rows.versions_of(command.key)), 0)
-        if newest == stamp or 0 < newest < stamp:
-            return newest == stamp
+        if newest == timestamp or 0 < newest < timestamp:
+            return newest == timestamp
 
         if batch.atomic or command.condition != Condition.NONE or command.kind == Kind.EDIT:
             return None
         if newest or not command.is_put:  # without a row, an update is sent as a delete
             return True
-        has_expired = 0 < command.expiry(wall_of(Stamp(stamp))) <= wall_of(Stamp(self.stamp))
-        return has_expired or self._is_removed_later(command.key, position, stamp)
+        has_expired = 0 < command.expiry(wall_of(Timestamp(timestamp))) <= wall_of(Timestamp(self.timestamp))
+        return has_expired or self._is_removed_later(command.key, position, timestamp)
 
-    def _is_removed_later(self, key: bytes, position: int, stamp: int) -> bool:
-        """Return whether the feed has a change after this stamp by which the key may have ended."""
+    def _is_removed_later(self, key: bytes, position: int, timestamp: int) -> bool:
+        """Return whether the feed has a change after this timestamp by which the key may have ended."""
         for removal in self._removals.of(key, position - 1, self._writes_after):
-            if removal.stamp > stamp:
+            if removal.timestamp > timestamp:
                 answer = self._state.client_table.recorded(removal.client, removal.sequence)
-                was_written = answer is not None and answer[STATUS] == _WRITTEN and answer[DECIDED] > stamp
-                if was_written or self._may_be_forgotten(answer, removal.stamp):
+                was_written = answer is not None and answer[STATUS] == _WRITTEN and answer[DECIDED] > timestamp
+                if was_written or self._may_be_forgotten(answer, removal.timestamp):
                     return True
         return False
 
@@ -272,29 +278,31 @@ class LogFeed:
         for each in self.logged_after(position):
             yield self.position_of(each.entry) if isinstance(each, StretchEnd) else self._writes_in(each)
 
-    def _was_committed(self, branch: PrepareRequest, stamp: int) -> bool:
+    def _was_committed(self, branch: PrepareRequest, timestamp: int) -> bool:
         answer = self._state.client_table.recorded(branch.client, branch.sequence)
-        if self._may_be_forgotten(answer, stamp):
+        if self._may_be_forgotten(answer, timestamp):
             raise FeedCompacted("it is not known any more whether a transaction was committed")
-        return answer is not None and answer[STATUS] == _WRITTEN and answer[DECIDED] == stamp
+        return answer is not None and answer[STATUS] == _WRITTEN and answer[DECIDED] == timestamp
 
-    def _may_be_forgotten(self, answer: Answer | None, stamp: int) -> bool:
-        """Return whether the result recorded at this stamp, if there was one, may have left the client table."""
+    def _may_be_forgotten(self, answer: Answer | None, timestamp: int) -> bool:
+        """Return whether the result recorded at this timestamp, if there was one, may have left the client table."""
         if answer is None:
-            return stamp < self._state.stamp - WINDOW_STAMPS
-        return answer[DECIDED] - WINDOW_STAMPS > stamp
+            return timestamp < self._state.timestamp - WINDOW_TIMESTAMPS
+        return answer[DECIDED] - WINDOW_TIMESTAMPS > timestamp
 
-    def _may_have_version(self, key: bytes, stamp: int) -> bool:
-        """Return whether the key has or may have had a version with this stamp. In doubt the change is sent again."""
-        stamps = [written_at for written_at, _, _ in self._state.rows.versions_of(key)]
-        return stamp in stamps or not stamps or min(stamps) > stamp
+    def _may_have_version(self, key: bytes, timestamp: int) -> bool:
+        """Return whether the key has or may have had a version with this timestamp. In doubt the change is
+        sent again.
+        """
+        timestamps = [written_at for written_at, _, _ in self._state.rows.versions_of(key)]
+        return timestamp in timestamps or not timestamps or min(timestamps) > timestamp
 
-    def _change(self, command: Command, stamp: int, wall: Millis, client: int, sequence: int) -> FeedChange:
+    def _change(self, command: Command, timestamp: int, wall: Millis, client: int, sequence: int) -> FeedChange:
         """Return the change of a command. The log does not have the value after an update or an edit: if that version
         is not kept any more, the change has the value of the next one that is.
         """
         if command.is_put:
-            return FeedChange(command.key, stamp, command.value, command.expiry(wall), client, sequence)
-        version = None if command.kind == Kind.DELETE else self._state.rows.version_from(command.key, stamp)
+            return FeedChange(command.key, timestamp, command.value, command.expiry(wall), client, sequence)
+        version = None if command.kind == Kind.DELETE else self._state.rows.version_from(command.key, timestamp)
         _, value, expires = version or (0, None, 0)
-        return FeedChange(command.key, stamp, value, expires, client, sequence)
+        return FeedChange(command.key, timestamp, value, expires, client, sequence)

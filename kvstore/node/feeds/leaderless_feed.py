@@ -56,7 +56,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         return {LOG: index - 1, ACTOR_KEY: self.partition.log.id_at(index)}
 
     def _empty_batch(self, position: Context, *, ends_answer: bool = False) -> ChangeBatch:
-        return ChangeBatch(encode_context(position), self.stamp, [], ends_answer)
+        return ChangeBatch(encode_context(position), self.timestamp, [], ends_answer)
 
     def history_sources(self, change: ReplicaChange) -> list[NodeId]:
         """Return the old replica whose feed this one can continue; none after a restart."""
@@ -143,7 +143,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         batches = [
             ChangeBatch(
                 encode_context({**before, REPLICA_SENT_KEY: nth}),
-                self.stamp,
+                self.timestamp,
                 [self._row(key, self.partition.record_for_feed(record))],
             )
             for nth, (key, record) in enumerate(records, 1)

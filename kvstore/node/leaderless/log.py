@@ -3,8 +3,8 @@
 An entry has everything that the replica changed in one step, as a MessagePack array:
 
     records     [[key, record] …]: all that the replica knew of each key after the step. The last one of a key counts.
-    operations  [[client, sequence, stamp] …]: writes that the records do not show, because they lost to later ones at
-                once or were replaced in the same step. They are logged so that their retries are recognised.
+    operations  [[client, sequence, timestamp] …]: writes that the records do not show, because they lost to later ones
+                at once or were replaced in the same step. They are logged so that their retries are recognised.
     removed     [key …]: deleted keys whose tombstones were removed.
     rounds      [voted, collected]: the last rounds of tombstone removal in which the replica voted, and which it
                 completed.

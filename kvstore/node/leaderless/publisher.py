@@ -69,14 +69,14 @@ _ROWS: Final = msgspec.msgpack.Decoder(list[StoredValue | None])
 
 @dataclass(slots=True)
 class _Sweep:
-    """The passes over one partition. The stamps are those of its state."""
+    """The passes over one partition. The timestamps are those of its state."""
 
     due_at: int = 0
     cursor: bytes = b""
     is_publishing: bool = False
-    last_page_stamp: int = 0
-    empty_stamp: int | None = None
-    """The stamp at which the latest pass began, unless it has found an intent."""
+    last_page_timestamp: int = 0
+    empty_timestamp: int | None = None
+    """The timestamp at which the latest pass began, unless it has found an intent."""
 
 
 class Publisher:
@@ -114,7 +114,7 @@ class Publisher:
         ) -> None:
             if _first_failure(reads) is None:
                 marked = [replace(each, context=PUBLISHED) if _is_committed(each) else each for each in results]
-                answer = Written(encode(marked), _with_latest_stamp(answer.receipt, reads))
+                answer = Written(encode(marked), _with_latest_timestamp(answer.receipt, reads))
             out.reply(handle, answer)
 
         self._requests.ask(out, request, on_committed, timeout_ms)
@@ -142,7 +142,9 @@ class Publisher:
             elif (failure := _first_failure(others)) is not None:
                 out.reply(handle, Failure.of(NotReady(f"a commit is not published yet: {failure.message}")))
             else:
-                out.reply(handle, Found(encode([None] * len(request.keys)), _with_latest_stamp(found.receipt, others)))
+                out.reply(
+                    handle, Found(encode([None] * len(request.keys)), _with_latest_timestamp(found.receipt, others))
+                )
 
         self._read_and_publish(out, intents, replace(request, level=ReadLevel.DEFAULT), on_end)
 
@@ -176,7 +178,11 @@ class Publisher:
     def _sweep(self, out: StepOutput, partition: LeaderPartition, sweep: _Sweep) -> bool:
         """Publish the overdue intents of the next page. Return False if there was nothing to read."""
         state = partition.state
-        if state is None or not state.rows.is_consistent or (not sweep.cursor and sweep.empty_stamp == state.stamp):
+        if (
+            state is None
+            or not state.rows.is_consistent
+            or (not sweep.cursor and sweep.empty_timestamp == state.timestamp)
+        ):
             return False
         try:
             page, resume = state.rows.page(sweep.cursor, b"", SWEEP_ROWS, SWEEP_BYTES, False, may_be_empty=True)
@@ -185,12 +191,12 @@ class Publisher:
             partition.raft_group.on_damaged_read(out, error)
             return True
         if page:
-            sweep.empty_stamp = None
+            sweep.empty_timestamp = None
         elif not sweep.cursor:
-            sweep.empty_stamp = state.stamp
-        overdue = [row.key for each in page if (row := StoredRow(*each[:3])).stamp <= sweep.last_page_stamp]
+            sweep.empty_timestamp = state.timestamp
+        overdue = [row.key for each in page if (row := StoredRow(*each[:3])).stamp <= sweep.last_page_timestamp]
         sweep.cursor = resume
-        sweep.last_page_stamp = state.stamp
+        sweep.last_page_timestamp = state.timestamp
 
         def on_end(out: StepOutput, answers: Sequence[Answer]) -> None:
             sweep.is_publishing = False
@@ -266,10 +272,10 @@ def _reads_of(transactions: list[list[tuple[PartitionId, bytes]]]) -> list[ReadR
     return [ReadRequest(partition_id, some, ReadLevel.LINEARIZABLE) for partition_id, some in keys.items()]
 
 
-def _with_latest_stamp(receipt: Receipt, answers: Sequence[Answer]) -> Receipt:
+def _with_latest_timestamp(receipt: Receipt, answers: Sequence[Answer]) -> Receipt:
     """The client's next snapshot must include the deletes of its intents, or its commit would conflict with them."""
-    stamps = [each.receipt.stamp for each in answers if isinstance(each, Found | Written)]
-    return replace(receipt, stamp=max([receipt.stamp, *stamps]))
+    timestamps = [each.receipt.stamp for each in answers if isinstance(each, Found | Written)]
+    return replace(receipt, stamp=max([receipt.stamp, *timestamps]))
 
 
 def _to_publish(owner: Keyspace, rows: list[StoredRow]) -> list[tuple[PartitionId, list[StoredRow]]]:
@@ -297,7 +303,7 @@ def _publication_of(rows: list[StoredRow]) -> bytes:
 
 def _delete_of(sequence: int, row: StoredRow) -> Command:
     """The condition spares the intent of a later transaction."""
-    return Command(sequence, Kind.DELETE.value, row.key, b"", Condition.STAMP.value, row.stamp)
+    return Command(sequence, Kind.DELETE.value, row.key, b"", Condition.TIMESTAMP.value, row.stamp)
 
 
 def _is_stored(answer: Answer) -> bool:

@@ -2,7 +2,7 @@
 
 A publication has no tag that would stop it (`replication/leaderless/tombstone_gc.py`). Without the tombstone, a late
 one would bring back a deleted value. So the node of a collector scans the keyspace of intents from time to time. Each
-partition has a *floor*, the stamp up to which all its intents are deleted.
+partition has a *floor*, the timestamp up to which all its intents are deleted.
 
 The collectors get the floors `SETTLING_MS` later. By then, every publication of such an intent has expired
 (`publisher.py`). Every transaction that needs the tombstone to notice a later commit has ended, too. This depends on
@@ -17,7 +17,7 @@ import msgspec
 
 from kvstore.core.commands import StoredRow
 from kvstore.core.format_levels import Feature
-from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.ids import KeyspaceId
 from kvstore.core.intents import SETTLING_MS
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
@@ -39,7 +39,7 @@ class _Scan:
     floors: list[int] = field(default_factory=list)
     """Of the partitions that it has passed."""
     cursor: bytes = b""
-    floor: int = STAMP_MAX
+    floor: int = TIMESTAMP_MAX
     """Of the present partition, so far."""
     is_reading: bool = False
     ended_at: int | None = None
@@ -107,6 +107,6 @@ def _on_page(scan: _Scan, out: StepOutput, answer: Answer) -> None:
 
     scan.floors.append(scan.floor)
     scan.cursor = b""
-    scan.floor = STAMP_MAX
+    scan.floor = TIMESTAMP_MAX
     if len(scan.floors) == len(scan.intents.partitions):
         scan.ended_at = out.now.monotonic

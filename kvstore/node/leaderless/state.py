@@ -47,8 +47,8 @@ class LeaderlessState(CausalState):
         return log_payload(records, operations, removed, rounds)
 
     def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes] | None:
-        """Return a page of the operations recorded below the stamp `bound`; None until all of them are flushed."""
-        is_flushed = self._meta.stamp >= bound
+        """Return a page of the operations recorded below the timestamp `bound`; None until all of them are flushed."""
+        is_flushed = self._meta.timestamp >= bound
         return self.operations.runs_below(start, bound, limit) if is_flushed else None
 
     def replay(self, entry: Entry) -> None:
@@ -67,11 +67,11 @@ class LeaderlessState(CausalState):
                 self._merge(key, record, versions)
             else:
                 self.put(key, record)
-            operations += [(each.client, each.sequence, each.stamp) for each in versions.siblings if each.client]
+            operations += [(each.client, each.sequence, each.timestamp) for each in versions.siblings if each.client]
             fingerprinted += [each for each in versions.siblings if each.fingerprint]
 
-        for client, sequence, stamp in operations:
-            self.operations.remember_once(client, sequence, stamp)
+        for client, sequence, timestamp in operations:
+            self.operations.remember_once(client, sequence, timestamp)
         for write in fingerprinted:
             self.operations.remember_fingerprint(write)
         self.advance(LogPosition(entry.term, entry.index))

@@ -24,6 +24,6 @@ class ClockGuard:
         self.is_ahead = ahead_ms > self._ahead_ms_max and not is_replaced
 
     def check(self) -> None:
-        """Raise ClockTooFarAhead if this node must not stamp a write."""
+        """Raise ClockTooFarAhead if this node must not timestamp a write."""
         if self.is_ahead:
             raise ClockTooFarAhead(ahead_ms=self.ahead_ms, ahead_ms_max=self._ahead_ms_max)

@@ -2,7 +2,7 @@
 
 `Liveness` passes on the time in each heartbeat, and the node takes the time for each step from `begin_step`.
 
-Stamps never go back, and expired values never return. So not even one step may use such a clock, and each step is
+Timestamps never go back, and expired values never return. So not even one step may use such a clock, and each step is
 checked: a peer's clock is kept as its offset from this node's monotonic clock, which stays valid when the wall clock
 jumps and while the peer is down.
 

@@ -8,7 +8,7 @@ from kvstore.core.ids import Instant, Millis
 
 
 class HomeClock:
-    """The time for the stamps and the expiry of one partition. Other keyspaces of the database do not use it."""
+    """The time for the timestamps and the expiry of one partition. Other keyspaces of the database do not use it."""
 
     def __init__(self) -> None:
         self._offset: int | None = None

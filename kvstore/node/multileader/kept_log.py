@@ -52,7 +52,9 @@ class KeptLogReader:
     def _without_deleted_values(self, out: StepOutput, change_sets: list[bytes]) -> list[bytes]:
         replica = self._replica
         lost: list[DroppedValue] = []
-        stamp = replica.tombstone_collector.collected_stamp
-        change_sets = [without_deleted_values(data, replica.table, replica.vector, stamp, lost) for data in change_sets]
+        timestamp = replica.tombstone_collector.collected_timestamp
+        change_sets = [
+            without_deleted_values(data, replica.table, replica.vector, timestamp, lost) for data in change_sets
+        ]
         out.lost += [(self._partition, value) for value in lost]
         return change_sets

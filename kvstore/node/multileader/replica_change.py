@@ -14,7 +14,7 @@ A report that is not done says in words what the replica waits for; operators se
 
 from typing import Final
 
-from kvstore.core.hybrid_clock import HybridClock, Stamp
+from kvstore.core.hybrid_clock import HybridClock, Timestamp
 from kvstore.placement.replica_change import (
     MULTILEADER_ADMITTING,
     MULTILEADER_CLOSING,
@@ -26,7 +26,7 @@ from kvstore.placement.replica_change import (
 from kvstore.replication.multileader.membership import closing_waits_for, copying_waits_for, joint_waits_for
 from kvstore.replication.multileader.replica import MultileaderReplica
 
-_STAMP_BYTES: Final = 8
+_TIMESTAMP_BYTES: Final = 8
 
 
 def progress_of(replica: MultileaderReplica, change: ReplicaChange, missing_merge_function: str) -> Progress:
@@ -34,7 +34,7 @@ def progress_of(replica: MultileaderReplica, change: ReplicaChange, missing_merg
     step = change.present_step
     waits_for = ""
     if step is MULTILEADER_ADMITTING:
-        return Progress(True, value=replica.clock.latest.to_bytes(_STAMP_BYTES))
+        return Progress(True, value=replica.clock.latest.to_bytes(_TIMESTAMP_BYTES))
     if step is MULTILEADER_COPYING and replica.me in change.arriving:
         waits_for = copying_waits_for(replica)
         if missing_merge_function:
@@ -49,8 +49,8 @@ def progress_of(replica: MultileaderReplica, change: ReplicaChange, missing_merg
 def observe_clocks(clock: HybridClock, change: ReplicaChange | None) -> None:
     """Advance the clock to those that the leaders reported with the admission.
 
-    The stamps of collected tombstones are in no record. A later write must have a larger stamp all the same, because
-    some leaders may still have such a tombstone.
+    The timestamps of collected tombstones are in no record. A later write must have a larger timestamp all the same,
+    because some leaders may still have such a tombstone.
     """
     for value in change.values.values() if change is not None else ():
-        clock.observe(Stamp(int.from_bytes(value)))
+        clock.observe(Timestamp(int.from_bytes(value)))

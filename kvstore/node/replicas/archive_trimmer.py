@@ -6,7 +6,7 @@ A periodic pass over all archives removes the writes that are too old. After a s
 
 from typing import Final
 
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.config.sections import StorageConfig
 from kvstore.node.step_output import StepOutput
@@ -40,7 +40,7 @@ class ArchiveTrimmer:
             self._next = PartitionId(0)
         if self._next is not None:
             oldest_kept = max(0, now - self._age_ms_max) if is_clock_trusted else 0
-            self._next = self._trim_old(out, self._next, stamp_at(Millis(oldest_kept)))
+            self._next = self._trim_old(out, self._next, timestamp_at(Millis(oldest_kept)))
 
     def _trim_largest(self, out: StepOutput) -> None:
         archives = self._archives
@@ -55,7 +55,7 @@ class ArchiveTrimmer:
                 return
             effort += archives.trim(out.batch, partition, bytes_max=kept_bytes)
 
-    def _trim_old(self, out: StepOutput, start: PartitionId, stamp_min: int) -> PartitionId | None:
+    def _trim_old(self, out: StepOutput, start: PartitionId, timestamp_min: int) -> PartitionId | None:
         """Continue the pass. Return where it goes on; None at its end."""
         for _ in range(ARCHIVES_AT_ONCE):
             if not self._archives.is_loaded(self, start):
@@ -63,7 +63,7 @@ class ArchiveTrimmer:
             partition = self._archives.find_from(start)
             if partition is None:
                 return None
-            if self._archives.trim(out.batch, partition, stamp_min=stamp_min):
+            if self._archives.trim(out.batch, partition, timestamp_min=timestamp_min):
                 return partition  # it may have more old writes
             start = PartitionId(partition + 1)
         return start

@@ -255,7 +255,7 @@ class StopNotice(msgspec.Struct, frozen=True, gc=False):
 
 
 class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
-    """Read the position of the replica on `node`, and set its clock beyond the stamp `closes`.
+    """Read the position of the replica on `node`, and set its clock beyond the timestamp `closes`.
 
     admin.proto describes the requests of backups. Their answer is MessagePack, a `core.backup_data.BackupAnswer`.
     """
@@ -303,7 +303,7 @@ class LedgerPart(msgspec.Struct, frozen=True, gc=False):
 
     sender: str
     upto: int
-    """The stamp of the last entry."""
+    """The timestamp of the last entry."""
     entries: bytes
     """MessagePack, a list of `LedgerEntry`."""
     group: RaftGroupId = METADATA_GROUP

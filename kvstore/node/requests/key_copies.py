@@ -10,7 +10,7 @@ from kvstore.core.causality import encode_context
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.causal.reader_view import check_response_size
-from kvstore.node.leader.rows.row_format import EXPIRES, STAMP, VALUE
+from kvstore.node.leader.rows.row_format import EXPIRES, TIMESTAMP, VALUE
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.registry import Replicas
@@ -64,7 +64,7 @@ def _applied_copy(partition: LeaderPartition, key: bytes, wall: Millis) -> KeyCo
 
     return KeyCopy(
         value=None if row is None else row[VALUE],
-        stamp=0 if row is None else row[STAMP],
+        stamp=0 if row is None else row[TIMESTAMP],
         applied_index=group_state.applied.index,
         term=partition.raft.term,
         is_leader=partition.raft.is_leader,

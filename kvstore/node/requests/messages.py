@@ -2,8 +2,7 @@
 
 The server builds requests from the calls of clients, and `RequestRouter` takes them to the component that answers. A
 request about data has the id of its partition in `group`; clients find that in the *ring*, the table of all partitions,
-whose version is its *epoch*. Requests about the cluster go to the leader of the metadata group, group 0. A *stamp* is a
-timestamp of the hybrid clock.
+whose version is its *epoch*. Requests about the cluster go to the leader of the metadata group, group 0.
 
 Answers about data have a receipt, and every error is a `Failure`. All these classes also travel between nodes, so their
 names and fields must stay compatible.
@@ -80,7 +79,7 @@ class ReadLevel(IntEnum):
     LEADER = 2
     FOLLOWER = 3
     SNAPSHOT = 4
-    """Leader mode: the state at the stamp `as_of`. With 0 the present state; its stamp is in the receipt."""
+    """Leader mode: the state at the timestamp `as_of`. With 0 the present state; its timestamp is in the receipt."""
 
 
 class Sloppy(IntEnum):
@@ -138,7 +137,7 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     of it may answer. Empty: any replica.
     """
     as_of: int = 0
-    """A stamp, see `ReadLevel.SNAPSHOT`."""
+    """A timestamp, see `ReadLevel.SNAPSHOT`."""
     lock: bytes = b""
     """Leader mode: an encoded `core.transaction_messages.LockRequest`, if the keys are to be locked. With
     `spans`, a list with one for each key.
@@ -191,7 +190,7 @@ class HistoryRequest(msgspec.Struct, frozen=True, gc=False):
     key: bytes
     limit: int = 0
     before: int = 0
-    """Only versions older than this stamp; 0: all."""
+    """Only versions older than this timestamp; 0: all."""
     level: int = 0
     max_staleness_ms: int = 0
     after: bytes = b""
@@ -355,7 +354,7 @@ class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
     groups: list[int]
     prefix: bytes = b""
     before: int = 0
-    """Only entries recorded before this stamp; 0: all."""
+    """Only entries recorded before this timestamp; 0: all."""
     limit: int = 0
     operation: tuple[int, int] | None = None
     """Only the value of this write."""
@@ -561,7 +560,7 @@ def _short(fact: str | int | bytes | None) -> str | int | bytes | None:
 
 
 class Written(msgspec.Struct, frozen=True, gc=False):
-    """Results of a write. MessagePack, Results of `core.commands`; leaderless: [[status, stamp, decided, context]
+    """Results of a write. MessagePack, Results of `core.commands`; leaderless: [[status, timestamp, decided, context]
     …].
     """
 
@@ -595,7 +594,7 @@ class PageFound(msgspec.Struct, frozen=True, gc=False):
 
 
 class OutcomeFound(msgspec.Struct, frozen=True, gc=False):
-    """Result of an operation. MessagePack [status, stamp] | nil."""
+    """Result of an operation. MessagePack [status, timestamp] | nil."""
 
     outcome: bytes
     receipt: Receipt

@@ -149,11 +149,11 @@ class HistoryReader:
         def is_wanted(partition: PartitionId) -> bool:
             return partition in self._unfinished and entry.index > self._spans[partition].after
 
-        first_stamp, subentries = subentries_of(entry.payload, self._group, is_wanted)
+        first_timestamp, subentries = subentries_of(entry.payload, self._group, is_wanted)
         by_partition: dict[PartitionId, LoggedWrites] = {}
         for subentry in subentries:
             position = entry.index + self._spans[subentry.partition].offset
-            by_partition.setdefault(subentry.partition, LoggedWrites(position, first_stamp, [])).subentries.append(
+            by_partition.setdefault(subentry.partition, LoggedWrites(position, first_timestamp, [])).subentries.append(
                 subentry
             )
         found: list[Extension] = []

@@ -31,7 +31,10 @@ def create_children(
             before_first_entry = LogPosition(CHILD_START.term, Index(CHILD_START.index - 1))
             missing_keys = tuple(key for key in record.seal.missing_keys if keyspace.partitions_of([key]) == [number])
             child = ReplicaMetadata(
-                storage_id, before_first_entry, missing_keys=missing_keys, collected_stamp=parent.collected_stamp
+                storage_id,
+                before_first_entry,
+                missing_keys=missing_keys,
+                collected_timestamp=parent.collected_timestamp,
             )
 
         if is_older_disk:

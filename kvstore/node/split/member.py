@@ -204,7 +204,7 @@ class SplitMember:
             if replica.state.needs_flush or replica.state.is_flushing:
                 self._flush_scheduler.flush_now(replica, is_urgent=split.is_pausing)
             elif split.stage == SplitStage.SEALING and agreement.is_quiet(replica):
-                copy.seal(rows, agreement.seal_of(replica), replica.state.stamp)
+                copy.seal(rows, agreement.seal_of(replica), replica.state.timestamp)
                 self._apply_fence(replica)
 
     def _build_report(self, out: StepOutput, split: Split, keyspace: Keyspace, parents: list[_Parent]) -> SplitReport:

@@ -130,11 +130,11 @@ class ParentCopy:
         self.reconciled_at = None
         self.store(batch, replace(self.record, position=position, seal=None))
 
-    def seal(self, batch: DiskBatch, seal: SplitSeal, stamp: int) -> None:
-        """Complete the children of a parent that is flushed and applies nothing more. `stamp` is its largest."""
+    def seal(self, batch: DiskBatch, seal: SplitSeal, timestamp: int) -> None:
+        """Complete the children of a parent that is flushed and applies nothing more. `timestamp` is its largest."""
         assert self.is_backfilled, "the children lack rows"
         for storage_id in self.record.division.children.values():
-            PartitionMeta(CHILD_START, stamp).put(batch, storage_id)
+            PartitionMeta(CHILD_START, timestamp).put(batch, storage_id)
         self.store(batch, replace(self.record, seal=seal))
 
     def store(self, batch: DiskBatch, record: SplitRecord) -> None:

@@ -1,10 +1,10 @@
 """The answers to a client's recent writes, in memory until the client table stores them.
 
 A retry has to get the answer of the first attempt. So whatever applies a write records its answer in the `Window` of
-the client, under the *sequence* with which the client has numbered it. A *stamp* is the timestamp of a command.
+the client, under the *sequence* with which the client has numbered it.
 
-Most answers are kept as *runs*: consecutive sequences that were all written, at consecutive stamps. Answers, runs and
-parts are plain tuples, because one may be built for each write, and named tuples take several times as long.
+Most answers are kept as *runs*: consecutive sequences that were all written, at consecutive timestamps. Answers, runs
+and parts are plain tuples, because one may be built for each write, and named tuples take several times as long.
 """
 
 from bisect import bisect_left
@@ -13,19 +13,19 @@ from heapq import merge
 from operator import itemgetter
 from typing import Final
 
-from kvstore.core.commands import StampRun, Status
+from kvstore.core.commands import Status, TimestampRun
 from kvstore.node.storage.amortized import DeferredFree
 
 Answer = tuple[int, ...]
-"""(status, stamp) or (status, stamp, decided) of one command: `Result` without the object. `decided` is the
-command's own stamp, if the answer has another one.
+"""(status, timestamp) or (status, timestamp, decided) of one command: `Result` without the object. `decided` is the
+command's own timestamp, if the answer has another one.
 """
 STATUS: Final = 0
-STAMP: Final = 1
+TIMESTAMP: Final = 1
 DECIDED: Final = -1
 """The indexes of these fields in an `Answer`."""
 
-Answers = list[Answer] | StampRun
+Answers = list[Answer] | TimestampRun
 """The answers to one batch, in its order."""
 
 ROW_SEQUENCES = 256
@@ -33,10 +33,10 @@ ROW_SEQUENCES = 256
 _WRITTEN = Status.WRITTEN.value
 
 AnswerRun = tuple[int, int, int]
-"""The sequence of the last operation of a run, the number of its operations, and the stamp of the last one."""
+"""The sequence of the last operation of a run, the number of its operations, and the timestamp of the last one."""
 Part = tuple[int, int, int, int, int]
 """A run of answers, or one answer: the sequence of the first operation, the number of operations after it, their
-status, and `stamp` and `decided` of the last one.
+status, and `timestamp` and `decided` of the last one.
 """
 _decided = itemgetter(4)
 
@@ -52,16 +52,16 @@ class Recent:
         self.replaced: tuple[Part, ...] = ()
         """Earlier answers to operations in `single`."""
         self.runs: list[AnswerRun] = []
-        """Sequences increase, and so do stamps."""
+        """Sequences increase, and so do timestamps."""
 
     def get(self, sequence: int) -> Answer | None:
         answer = self.single.get(sequence)
         at = bisect_left(self.runs, (sequence,))
         if answer is not None or at == len(self.runs):
             return answer
-        last, count, stamp = self.runs[at]
+        last, count, timestamp = self.runs[at]
         if last - sequence < count:
-            return (_WRITTEN, stamp - last + sequence)
+            return (_WRITTEN, timestamp - last + sequence)
         return None
 
     @property
@@ -85,8 +85,8 @@ class Recent:
         return single
 
     def _parts_of_runs(self) -> Iterator[Part]:
-        for end, count, stamp in self.runs:
-            shift = stamp - end
+        for end, count, timestamp in self.runs:
+            shift = timestamp - end
             first = end - count + 1
             while first <= end:
                 last = min(end, first | ROW_SEQUENCES - 1)
@@ -95,7 +95,7 @@ class Recent:
 
     def _parts_of_single(self) -> Iterator[Part]:
         for sequence, answer in self.single.items():
-            yield sequence, 0, answer[STATUS], answer[STAMP], answer[DECIDED]
+            yield sequence, 0, answer[STATUS], answer[TIMESTAMP], answer[DECIDED]
 
     def free_memory(self, deferred_free: DeferredFree) -> None:
         """Hand the memory over to be freed. The object must not be used afterwards."""
@@ -112,23 +112,23 @@ class Window:
         self.sequence_max = sequence_max
         self.recent = Recent()
 
-    def written(self, first: int, count: int, stamp: int) -> None:
-        """Record operations that were written at consecutive stamps, with sequences larger than all before."""
+    def written(self, first: int, count: int, timestamp: int) -> None:
+        """Record operations that were written at consecutive timestamps, with sequences larger than all before."""
         self.sequence_max = last = first + count - 1
         runs = self.recent.runs
         if runs:
-            run_last, run_count, run_stamp = runs[-1]
-            if run_last + 1 == first and run_stamp + 1 == stamp:
-                runs[-1] = (last, run_count + count, stamp + count - 1)
+            run_last, run_count, run_timestamp = runs[-1]
+            if run_last + 1 == first and run_timestamp + 1 == timestamp:
+                runs[-1] = (last, run_count + count, timestamp + count - 1)
                 return
-        runs.append((last, count, stamp + count - 1))
+        runs.append((last, count, timestamp + count - 1))
 
     def record_answer(self, sequence: int, answer: Answer) -> None:
         """Record the answer to any operation."""
         single = self.recent.single
         earlier = single.pop(sequence, None)  # the new answer goes last
         if earlier is not None and earlier[DECIDED] < answer[DECIDED]:
-            self.recent.replaced += ((sequence, 0, earlier[STATUS], earlier[STAMP], earlier[DECIDED]),)
+            self.recent.replaced += ((sequence, 0, earlier[STATUS], earlier[TIMESTAMP], earlier[DECIDED]),)
         single[sequence] = answer
         if sequence > self.sequence_max:
             self.sequence_max = sequence

@@ -4,11 +4,10 @@ The state of each partition has one table. It looks up and records answers as it
 calls `freeze`, `flush_slice` and `end_flush`, and `sweep` to delete old rows.
 
     operation  one command, named by its client and the *sequence* with which the client has numbered it
-    stamp      the timestamp of a command
-    answer     (status, stamp, decided): the result for the client, and the stamp of the command that got it;
-               `decided` is left out if both stamps are equal
-    run        consecutive operations that were all written, at consecutive stamps; most answers are kept in runs
-    part       a run or a single answer: (first sequence, how many more, status, stamp, decided)
+    answer     (status, timestamp, decided): the result for the client, and the timestamp of the command that got it;
+               `decided` is left out if both timestamps are equal
+    run        consecutive operations that were all written, at consecutive timestamps; most answers are kept in runs
+    part       a run or a single answer: (first sequence, how many more, status, timestamp, decided)
     window     what is in memory of one client: its largest sequence, and the `Recent` answers since the last flush
 
 A sequence above the largest is new; this is the usual case, and costs one comparison. Any other is looked up:
@@ -21,12 +20,12 @@ A sequence above the largest is new; this is the usual case, and costs one compa
 On disk there are two tables, `o` (`OUTCOME`) and `q` (`OUTCOME_RUNS`):
 
     o storage_id client (sequence // 256 * 256) ->  checksum, then for each run or single answer:
-                                                 offset u8, how many more u8, status u8, stamp u64, decided u64
-    q storage_id client (last sequence)         ->  checksum, then for each run: sequence u64, count u32, stamp u64
+                                                 offset u8, how many more u8, status u8, timestamp u64, decided u64
+    q storage_id client (last sequence)         ->  checksum, then for each run: sequence u64, count u32, timestamp u64
 
-`sequence`, `stamp` and `decided` are those of the run's last operation. Runs are in the order in which they were
-decided, so that a row ends with its latest stamp. If an operation is in more than one, the last counts, and `o` counts
-before `q`.
+`sequence`, `timestamp` and `decided` are those of the run's last operation. Runs are in the order in which they were
+decided, so that a row ends with its latest timestamp. If an operation is in more than one, the last counts, and `o`
+counts before `q`.
 
 Table `q` has the runs at format level 2. Its rows are written once, and have any sequences. So a flush needs one row
 for a client, even if the partition got only one in a thousand of its operations.
@@ -34,13 +33,13 @@ for a client, even if the partition got only one in a thousand of its operations
 The fingerprint of an operation is stored like an answer: (REUSED, fingerprint, decided), under the same sequence of a
 second client id (`_fingerprints_of`). So it is flushed, copied and forgotten together with the operation's own answer.
 
-Whether an answer still counts depends on stamps in the log, never on a local clock or on what a replica has deleted: an
-answer older than `OUTCOME_WINDOW_MS` before the entry being applied counts as forgotten on every replica. The Raft
-thesis (§6.3) explains why a store needs this for linearizability.
+Whether an answer still counts depends on timestamps in the log, never on a local clock or on what a replica has
+deleted: an answer older than `OUTCOME_WINDOW_MS` before the entry being applied counts as forgotten on every replica.
+The Raft thesis (§6.3) explains why a store needs this for linearizability.
 
 An unknown operation may be new or forgotten. Clients number their operations in order. So if its number is not above
 the largest forgotten one of its client, it is forgotten, or as old as if it were. The last forgotten row of a client
-stays for `CLIENT_WINDOW_STAMPS`, to keep that number. Such an operation is refused before it gets into the log
+stays for `CLIENT_WINDOW_TIMESTAMPS`, to keep that number. Such an operation is refused before it gets into the log
 (`check_age`). If a log has one all the same, every replica executes it again. The earlier answer stays in the rows,
 because a replica that replays the entries in between after a crash needs it (`recorded`).
 """
@@ -54,11 +53,11 @@ from struct import Struct
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.commands import SEQUENCE_MAX, Status, fingerprints_differ
 from kvstore.core.errors import Corruption, OperationExpired
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
+from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage.amortized import DeferredFree
-from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, STAMP, Answer, AnswerRun, Part, Recent, Window
+from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, TIMESTAMP, Answer, AnswerRun, Part, Recent, Window
 from kvstore.placement.hashing import key_hash
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
@@ -75,13 +74,13 @@ SWEEP_ROWS_MIN = 16
 """Rows of old answers that each step of a flush examines, besides one for every 8 of its own rows …"""
 SWEPT_PER_ROW = 3
 """… and this many for each row of answers that was put. So at most one row in three is outdated."""
-WINDOW_STAMPS = OUTCOME_WINDOW_MS << COUNTER_BITS
-"""The age at which an answer is forgotten, as a difference of stamps."""
-SWEEP_STAMPS = WINDOW_STAMPS // 64
+WINDOW_TIMESTAMPS = OUTCOME_WINDOW_MS << COUNTER_BITS
+"""The age at which an answer is forgotten, as a difference of timestamps."""
+SWEEP_TIMESTAMPS = WINDOW_TIMESTAMPS // 64
 """Pause between two rounds over the rows, since hardly anything becomes outdated in between."""
-AGE_MARGIN_STAMPS = WINDOW_STAMPS // 15
-"""A minute. A retry that is accepted must still find its first answer when it gets its stamp, a little later."""
-CLIENT_WINDOW_STAMPS = 7 * 86_400_000 << COUNTER_BITS
+AGE_MARGIN_TIMESTAMPS = WINDOW_TIMESTAMPS // 15
+"""A minute. A retry that is accepted must still find its first answer when it gets its timestamp, a little later."""
+CLIENT_WINDOW_TIMESTAMPS = 7 * 86_400_000 << COUNTER_BITS
 """A client is known for this long after its last operation: a week."""
 _PART = Struct(">BBBQQ")
 _RUN = Struct(">QIQ")
@@ -92,7 +91,7 @@ _FINGERPRINTS_OFFSET = 0x6A09_E667_F3BC_C908
 _KEY_CLIENT = slice(-16, -8)
 _KEY_SEQUENCE = slice(-8, None)
 _KEY_WITHOUT_SEQUENCE = slice(None, -8)
-_ROW_LATEST_STAMP = slice(-8, None)
+_ROW_LATEST_TIMESTAMP = slice(-8, None)
 
 
 RowAnswers = tuple[dict[int, Answer], dict[int, list[Answer]]]
@@ -131,7 +130,7 @@ class ClientTable:
         self._sweep_from: bytes | None = None
         """Where the present round over the rows continues; None before the first."""
         self._next_sweep_at = 0
-        """The stamp from which another round over the rows is worthwhile."""
+        """The timestamp from which another round over the rows is worthwhile."""
 
     def set_alone(self, alone: bool) -> None:
         self._is_single_replica = alone
@@ -156,13 +155,13 @@ class ClientTable:
         except Corruption:
             return SEQUENCE_MAX
 
-    def add_written(self, clients: Sequence[int], sequences: Sequence[int], stamps: Sequence[int]) -> None:
+    def add_written(self, clients: Sequence[int], sequences: Sequence[int], timestamps: Sequence[int]) -> None:
         """Record operations that were written. Each has a larger sequence than all of its client before."""
         if clients.count(clients[0]) == len(clients):
-            self._add_runs(clients[0], zip(sequences, repeat(1), stamps), sequences[-1])
+            self._add_runs(clients[0], zip(sequences, repeat(1), timestamps), sequences[-1])
             return
-        for client, sequence, stamp in zip(clients, sequences, stamps, strict=True):
-            self._add_runs(client, [(sequence, 1, stamp)], sequence)
+        for client, sequence, timestamp in zip(clients, sequences, timestamps, strict=True):
+            self._add_runs(client, [(sequence, 1, timestamp)], sequence)
 
     def _add_runs(self, client: int, runs: Iterable[AnswerRun], sequence_max: int) -> None:
         if client not in self._windows:
@@ -171,54 +170,57 @@ class ClientTable:
         window.sequence_max = sequence_max
         window.recent.runs += runs
 
-    def record_fingerprint(self, client: int, sequence: int, fingerprint: int, stamp: int) -> None:
-        """Record the fingerprint of an operation that is decided at this stamp."""
-        self.window(_fingerprints_of(client)).record_answer(sequence, (_REUSED, fingerprint, stamp))
+    def record_fingerprint(self, client: int, sequence: int, fingerprint: int, timestamp: int) -> None:
+        """Record the fingerprint of an operation that is decided at this timestamp."""
+        self.window(_fingerprints_of(client)).record_answer(sequence, (_REUSED, fingerprint, timestamp))
 
     # ── lookups ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def find(self, client: int, sequence: int, stamp: int) -> Answer | None:
-        """Return the answer to an operation, unless it is forgotten at `stamp`. Raises Corruption."""
-        answer = self.recorded(client, sequence, stamp)
-        if answer is None or not stamp - WINDOW_STAMPS <= answer[DECIDED] < stamp:
+    def find(self, client: int, sequence: int, timestamp: int) -> Answer | None:
+        """Return the answer to an operation, unless it is forgotten at `timestamp`. Raises Corruption."""
+        answer = self.recorded(client, sequence, timestamp)
+        if answer is None or not timestamp - WINDOW_TIMESTAMPS <= answer[DECIDED] < timestamp:
             return None  # forgotten; or from an interrupted flush, and about to be decided again
         return answer
 
-    def find_or_ignore(self, client: int, sequence: int, stamp: int) -> Answer | None:
+    def find_or_ignore(self, client: int, sequence: int, timestamp: int) -> Answer | None:
         """Like `find`. But without other replicas, a damaged answer counts as forgotten."""
         try:
-            return self.find(client, sequence, stamp)
+            return self.find(client, sequence, timestamp)
         except Corruption:
             if not self._is_single_replica:
                 raise
             return None
 
-    def known_answer(self, client: int, sequence: int, stamp: int) -> Answer | None:
+    def known_answer(self, client: int, sequence: int, timestamp: int) -> Answer | None:
         """Like `find_or_ignore`, for an operation that is being applied. No row is read for a new one."""
         if sequence > self.window(client).sequence_max:
             return None
-        return self.find_or_ignore(client, sequence, stamp)
+        return self.find_or_ignore(client, sequence, timestamp)
 
-    def fingerprint(self, client: int, sequence: int, stamp: int) -> int:
-        """Return the fingerprint of an operation; 0 if it has none, or is forgotten at `stamp`. Raises Corruption."""
-        answer = self.known_answer(_fingerprints_of(client), sequence, stamp)
-        return 0 if answer is None else answer[STAMP]
+    def fingerprint(self, client: int, sequence: int, timestamp: int) -> int:
+        """Return the fingerprint of an operation; 0 if it has none, or is forgotten at `timestamp`.
+        Raises Corruption.
+        """
+        answer = self.known_answer(_fingerprints_of(client), sequence, timestamp)
+        return 0 if answer is None else answer[TIMESTAMP]
 
-    def is_reused(self, client: int, sequence: int, fingerprint: int, stamp: int) -> bool:
+    def is_reused(self, client: int, sequence: int, fingerprint: int, timestamp: int) -> bool:
         """Return whether the operation id is known with another fingerprint. Raises Corruption."""
-        return fingerprint != 0 and fingerprints_differ(fingerprint, self.fingerprint(client, sequence, stamp))
+        return fingerprint != 0 and fingerprints_differ(fingerprint, self.fingerprint(client, sequence, timestamp))
 
-    def known_outcome(self, client: int, sequence: int, stamp: int) -> Answer | None:
+    def known_outcome(self, client: int, sequence: int, timestamp: int) -> Answer | None:
         """Like `find`, but None means that it was not executed. Raises OperationExpired if that is unknown."""
-        answer = self.find(client, sequence, stamp)
+        answer = self.find(client, sequence, timestamp)
         if answer is None:
-            self.check_age(client, sequence, stamp - WINDOW_STAMPS)
+            self.check_age(client, sequence, timestamp - WINDOW_TIMESTAMPS)
         return answer
 
-    def recorded(self, client: int, sequence: int, stamp: int = STAMP_MAX) -> Answer | None:
+    def recorded(self, client: int, sequence: int, timestamp: int = TIMESTAMP_MAX) -> Answer | None:
         """Return the last answer to an operation, of any age. Raises Corruption.
 
-        After a crash the rows may have answers of later entries. If another one counted at `stamp`, that is returned.
+        After a crash the rows may have answers of later entries. If another one counted at `timestamp`, that is
+        returned.
         """
         window = self._windows.get(client)
         flushing = self._flushing.get(client)
@@ -230,20 +232,22 @@ class ClientTable:
 
         answers, replaced = self._row(client, sequence - sequence % ROW_SEQUENCES)
         answer = answers.get(sequence)
-        if answer is None or answer[DECIDED] <= stamp:
+        if answer is None or answer[DECIDED] <= timestamp:
             return answer
 
-        counted = [each for each in replaced.get(sequence, ()) if stamp - WINDOW_STAMPS <= each[DECIDED] <= stamp]
+        counted = [
+            each for each in replaced.get(sequence, ()) if timestamp - WINDOW_TIMESTAMPS <= each[DECIDED] <= timestamp
+        ]
         return max(counted, key=itemgetter(DECIDED), default=answer)
 
-    def check_retry(self, client: int, sequence: int, stamp: int) -> None:
-        """Refuse a retry whose first answer may be forgotten at that stamp: it could be executed twice.
+    def check_retry(self, client: int, sequence: int, timestamp: int) -> None:
+        """Refuse a retry whose first answer may be forgotten at that timestamp: it could be executed twice.
 
         The operations of a batch are as old as its first one. Raises OperationExpired.
         """
         if sequence > self.new_after(client):
             return  # the usual case
-        horizon = stamp - WINDOW_STAMPS + AGE_MARGIN_STAMPS
+        horizon = timestamp - WINDOW_TIMESTAMPS + AGE_MARGIN_TIMESTAMPS
         try:
             answer = self.recorded(client, sequence)
             if answer is None:
@@ -270,7 +274,7 @@ class ClientTable:
         self, start: bytes, oldest: int, bound: int, limit: int
     ) -> tuple[list[tuple[int, int, int, int]], bytes]:
         """Return the writes in table `o` that were decided from `oldest` to before `bound`, as (client, first sequence,
-        count, first stamp), and the next `start` (b"": the end). About `limit` operations are examined.
+        count, first timestamp), and the next `start` (b"": the end). About `limit` operations are examined.
         """
         runs: list[tuple[int, int, int, int]] = []
         first_key, end = table_range(OUTCOME, self._storage_id)
@@ -281,11 +285,11 @@ class ClientTable:
             client = int.from_bytes(key[_KEY_CLIENT], "big")
             if not _is_undamaged(record):
                 continue
-            for first, more, status, stamp, decided in _parts_in(key, record):
+            for first, more, status, timestamp, decided in _parts_in(key, record):
                 limit -= more + 1
                 count = min(more + 1, bound - decided + more)
                 if status == _WRITTEN and decided >= oldest and count > 0:
-                    runs.append((client, first, count, stamp - more))
+                    runs.append((client, first, count, timestamp - more))
         return runs, b""
 
     def _range_of(self, table: bytes, client: int, start: int = 0) -> tuple[bytes, bytes]:
@@ -303,13 +307,13 @@ class ClientTable:
         answers = self._read_runs(client, start) if self._has_run_table else {}
         replaced: dict[int, list[Answer]] = {}
         record = self._engine.get(key)
-        for first, more, status, stamp, decided in () if record is None else _parts_in(key, record):
+        for first, more, status, timestamp, decided in () if record is None else _parts_in(key, record):
             if more:
-                answers.update((first + i, (status, stamp - more + i)) for i in range(more + 1))
+                answers.update((first + i, (status, timestamp - more + i)) for i in range(more + 1))
                 continue
             if first in answers:
                 replaced.setdefault(first, []).append(answers[first])
-            answers[first] = (status, stamp, decided) if decided != stamp else (status, stamp)
+            answers[first] = (status, timestamp, decided) if decided != timestamp else (status, timestamp)
 
         if len(self._rows_read) >= ROWS_READ_MAX:
             self._rows_read = {}
@@ -322,13 +326,13 @@ class ClientTable:
         end = start + ROW_SEQUENCES
 
         for key, record in self._engine.scan(*self._range_of(OUTCOME_RUNS, client, start)):
-            for last, count, stamp in _RUN.iter_unpack(verified_body(record, "outcomes")):
+            for last, count, timestamp in _RUN.iter_unpack(verified_body(record, "outcomes")):
                 first = last - count + 1
                 if first >= end:
                     break
                 if last >= start:
                     for sequence in range(max(start, first), min(end, last + 1)):
-                        answers[sequence] = (_WRITTEN, stamp - last + sequence)
+                        answers[sequence] = (_WRITTEN, timestamp - last + sequence)
             if _sequence_of(key) + 1 >= end:
                 break
         return answers
@@ -413,9 +417,9 @@ class ClientTable:
     def _put_rows(self, batch: DiskBatch, client: int, parts: list[Part]) -> None:
         """Append parts to their rows of table `o`."""
         rows: dict[int, bytes] = {}
-        for first, more, status, stamp, decided in parts:
+        for first, more, status, timestamp, decided in parts:
             offset = first % ROW_SEQUENCES
-            rows[first - offset] = rows.get(first - offset, b"") + _PART.pack(offset, more, status, stamp, decided)
+            rows[first - offset] = rows.get(first - offset, b"") + _PART.pack(offset, more, status, timestamp, decided)
         prefix = outcome_key(self._storage_id, client, 0)[_KEY_WITHOUT_SEQUENCE]
         keys = [prefix + start.to_bytes(8, "big") for start in rows]
         bodies = list(rows.values())
@@ -441,37 +445,37 @@ class ClientTable:
         """Return how many rows a step of a flush has to `sweep`, so that they are removed as fast as they come."""
         return SWEEP_ROWS_MIN + flushed_rows // 8 + SWEPT_PER_ROW * self._rows_put
 
-    def sweep(self, batch: DiskBatch, stamp: int, rows_max: int) -> None:
-        """Examine the next few rows, and delete those forgotten at `stamp`. A client's last row is kept longer."""
+    def sweep(self, batch: DiskBatch, timestamp: int, rows_max: int) -> None:
+        """Examine the next few rows, and delete those forgotten at `timestamp`. A client's last row is kept longer."""
         self._rows_put = 0
-        if stamp < self._next_sweep_at:
+        if timestamp < self._next_sweep_at:
             return
         start = self._sweep_from
         if start is None:
-            has_reached_end = self._sweep_tables(batch, self._arbitrary_key(stamp), stamp, rows_max)
+            has_reached_end = self._sweep_tables(batch, self._arbitrary_key(timestamp), timestamp, rows_max)
             if not has_reached_end:
                 return
             start = b""
-        if self._sweep_tables(batch, start, stamp, rows_max):
+        if self._sweep_tables(batch, start, timestamp, rows_max):
             self._sweep_from = b""
-            self._next_sweep_at = stamp + SWEEP_STAMPS
+            self._next_sweep_at = timestamp + SWEEP_TIMESTAMPS
 
-    def _arbitrary_key(self, stamp: int) -> bytes:
+    def _arbitrary_key(self, timestamp: int) -> bytes:
         """Return where the first round begins. A round can take days, and a node may always restart before its end."""
-        client = key_hash(stamp.to_bytes(8))
+        client = key_hash(timestamp.to_bytes(8))
         table = self._tables[client % len(self._tables)]
         return outcome_key(self._storage_id, client, 0, table)
 
-    def _sweep_tables(self, batch: DiskBatch, start: bytes, stamp: int, rows_max: int) -> bool:
+    def _sweep_tables(self, batch: DiskBatch, start: bytes, timestamp: int, rows_max: int) -> bool:
         """Return whether the end of the last table was reached."""
         ranges = (table_range(table, self._storage_id) for table in self._tables)
         return all(
-            self._sweep_rows(batch, max(first, start), end, stamp, rows_max) for first, end in ranges if start < end
+            self._sweep_rows(batch, max(first, start), end, timestamp, rows_max) for first, end in ranges if start < end
         )
 
-    def _sweep_rows(self, batch: DiskBatch, start: bytes, end: bytes, stamp: int, rows_max: int) -> bool:
+    def _sweep_rows(self, batch: DiskBatch, start: bytes, end: bytes, timestamp: int, rows_max: int) -> bool:
         """Sweep one table. Return whether its end was reached; if not, set `_sweep_from`."""
-        horizon = stamp - WINDOW_STAMPS
+        horizon = timestamp - WINDOW_TIMESTAMPS
         previous = b""
         """The previous row, if it is forgotten and was kept."""
 
@@ -480,16 +484,16 @@ class ClientTable:
                 self._sweep_from = previous if previous and count > 1 else key
                 return False
 
-            newest = int.from_bytes(record[_ROW_LATEST_STAMP], "big")
+            newest = int.from_bytes(record[_ROW_LATEST_TIMESTAMP], "big")
             if newest >= horizon or key in self._slice_rows or not _is_undamaged(record):
-                previous = b""  # its latest stamp, at its end, still counts; or it was just written, or is damaged
+                previous = b""  # its latest timestamp, at its end, still counts; or it was just written, or is damaged
                 continue
 
             # A client's last row outlives its forgotten answers, until the client itself is forgotten.
             if previous[_KEY_WITHOUT_SEQUENCE] == key[_KEY_WITHOUT_SEQUENCE]:  # the same client
                 batch.delete(previous)
             previous = key
-            if newest < stamp - CLIENT_WINDOW_STAMPS:
+            if newest < timestamp - CLIENT_WINDOW_TIMESTAMPS:
                 batch.delete(key)
                 previous = b""
         return True
@@ -523,7 +527,7 @@ def _sequence_of(key: bytes) -> int:
 @lru_cache(maxsize=256)
 def _earliest_in(key: bytes, record: bytes) -> int:
     """Return when the first answer in a row was decided. Raises Corruption."""
-    return min((decided for *_, decided in _parts_in(key, record)), default=STAMP_MAX)
+    return min((decided for *_, decided in _parts_in(key, record)), default=TIMESTAMP_MAX)
 
 
 def _parts_in(key: bytes, record: bytes) -> list[Part]:
@@ -531,8 +535,11 @@ def _parts_in(key: bytes, record: bytes) -> list[Part]:
     body = verified_body(record, "outcomes")
     start = _sequence_of(key)
     if key[:1] == OUTCOME_RUNS:
-        return [(last - count + 1, count - 1, _WRITTEN, stamp, stamp) for last, count, stamp in _RUN.iter_unpack(body)]
+        return [
+            (last - count + 1, count - 1, _WRITTEN, timestamp, timestamp)
+            for last, count, timestamp in _RUN.iter_unpack(body)
+        ]
     return [
-        (start + offset, more, status, stamp, decided)
-        for offset, more, status, stamp, decided in _PART.iter_unpack(body)
+        (start + offset, more, status, timestamp, decided)
+        for offset, more, status, timestamp, decided in _PART.iter_unpack(body)
     ]

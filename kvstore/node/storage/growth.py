@@ -14,7 +14,7 @@ from kvstore.core.crdt import updates
 from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis
 from kvstore.core.intents import decode_intent, last_commit_of
 from kvstore.core.transaction_messages import Check
@@ -69,12 +69,12 @@ class Growth:
 
     def _has_failed(self, check: Check) -> bool:
         """Return whether a check can never hold again."""
-        if check.key not in self._rows or not check.stamp:
+        if check.key not in self._rows or not check.timestamp:
             return False
         row = self._rows[check.key]
         if isinstance(row, Versions):
-            return last_commit_of(row) > abs(check.stamp)
-        return row is None or row.stamp > check.stamp
+            return last_commit_of(row) > abs(check.timestamp)
+        return row is None or row.stamp > check.timestamp
 
     def _added_bytes(self, command: Command, writes: AtomicWrites) -> int:
         if self._settings.merges:
@@ -108,7 +108,7 @@ class Growth:
     def _added_with_leader(self, command: Command, row: StoredValue | None) -> int:
         if row is not None and 0 < row.expires <= self._wall:
             row = None
-        if command.condition == Condition.STAMP and (row is None or row.stamp > command.stamp):
+        if command.condition == Condition.TIMESTAMP and (row is None or row.stamp > command.timestamp):
             return 0
         before = None if row is None else row.value
         return _size_of(command.key, self._value_after(command, row)) - _size_of(command.key, before)
@@ -117,7 +117,7 @@ class Growth:
         before = None if row is None else row.value
         bytes_max = self._settings.value_bytes_max
         if command.kind == Kind.UPDATE:
-            after = value_after(before, command.value, stamp_at(self._wall), bytes_max)
+            after = value_after(before, command.value, timestamp_at(self._wall), bytes_max)
             return before if isinstance(after, Refusal) else after
         if command.kind == Kind.EDIT:
             try:

@@ -22,9 +22,9 @@ write is lost only if all disks that acknowledged it are lost.
 which are not replicas of the key, store hints for the missing replicas on disk (`handoff.py`) and return
 them later (`hint_store.py`).
 
-*Expiry*: the coordinator computes when a value expires from its stamp and the ttl, and the time travels with the value.
-Replicas do nothing when it passes. The coordinator of a read treats an expired value as deleted, by its hybrid clock,
-and a write replaces expired values. So replicas stay equal whatever their clocks show.
+*Expiry*: the coordinator computes when a value expires from its timestamp and the ttl, and the time travels with the
+value. Replicas do nothing when it passes. The coordinator of a read treats an expired value as deleted, by its hybrid
+clock, and a write replaces expired values. So replicas stay equal whatever their clocks show.
 
 *Last writer wins*: a key keeps the newest of concurrent values. The replica that drops the others reports them
 (`Effects.lost`), and sends nothing until that report is on its disk: to the other replicas the dropped values look

@@ -157,7 +157,7 @@ class CatchUp:
         if reply.id != self._request_id:
             return
         if self.phase is Phase.BOUND:
-            self._bound = reply.stamp
+            self._bound = reply.timestamp
             self._actor = reply.actor
             self._enter(replica, Phase.RECORDS)
         elif reply.actor != self._actor:  # the source may have lost records since it sent the bound

@@ -62,14 +62,21 @@ class ReplacementValue(NamedTuple):
 
 
 def replacement_for(
-    known: Versions, command: Command, context: Context, dot: Dot, stamp: int, bytes_max: int, wall: Millis, level: int
+    known: Versions,
+    command: Command,
+    context: Context,
+    dot: Dot,
+    timestamp: int,
+    bytes_max: int,
+    wall: Millis,
+    level: int,
 ) -> ReplacementValue | Refusal:
     """Return the value after an update, after a delete of what `context` covers, or with a whole value merged in.
 
     A delete leaves a value as well, which has a context but no content. Otherwise a concurrent update by a
     coordinator that had not received the delete would restore everything. Raise InvalidRequest or Corruption.
     """
-    write = CrdtWrite(merge_states(known), command, context if command.context else None, dot, stamp, wall)
+    write = CrdtWrite(merge_states(known), command, context if command.context else None, dot, timestamp, wall)
     context = {actor: counter for actor, counter in context.items() if actor > 0}  # the vector part of a dotted context
     everything = joined(known.context, context)
 

@@ -12,11 +12,11 @@ from kvstore.core.ids import NodeId
 
 Record = tuple[bytes, bytes]
 Operation = tuple[int, int, int]
-"""(client, sequence, stamp)."""
+"""(client, sequence, timestamp)."""
 
 
 OperationRun = tuple[int, int, int, int]
-"""Writes of one client: (client, first sequence, count, first stamp); sequences and stamps are consecutive."""
+"""Writes of one client: (client, first sequence, count, first timestamp); sequences and timestamps are consecutive."""
 
 
 class Superseded(msgspec.Struct, frozen=True, gc=False):
@@ -111,9 +111,10 @@ class PageFetched(msgspec.Struct, frozen=True, gc=False):
 
 
 class FetchOperations(msgspec.Struct, frozen=True, gc=False):
-    """Request of a new replica for the operations that the receiver recorded below the stamp `bound`, from `start` on.
+    """Request of a new replica for the operations that the receiver recorded below the timestamp `bound`, from `start`
+    on.
 
-    With `bound` 0 it asks only for the receiver's stamp (`operation_copy.py`).
+    With `bound` 0 it asks only for the receiver's timestamp (`operation_copy.py`).
     """
 
     id: int
@@ -122,14 +123,14 @@ class FetchOperations(msgspec.Struct, frozen=True, gc=False):
 
 
 class OperationsFetched(msgspec.Struct, frozen=True, gc=False):
-    """Operations, and where the next request starts (empty: there are no more). `stamp` is the largest that the sender
-    has recorded; its `actor` changes when it restarts.
+    """Operations, and where the next request starts (empty: there are no more). `timestamp` is the largest that the
+    sender has recorded; its `actor` changes when it restarts.
     """
 
     id: int
     runs: list[OperationRun]
     upto: bytes
-    stamp: int
+    timestamp: int = msgspec.field(name="stamp")
     actor: int
 
 

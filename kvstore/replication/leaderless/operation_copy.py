@@ -6,8 +6,8 @@ again, and that of an increment would count twice.
 A remembered operation that is no sibling counts as replaced (`record_store.py`), so a replica must not remember one
 before it has merged its record. Hence the order:
 
-1. The new replica gets a *bound* from the source: its largest stamp. Operations are recorded with that stamp, so those
-   recorded below the bound had been merged by then.
+1. The new replica gets a *bound* from the source: its largest timestamp. Operations are recorded with that timestamp,
+   so those recorded below the bound had been merged by then.
 2. It compares its records with the source (`catch_up.py`).
 3. It copies the operations below the bound. Later ones were written in the joint step, and sent to it.
 
@@ -35,21 +35,21 @@ def on_fetch_operations(replica: "LeaderlessReplica", sender: NodeId, request: F
     page: tuple[list[OperationRun], bytes] | None = [], b""
     if not request.bound:
         replica.awaited_flush = replica.log_index
-    elif request.bound <= table.stamp:  # otherwise the bound is from a lost disk, and the actor shows that
+    elif request.bound <= table.timestamp:  # otherwise the bound is from a lost disk, and the actor shows that
         page = table.operation_runs(request.start, request.bound, OPERATIONS_PER_PAGE)
     if page is not None and not replica.is_recovering:
-        out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.stamp, replica.log_id)))
+        out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.timestamp, replica.log_id)))
 
 
 def remember_runs(replica: "LeaderlessReplica", runs: list[OperationRun]) -> None:
     """Remember and log those of these operations that are new to this replica."""
     table = replica.table
-    for client, first, count, stamp in runs:
+    for client, first, count, timestamp in runs:
         for offset in range(count):
             try:
                 is_known = table.outcome(client, first + offset) is not None
             except Corruption:
                 is_known = False
             if not is_known:
-                table.remember(client, first + offset, stamp + offset)
-                replica.step_log.log_copied((client, first + offset, stamp + offset))
+                table.remember(client, first + offset, timestamp + offset)
+                replica.step_log.log_copied((client, first + offset, timestamp + offset))

@@ -15,7 +15,7 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, encode, merged
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Instant, NodeId
 from kvstore.replication.leaderless.configuration import copies_in_both, count_among
 from kvstore.replication.leaderless.effects import Effects
@@ -170,6 +170,8 @@ class ReadRepair:
 def _record_staleness(staleness: Staleness, now: Instant, versions: Versions, behind: list[bytes]) -> None:
     """Record the age of the oldest write that one of these answers lacks."""
     contexts = [decode(answer).context if answer else {} for answer in behind]
-    missing_stamps = [each.stamp for each in versions.siblings for context in contexts if not covers(context, each.dot)]
-    if missing_stamps:
-        staleness.stale(now.monotonic, now.wall - wall_of(Stamp(min(missing_stamps))))
+    missing_timestamps = [
+        each.timestamp for each in versions.siblings for context in contexts if not covers(context, each.dot)
+    ]
+    if missing_timestamps:
+        staleness.stale(now.monotonic, now.wall - wall_of(Timestamp(min(missing_timestamps))))

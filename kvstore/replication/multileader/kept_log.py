@@ -2,11 +2,11 @@
 
 Where the last writer wins, a tombstone is collected when all leaders have confirmed it (`tombstone_gc.py`). If the node
 ran on another disk meanwhile, that disk gave the confirmation, and knew nothing of these writes. So a put may have lost
-to a tombstone that is gone. Such a put becomes a delete with the same dot and stamp, which leaves the key as it is, and
-its value goes to the conflict ledger. All other writes are applied and sent unchanged.
+to a tombstone that is gone. Such a put becomes a delete with the same dot and timestamp, which leaves the key as it is,
+and its value goes to the conflict ledger. All other writes are applied and sent unchanged.
 
 The *conflict ledger* keeps dropped values, so that an operator can restore them. A *dot* (actor, counter) identifies a
-write, and its stamp decides which write is the last.
+write, and its timestamp decides which write is the last.
 """
 
 from msgspec.structs import replace
@@ -18,11 +18,11 @@ from kvstore.replication.multileader.change_sets import RecordTable, decode_chan
 
 
 def without_deleted_values(
-    data: bytes, table: RecordTable, applied: Context, collected_stamp: int, lost: list[DroppedValue]
+    data: bytes, table: RecordTable, applied: Context, collected_timestamp: int, lost: list[DroppedValue]
 ) -> bytes:
     """Return an encoded change set in which no put can undo a delete. Append the values of such puts to `lost`.
 
-    `collected_stamp` is the largest stamp of a collected tombstone. Raises Corruption.
+    `collected_timestamp` is the largest timestamp of a collected tombstone. Raises Corruption.
     """
     change_set = decode_change_set(data)
     if change_set.last <= applied.get(change_set.origin, 0):
@@ -31,7 +31,7 @@ def without_deleted_values(
     for change in change_set.changes:
         written = change.sibling
         present = _present_version(table, change.key)
-        if written.value is not None and _may_undo_delete(written, present, collected_stamp):
+        if written.value is not None and _may_undo_delete(written, present, collected_timestamp):
             winner = present if present is not None and _is_newer(present, written) else None
             lost.append(DroppedValue(change.key, Reason.LAST_WRITER_WINS, written, winner))
             written = replace(written, value=None, expires=0)
@@ -39,11 +39,11 @@ def without_deleted_values(
     return encode_change_set(replace(change_set, changes=changes))
 
 
-def _may_undo_delete(put: Sibling, present: Sibling | None, collected_stamp: int) -> bool:
+def _may_undo_delete(put: Sibling, present: Sibling | None, collected_timestamp: int) -> bool:
     if present is not None and _is_newer(present, put):
         return present.value is None or present.expires > 0  # another leader may have collected this version
     has_value = present is not None and present.value is not None
-    return not has_value and put.stamp <= collected_stamp
+    return not has_value and put.timestamp <= collected_timestamp
 
 
 def _is_newer(one: Sibling, other: Sibling) -> bool:

@@ -107,8 +107,8 @@ class StateFetched(msgspec.Struct, frozen=True, gc=False):
     catching_up: bool = False
     damaged: list[bytes] = []
     goal: bytes = b""
-    collected_stamp: int = 0
-    """The largest stamp of a tombstone or expired value that these records lack because it was collected."""
+    collected_timestamp: int = msgspec.field(default=0, name="collected_stamp")
+    """The largest timestamp of a tombstone or expired value that these records lack because it was collected."""
 
 
 Message = Commits | Applied | Truncated | FetchTree | TreeFetched | FetchState | StateFetched

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from kvstore.core.causality import Context, Sibling, Versions, covers, descends, joined, write_order
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Stamp, stamp_at
+from kvstore.core.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.expired_values import ExpiredValues
 from kvstore.replication.multileader import expired_crdts
@@ -49,8 +49,8 @@ class TombstoneCollector:
         self._awaits_round = False
         """Whether one of the waiting keys has an expired value."""
         self._expired_values = ExpiredValues(replica.table, replica.clock, replica.settings.collect_after_ms)
-        self._unreported_stamp: int = replica.clock.latest
-        """A bound for tombstones that `collected_stamp` misses: those of repaired rows, and of earlier releases."""
+        self._unreported_timestamp: int = replica.clock.latest
+        """A bound for tombstones that `collected_timestamp` misses: those of repaired rows, and of earlier releases."""
         self._waiting: list[bytes] = []
         """Keys that are due but not stable. They are tried again when all leaders have applied more."""
         self._next_at = Millis(0)
@@ -61,22 +61,22 @@ class TombstoneCollector:
         self._floor: Context = {}
         self._floor_requires: Context | None = None
         """When this leader has applied this, `_floor` is stable."""
-        self.collected_stamp = 0
-        """The largest stamp that was collected here, or at the source of a state transfer (`kept_log.py`)."""
+        self.collected_timestamp = 0
+        """The largest timestamp that was collected here, or at the source of a state transfer (`kept_log.py`)."""
 
     @property
-    def stamp_min(self) -> int:
-        """The smallest stamp for a retry. An older one could win here, and lose where a tombstone is still kept."""
-        return max(self.collected_stamp, self._unreported_stamp) + 1
+    def timestamp_min(self) -> int:
+        """The smallest timestamp for a retry. An older one could win here, and lose where a tombstone is still kept."""
+        return max(self.collected_timestamp, self._unreported_timestamp) + 1
 
     @property
     def none_before(self) -> Millis | None:
         """A wall-clock time before which no record can be collected; None if none is known."""
         return None if self._waiting else self.tombstones.none_before
 
-    def on_collected(self, stamp: int) -> None:
-        """Record that the rows lack a tombstone or an expired value with this stamp."""
-        self.collected_stamp = max(self.collected_stamp, stamp)
+    def on_collected(self, timestamp: int) -> None:
+        """Record that the rows lack a tombstone or an expired value with this timestamp."""
+        self.collected_timestamp = max(self.collected_timestamp, timestamp)
 
     def record(self, key: bytes, versions: Versions) -> None:
         """Record the present versions of a key."""
@@ -187,7 +187,7 @@ class TombstoneCollector:
         after = build_versions(left)
         if after.siblings != siblings:
             replica.step_log.replace(replica, key, encode_record(after))
-            self.on_collected(max(each.stamp for each in stable))
+            self.on_collected(max(each.timestamp for each in stable))
         if len(stable) < len(gone):
             return False
         self.tombstones.record(key, after)  # another value may expire later
@@ -218,9 +218,9 @@ class TombstoneCollector:
             self._update_stable(replica)
         return self._stable
 
-    def on_copying_records(self, wall: Millis, latest: Stamp) -> None:
+    def on_copying_records(self, wall: Millis, latest: Timestamp) -> None:
         """Handle a step that may copy records of another leader, which has removed tombstones of its own."""
-        self._unreported_stamp = max(self._unreported_stamp, latest, stamp_at(wall) - 1)
+        self._unreported_timestamp = max(self._unreported_timestamp, latest, timestamp_at(wall) - 1)
 
     def require_new_vectors(self, replica: "MultileaderReplica") -> None:
         """Handle the end of a change of leaders: earlier vectors may lack the last writes of a dead leader."""

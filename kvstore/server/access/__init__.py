@@ -13,7 +13,7 @@ request; nodes trust each other.
     data_rules.py      the rights that these requests need
     admin_rules.py     the rights that calls of the service Admin need
     sync_rules.py      the rights that offline leaders need
-    stamps.py          the times that users may bring, so that they cannot advance the clock
+    timestamps.py      the times that users may bring, so that they cannot advance the clock
     operation_ids.py   separate operation ids for each user
     views.py           the ring, status reports and metrics without the keyspaces that a user has no rights in
     limits.py          connections, and operations per second

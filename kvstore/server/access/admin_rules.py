@@ -14,7 +14,7 @@ from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.node.causal.client_records import decode_rows
 from kvstore.node.node import Node
 from kvstore.server.access.caller import Caller
-from kvstore.server.access.stamps import check_reached
+from kvstore.server.access.timestamps import check_reached
 from kvstore.v1 import access_pb2
 from kvstore.v1 import admin_pb2 as pb
 
@@ -123,7 +123,9 @@ def _restore_page(caller: Caller, node: Node, request: pb.RestorePageRequest) ->
     _partition_admin(caller, node, request)
     if not caller.allows(ADMIN):
         records = decode_rows(request.rows, merges=False).values()
-        check_reached(node, caller.wall_ms(), max((each.stamp for one in records for each in one.siblings), default=0))
+        check_reached(
+            node, caller.wall_ms(), max((each.timestamp for one in records for each in one.siblings), default=0)
+        )
 
 
 def _backup_mark(caller: Caller, node: Node, request: pb.BackupMarkRequest) -> None:

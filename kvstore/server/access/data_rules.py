@@ -7,9 +7,9 @@ here: the ring may have it by the next step.
 Whatever makes an answer depend on a stored value or version needs `read`, also in a write. A range must be allowed as a
 whole: nothing is silently left out.
 
-A *stamp* is a hybrid timestamp, such as that of a snapshot. A node advances its clock to the stamp of a request, so one
-from the future is refused (`stamps.py`). A *watch group* is a consumer group of a watch. It keeps its state in the
-keyspace `WATCH_GROUPS`, under keys that begin with `KEYSPACE_ID/GROUP/`.
+A node advances its clock to the timestamp of a request, so one from the future is refused (`timestamps.py`). A *watch
+group* is a consumer group of a watch. It keeps its state in the keyspace `WATCH_GROUPS`, under keys that begin with
+`KEYSPACE_ID/GROUP/`.
 """
 
 from collections.abc import Callable, Iterable
@@ -31,7 +31,7 @@ from kvstore.core.transaction_messages import (
     Release,
     decode_any,
     decode_lock_request,
-    latest_earlier_stamp,
+    latest_earlier_timestamp,
 )
 from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.requests.messages import (
@@ -45,7 +45,7 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.operation_ids import is_plain_batch
-from kvstore.server.access.stamps import check_reached
+from kvstore.server.access.timestamps import check_reached
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
@@ -92,9 +92,9 @@ class DataRules:
             raise self._caller.denied(f"a right in the keyspace of partition {partition}")
         return name
 
-    def _stamp(self, stamp: int) -> None:
-        if stamp:
-            check_reached(self._runtime.node, self._runtime.now().wall, stamp)
+    def _timestamp(self, timestamp: int) -> None:
+        if timestamp:
+            check_reached(self._runtime.node, self._runtime.now().wall, timestamp)
 
     # ── keys and ranges ──
 
@@ -130,7 +130,7 @@ class DataRules:
             if not request.spans and (locked := decode_lock_request(request.lock).range) is not None:
                 self._caller.require_range(READ, keyspace, locked.start, locked.end)
                 self._caller.require_range(WRITE, keyspace, locked.start, locked.end)
-        self._stamp(request.as_of)
+        self._timestamp(request.as_of)
 
     def page(self, keyspace: str, request: PageRequest) -> None:
         start = request.start
@@ -138,7 +138,7 @@ class DataRules:
         # A watch group may list its own state: a range that ends at `KEYSPACE_ID/GROUP0`, as "0" follows "/" in ASCII.
         if not (self._is_own_group(keyspace, start) and end == b"/".join(start.split(b"/")[:2]) + b"0"):
             self._caller.require_range(READ, keyspace, start, end)
-        self._stamp(request.as_of)
+        self._timestamp(request.as_of)
 
     def history(self, keyspace: str, request: HistoryRequest) -> None:
         self._keys(READ, keyspace, [request.key])
@@ -172,7 +172,7 @@ class DataRules:
         self._keys(READ, keyspace, branch.keys if branch.snapshot else [check.key for check in branch.checks])
         for each in branch.ranges:
             self._caller.require_range(READ, keyspace, each.start, each.end)
-        self._stamp(latest_earlier_stamp(branch))
+        self._timestamp(latest_earlier_timestamp(branch))
 
     def commit(self, keyspace: str, commit: CommitRequest) -> None:
         for partition, data in commit.branches:
@@ -213,7 +213,7 @@ BATCH_RULES: Final[dict[type, Rule]] = {
 
 def is_in_open_partition(caller: Caller, request: DataRequest) -> bool:
     """Return whether a request needs no check, because it stays in a keyspace whose keys are all allowed, and has
-    no stamp.
+    no timestamp.
     """
     if request.group not in caller.open_partitions or getattr(request, "as_of", 0) != 0:
         return False

@@ -2,7 +2,7 @@
 
 The replica sends an offline leader only keys with its prefix (`replication/multileader/log_shipping.py`). This module
 checks the other direction. Whatever the rights are, no record may stop a replica. The clock of an offline leader may be
-ahead, so its writes wait until the clock of a node has reached them (`stamps.py`).
+ahead, so its writes wait until the clock of a node has reached them (`timestamps.py`).
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from kvstore.core.causality import Sibling
 from kvstore.core.errors import Corruption, MalformedFrame
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import PartitionId
 from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.text_format import quoted
@@ -23,7 +23,7 @@ from kvstore.replication.multileader.change_sets import ChangeSet
 from kvstore.replication.multileader.messages import Applied, Commits, FetchState, Message, StateFetched, Truncated
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.operation_ids import change_set_with_ids_of
-from kvstore.server.access.stamps import ms_ahead
+from kvstore.server.access.timestamps import ms_ahead
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
@@ -60,14 +60,14 @@ async def admit_sync_messages(caller: Caller, runtime: "NodeRuntime", messages: 
 
 
 def ms_until_due(runtime: "NodeRuntime", partition_id: PartitionId, writes: list[Sibling]) -> int:
-    """Return the milliseconds until the clock of a node or of the partition has reached the stamps of these writes.
+    """Return the milliseconds until the clock of a node or of the partition has reached the timestamps of these writes.
     Raises ClockTooFarAhead.
     """
-    stamp = Stamp(max((each.stamp for each in writes), default=0))
+    timestamp = Timestamp(max((each.timestamp for each in writes), default=0))
     partition = runtime.node.replicas.multileader_partition(partition_id)
-    if partition is not None and wall_of(stamp) <= wall_of(partition.replica.clock.latest):
+    if partition is not None and wall_of(timestamp) <= wall_of(partition.replica.clock.latest):
         return 0
-    return ms_ahead(runtime.node, runtime.now().wall, stamp)
+    return ms_ahead(runtime.node, runtime.now().wall, timestamp)
 
 
 def _with_own_ids(caller: Caller, replicas: Replicas, partition_id: PartitionId, message: Message) -> Message:

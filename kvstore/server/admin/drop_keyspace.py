@@ -121,7 +121,7 @@ class DropPreparation:
 async def _has_delivered(host: NodeHandle, partition: PartitionId, revision: int, ends_at: float) -> bool | None:
     """Return whether the partition has delivered its earlier decisions by this time; None if it never answered."""
     query = WriteRequest(partition, encode(DecisionForgotten([], revision)), Acks.MAJORITY)
-    began = 0  # a stamp after those of all earlier decisions
+    began = 0  # a timestamp after those of all earlier decisions
     pause_s = PAUSE_S_FIRST
 
     while (left_ms := int((ends_at - now()) * 1000)) > 0:
@@ -129,7 +129,7 @@ async def _has_delivered(host: NodeHandle, partition: PartitionId, revision: int
         if isinstance(answer, Written):
             (oldest,) = decode_results(answer.results)
             began = began or answer.receipt.stamp
-            if oldest.status == Status.WRITTEN or oldest.stamp > began:
+            if oldest.status == Status.WRITTEN or oldest.timestamp > began:
                 return True
         elif isinstance(answer, Failure) and isinstance(answer.error(), UnknownKeyspace):
             return True  # another call has dropped it

@@ -303,24 +303,24 @@ async def list_conflicts(
 
 
 def merge_pages(pages: Mapping[NodeId, LedgerPage], limit: int) -> tuple[list[NodeLedgerEntry], int]:
-    """Merge pages. Return about `limit` values (0: all) and the stamp at which to continue (0: there are no more).
+    """Merge pages. Return about `limit` values (0: all) and the timestamp at which to continue (0: there are no more).
 
     The newest value comes first, and each is included once. The result ends where the shortest page ends. Values with
-    the same stamp, which may come from different nodes, are never split between two pages.
+    the same timestamp, which may come from different nodes, are never split between two pages.
     """
     upto = max((page.upto for page in pages.values()), default=0)
     named = [
-        NodeLedgerEntry(name, entry) for name, page in pages.items() for entry in page.noted if entry.stamp >= upto
+        NodeLedgerEntry(name, entry) for name, page in pages.items() for entry in page.noted if entry.timestamp >= upto
     ]
-    named.sort(key=lambda value: (-value.noted.stamp, value.noted.lost.reason.is_refusal, value.node))
+    named.sort(key=lambda value: (-value.noted.timestamp, value.noted.lost.reason.is_refusal, value.node))
 
     found: dict[OperationId, NodeLedgerEntry] = {}
     last = 0
     for value in named:
-        if limit and len(found) >= limit and value.noted.stamp < last:
+        if limit and len(found) >= limit and value.noted.timestamp < last:
             return list(found.values()), last
         found.setdefault(value.noted.lost.id, value)
-        last = value.noted.stamp
+        last = value.noted.timestamp
     return list(found.values()), upto
 
 
@@ -382,14 +382,14 @@ def _encode_value(keyspace: Keyspace, value: NodeLedgerEntry) -> pb.LostValue:
         reason=lost.reason,
         partition=keyspace.partition_of(lost.key),
         node=value.node,
-        noted=entry.stamp,
+        noted=entry.timestamp,
         loser=_encode_version(lost.loser),
         winner=_encode_version(lost.winner) if lost.winner is not None else None,
     )
 
 
 def _encode_version(sibling: Sibling) -> pb.LostVersion:
-    return pb.LostVersion(value=sibling.value, stamp=sibling.stamp, expires_ms=sibling.expires)
+    return pb.LostVersion(value=sibling.value, stamp=sibling.timestamp, expires_ms=sibling.expires)
 
 
 def _members(ring: Ring) -> list[NodeId]:

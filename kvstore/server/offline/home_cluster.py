@@ -36,7 +36,7 @@ from kvstore.core.errors import (
     WrongCluster,
     WrongTimeline,
 )
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.text_format import format_count
 from kvstore.node.effects import HomeTimeReceived, OfflineLeaderConnected, PeerRefused
@@ -191,12 +191,14 @@ class HomeClusterClient:
         no copy.
         """
         place = self._runtime.directory.place
-        stamps = [each.replica.clock.latest for each in self._partitions(name)]
-        stamps.append(stamp_at(max(self._runtime.wall(), self._keyspace(name)[1].admitted_ms)))
+        timestamps = [each.replica.clock.latest for each in self._partitions(name)]
+        timestamps.append(timestamp_at(max(self._runtime.wall(), self._keyspace(name)[1].admitted_ms)))
 
         def with_session(home: HomeCluster) -> HomeCluster:
             if home.place != place:
-                home = msgspec.structs.replace(home, place=place, maybe_copied_at=home.maybe_copied_at or max(stamps))
+                home = msgspec.structs.replace(
+                    home, place=place, maybe_copied_at=home.maybe_copied_at or max(timestamps)
+                )
             elif home.session not in home.before:
                 return home
             before = home.before if home.session in home.before or not home.before else (*home.before, home.session)
@@ -501,7 +503,7 @@ class HomeClusterClient:
 
             # A replica that has come up is first asked for its present version vector. After that the wait ends with
             # an error if writes can never be sent, with success if all is exchanged, and with an error if only writes
-            # are left whose stamps the cluster will not accept before the deadline.
+            # are left whose timestamps the cluster will not accept before the deadline.
             if up - queried:
                 self._runtime.submit(*(OfflineLeaderConnected(peer) for peer in up - queried))
                 queried |= up

@@ -74,7 +74,7 @@ class Play:
 
 
 def versions_of(versions: Versions) -> tuple[Version, ...]:
-    return tuple((f"w{each.sequence}", each.stamp, each.value is None) for each in versions.siblings)
+    return tuple((f"w{each.sequence}", each.timestamp, each.value is None) for each in versions.siblings)
 
 
 @pytest.mark.parametrize("seed", range(60))
@@ -94,7 +94,10 @@ def test_writes_that_do_not_merge_are_noticed() -> None:
 
 def test_of_blind_writes_the_newest_is_all_that_lww_keeps() -> None:
     history = [write("w1", 1), write("w3", 3)]
-    one, other = (Versions({actor: 1}, (Sibling(actor, 1, stamp, b"", 1, stamp),)) for actor, stamp in ((1, 1), (2, 3)))
+    one, other = (
+        Versions({actor: 1}, (Sibling(actor, 1, timestamp, b"", 1, timestamp),))
+        for actor, timestamp in ((1, 1), (2, 3))
+    )
     final = {"k": versions_of(newest_only(merged(one, other)))}
     assert check_kept([KeyHistory("k", history)], final, lww=True).answer is Answer.VALID
     assert check_kept([KeyHistory("k", history)], {"k": versions_of(one)}, lww=True).answer is Answer.INVALID

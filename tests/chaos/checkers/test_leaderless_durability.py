@@ -66,7 +66,7 @@ def test_a_write_that_was_tried_twice_may_come_back_but_not_go_missing() -> None
     assert check(histories_of(twice), {"k": ()}).answer is Answer.INVALID
 
 
-def test_with_lww_a_larger_stamp_will_do() -> None:
+def test_with_lww_a_larger_timestamp_will_do() -> None:
     both = histories_of(A, C)
     assert check(both, {"k": (seen("c", 3),)}, lww=True).answer is Answer.VALID
     assert check(both, {"k": (seen("c", 3),)}).answer is Answer.INVALID
@@ -74,8 +74,8 @@ def test_with_lww_a_larger_stamp_will_do() -> None:
     assert check(both, {"k": (seen("a", 1), seen("c", 3))}, lww=True).answer is Answer.INVALID
 
 
-def test_with_lww_a_delete_is_undone_only_by_a_larger_stamp() -> None:
-    ahead = (write("a", 1, stamp=90), delete("d", 3, read=("a",)))
+def test_with_lww_a_delete_is_undone_only_by_a_larger_timestamp() -> None:
+    ahead = (write("a", 1, timestamp=90), delete("d", 3, read=("a",)))
     assert check(histories_of(*ahead), {"k": (seen("a", 90),)}, lww=True).answer is Answer.VALID
     assert check(histories_of(*ahead), {"k": (seen("d", 3, True),)}, lww=True).answer is Answer.VALID
     assert (
@@ -90,9 +90,9 @@ def test_an_unwritten_key_is_absent() -> None:
 
 def test_an_expired_version_may_be_replaced_by_any_write() -> None:
     """With all that it had replaced itself; but not before its time."""
-    first, brief = write("a", 1, stamp=1 << 16), write("b", 2, read=["a"], stamp=2 << 16, ttl_ms=5)
+    first, brief = write("a", 1, timestamp=1 << 16), write("b", 2, read=["a"], timestamp=2 << 16, ttl_ms=5)
     for at, lost in ((6, True), (7, False)):
-        later = write("c", 3, stamp=at << 16)
+        later = write("c", 3, timestamp=at << 16)
         verdict = check(histories_of(first, brief, later), {"k": (seen("c", at << 16),)})
         assert (verdict.answer is Answer.INVALID) is lost
         assert not lost or "lost" in verdict.findings[0]
@@ -100,5 +100,5 @@ def test_an_expired_version_may_be_replaced_by_any_write() -> None:
 
 def test_a_value_that_expires_may_be_seen_as_a_tombstone_and_no_other() -> None:
     for ttl_ms, answer in ((5, Answer.VALID), (0, Answer.INVALID)):
-        written = write("a", 1, stamp=1 << 16, ttl_ms=ttl_ms)
+        written = write("a", 1, timestamp=1 << 16, ttl_ms=ttl_ms)
         assert check(histories_of(written), {"k": (seen("a", 1 << 16, tombstone=True),)}).answer is answer

@@ -1,12 +1,12 @@
 """The checker of locks, and the resource that a lock protects."""
 
 from chaos.checkers.locks import FENCES, LATE_WRITES, ONE_HOLDER, Grant, LockChecker, Resource
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis
 
 
 def grant(holder: str, begins: int, ends: int) -> Grant:
-    return Grant(holder, stamp_at(Millis(begins)), Millis(ends))
+    return Grant(holder, timestamp_at(Millis(begins)), Millis(ends))
 
 
 def test_a_resource_refuses_a_smaller_fence_than_it_has_seen() -> None:
@@ -18,7 +18,7 @@ def test_fences_grow_in_the_order_of_grants() -> None:
     checker = LockChecker()
     checker.granted(grant("a", 200, 300), latest=0)
     checker.granted(grant("b", 100, 200), latest=0)  # requested at the same time, and answered later
-    assert checker.latest == stamp_at(Millis(200)) and not checker.findings[FENCES]
+    assert checker.latest == timestamp_at(Millis(200)) and not checker.findings[FENCES]
     checker.granted(grant("c", 150, 160), checker.latest)
     assert len(checker.findings[FENCES]) == 1
 

@@ -68,7 +68,7 @@ def test_the_context_of_an_answer_may_hide_what_others_replaced_if_its_write_is_
     assert check(histories_of(A, unknown("u", 3, read=("a",)), x, y, read(9, seen("y", 7))), N).answer is answer
 
 
-def test_with_lww_a_larger_stamp_is_fresh_enough() -> None:
+def test_with_lww_a_larger_timestamp_is_fresh_enough() -> None:
     assert check(histories_of(A, C, read(5, seen("c", 3))), N, lww=True).answer is Answer.VALID
     assert check(histories_of(A, C, read(5, seen("a", 1))), N, lww=True).answer is Answer.INVALID
 
@@ -116,7 +116,7 @@ def test_a_scan_finds_what_was_read_and_later_reads_find_what_it_found() -> None
     assert check(histories_of(A, scan(3)), N).answer is Answer.INVALID
 
 
-def test_with_lww_reads_go_forward_in_stamps() -> None:
+def test_with_lww_reads_go_forward_in_timestamps() -> None:
     forward = (A, C, read(2, seen("a", 1)), read(5, seen("c", 3)))
     back = (A, C, read(4, seen("c", 3)), read(6, seen("a", 1)))
     assert check_monotonic(histories_of(*forward), N, 2, lww=True).answer is Answer.VALID

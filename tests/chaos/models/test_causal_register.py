@@ -36,10 +36,10 @@ def test_the_context_of_an_answer_may_leave_the_write_out() -> None:
     assert names(HISTORY.may[4]) == {"a", "b", "c", "d"}
 
 
-def test_reads_reveal_the_stamps_of_unknown_writes() -> None:
-    assert HISTORY.stamps[5] == 6
+def test_reads_reveal_the_timestamps_of_unknown_writes() -> None:
+    assert HISTORY.timestamps[5] == 6
     twice = KeyHistory("k", (write("a", 5, repeated=True), read(7, seen("a", 3))))
-    assert twice.stamps == [3], "the other try's"
+    assert twice.timestamps == [3], "the other try's"
 
 
 def test_a_missing_version_is_neither_present_nor_replaced_nor_older() -> None:
@@ -101,7 +101,7 @@ def test_a_name_is_used_once() -> None:
         key_histories([write("a", 1), write("a", 2)])
 
 
-def test_a_forgotten_delete_that_was_repeated_may_have_a_later_stamp() -> None:
+def test_a_forgotten_delete_that_was_repeated_may_have_a_later_timestamp() -> None:
     """Where the last writer wins, its second attempt may have replaced any value."""
     delete = write("d", 2, kind="delete", repeated=True)
     history = KeyHistory("k", (write("a", 1), delete, write("b", 3)), forgets_after=0)

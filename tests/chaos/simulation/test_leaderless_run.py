@@ -70,11 +70,11 @@ def test_flipped_bits_are_repaired_from_other_replicas() -> None:
     assert not any(machine.wipes or machine.has_bit_rot for machine in run.cluster.machines.values())
 
 
-@pytest.mark.parametrize(("node", "stamp", "is_twice"), (("n2", 8, True), ("n2", 7, False), ("n1", 8, False)))
-def test_only_another_coordinator_may_execute_a_repeated_request_again(node, stamp, is_twice):
+@pytest.mark.parametrize(("node", "timestamp", "is_twice"), (("n2", 8, True), ("n2", 7, False), ("n1", 8, False)))
+def test_only_another_coordinator_may_execute_a_repeated_request_again(node, timestamp, is_twice):
     request = WriteRequest(9, encode(CommandBatch(5, 1, False, [Command(1, Kind.PUT, b"k", b"v")])))
     invariants = LeaderlessInvariants()
-    for coordinator, at in (("n1", 7), (node, stamp)):
+    for coordinator, at in (("n1", 7), (node, timestamp)):
         results = encode([(Status.WRITTEN, at, at, b"")])
         invariants._record_executions(request, Written(results, Receipt("leaderless", 9, 0, 0, coordinator)))
     assert invariants.executed_twice == ({OperationId(5, 1)} if is_twice else set())

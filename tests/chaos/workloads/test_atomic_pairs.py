@@ -18,12 +18,12 @@ from chaos.workloads import atomic_pairs
     "broken, failed", [("", []), ("batches-have-one-stamp", [atomic_pairs.CHECK, write_invariants.CHECK])]
 )
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_pairs_are_whole_only_with_one_stamp(mode, broken, failed):
+def test_pairs_are_whole_only_with_one_timestamp(mode, broken, failed):
     recording, _ = run_simulated(RunPlan("sim", mode, "atomic", "kill", seconds=1.0, seed=1, nodes=3, broken=broken))
     assert [each.check for each in recording.check_results if each.verdict.answer is not Answer.VALID] == failed
 
 
-def test_the_invariants_notice_stamps_that_no_history_shows():
+def test_the_invariants_notice_timestamps_that_no_history_shows():
     configs = (config_of(seed, "leaderless") for seed in count())
     config = next(each for each in configs if each.load.pair_writers and each.keyspace.conflicts == "siblings")
     run = SimulationRun(replace(config, load=replace(config.load, clients=0), faults_from_start=False), faults=())

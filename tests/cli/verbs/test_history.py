@@ -23,7 +23,7 @@ def line() -> Iterator[Line]:
     (group,) = cluster.partitions.values()
     with line_on(cluster) as (kvstore, db):
         for value in (b"1", b"2", None, b"3"):
-            group.stamp += 1000 << 16
+            group.timestamp += 1000 << 16
             if value is None:
                 db.delete("key")
             else:

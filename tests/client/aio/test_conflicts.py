@@ -7,7 +7,7 @@ import pytest
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import ClientId, Millis, OperationId
 from kvstore.testing import SimCluster
 from tests.support.client.fake_cluster import FakeCluster
@@ -19,7 +19,7 @@ from tests.support.client.virtual_client import play
 def test_the_newest_come_first_each_once_over_all_pages() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.lost = [lost(number) for number in range(9, 0, -1)] + [lost(7)]  # noted later by another node
-        cluster.lost[-1].noted = stamp_at(Millis(WALL))
+        cluster.lost[-1].noted = timestamp_at(Millis(WALL))
         cluster.lost_per_page = 2
         everything = await db.conflicts.list(limit=None)
         assert [each.id.sequence for each in everything] == list(range(9, 0, -1)) and not everything.more

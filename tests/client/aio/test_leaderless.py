@@ -21,7 +21,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongTimeline,
 )
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import TimelineId
 from kvstore.core.versions import CausalVersion, Version
 from kvstore.v1 import kv_pb2 as pb
@@ -299,7 +299,7 @@ def test_a_context_is_refused_in_leader_mode() -> None:
             await db.put("a", b"2", context=version)
         with pytest.raises(WrongMode, match="use if_version"):
             await db.resolve(await db.read("a"), b"2")
-        causal = CausalVersion(version.timeline, version.group, Stamp(1), 5)
+        causal = CausalVersion(version.timeline, version.group, Timestamp(1), 5)
         with pytest.raises(InvalidRequest, match="a keyspace without a leader"):
             await db.put("a", b"2", if_version=causal)
 

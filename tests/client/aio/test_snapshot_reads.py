@@ -13,23 +13,23 @@ from tests.support.client.virtual_client import play
 def test_every_way_to_read_shows_one_instant() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put_many({"a": b"1", "b": b"1", "gone": b"1"})
-        stamp = max(partition.stamp for partition in cluster.partitions.values())
+        timestamp = max(partition.timestamp for partition in cluster.partitions.values())
         for partition in cluster.partitions.values():
-            partition.stamp = stamp + 100  # whatever comes now is younger, in every partition
+            partition.timestamp = timestamp + 100  # whatever comes now is younger, in every partition
         await db.put_many({"a": b"2", "b": b"2", "new": b"2"})
         await db.delete("gone")
 
         then, keys = {"a": b"1", "b": b"1", "gone": b"1"}, ["a", "b", "gone", "new"]
         rows = [(key.encode(), value) for key, value in then.items()]
-        assert [await db.get(key, b"?", as_of=stamp) for key in keys] == [b"1", b"1", b"1", b"?"]
-        assert [await db.exists(key, as_of=stamp) for key in keys] == [True, True, True, False]
-        assert await db.get_many(keys, as_of=stamp) == then
-        records = await db.read_many(keys, as_of=stamp)
+        assert [await db.get(key, b"?", as_of=timestamp) for key in keys] == [b"1", b"1", b"1", b"?"]
+        assert [await db.exists(key, as_of=timestamp) for key in keys] == [True, True, True, False]
+        assert await db.get_many(keys, as_of=timestamp) == then
+        records = await db.read_many(keys, as_of=timestamp)
         assert {key: record.value for key, record in records.items() if record.exists} == then
-        assert await db.read("a", as_of=stamp) == records["a"]
-        assert [row async for row in db.scan(as_of=stamp)] == rows
-        assert [key async for key in db.scan(keys_only=True, as_of=stamp)] == [key for key, _ in rows]
-        assert [(one.key, one.value) async for one in db.scan_records(as_of=stamp)] == rows
+        assert await db.read("a", as_of=timestamp) == records["a"]
+        assert [row async for row in db.scan(as_of=timestamp)] == rows
+        assert [key async for key in db.scan(keys_only=True, as_of=timestamp)] == [key for key, _ in rows]
+        assert [(one.key, one.value) async for one in db.scan_records(as_of=timestamp)] == rows
 
         past = db.with_options(as_of=records["a"])
         assert await past.get("a") == b"1" and await db.get("a") == b"2"

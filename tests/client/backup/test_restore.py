@@ -443,7 +443,7 @@ def test_a_backup_from_the_future_neither_advances_the_clocks_nor_revives_expire
         db.put("session", b"1", ttl=4)
         assert "ahead of this cluster's clocks" in "".join(db.restore(tmp_path).warnings)
         assert db.keyspace("old").get_many(["kept", "expired"]) == {"kept": b"1"}
-        db.keyspace("old").delete("kept")  # a leaderless replica observes the stamps of a key when it writes it
+        db.keyspace("old").delete("kept")  # a leaderless replica observes the timestamps of a key when it writes it
         db.put("later", b"1")
         assert db.get("session") == b"1"
 

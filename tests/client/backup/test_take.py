@@ -238,7 +238,7 @@ def test_another_attempt_of_a_deleted_write_does_not_come_back(tmp_path, source)
 
 
 @pytest.mark.detects("backup-has-whole-transactions")
-def test_a_transaction_is_whole_from_the_stamp_of_its_commit_on(tmp_path):
+def test_a_transaction_is_whole_from_the_timestamp_of_its_commit_on(tmp_path):
     with SimCluster(3, partitions=1) as cluster:
         db = cluster.client()
         db.create_keyspace("other", partitions=1)

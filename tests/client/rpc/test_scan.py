@@ -19,8 +19,8 @@ KEYS = st.lists(st.binary(min_size=1, max_size=3), max_size=60, unique=True)
 
 def put(cluster: FakeCluster, key: bytes, value: bytes) -> None:
     partition = cluster.partition_of(key)
-    partition.stamp += 1
-    partition.rows[key] = (partition.stamp, value)
+    partition.timestamp += 1
+    partition.rows[key] = (partition.timestamp, value)
 
 
 def pages(cluster: FakeCluster) -> list[pb.Page]:

@@ -120,7 +120,7 @@ def test_reads_in_one_partition_are_validated_if_a_two_phase_commit_is_open_ther
 
     async def write_in_order(db):
         await asyncio.sleep(0.04)
-        await commit(db, "key:first")  # its stamp is ahead, and its decision arrives after the next write
+        await commit(db, "key:first")  # its timestamp is ahead, and its decision arrives after the next write
         await db.put("key:second", b"")
 
     async def read(db):

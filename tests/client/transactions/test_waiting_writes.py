@@ -237,8 +237,8 @@ def test_repetitions_of_waiting_puts_do_not_fill_the_queue_of_the_leader():
         await db.put("free", bytes(200_000), timeout=0.5)
         await tx.put("hot", bytes(200_000))
         await tx.commit(timeout=0.5)
-        stamps = [version.stamp for version in await asyncio.gather(*puts)]
-        assert stamps == sorted(stamps) and len(await db.history("hot")) == 11
+        timestamps = [version.stamp for version in await asyncio.gather(*puts)]
+        assert timestamps == sorted(timestamps) and len(await db.history("hot")) == 11
 
     with SimCluster(seed=1, settings={"limits": {"queue_bytes_max": 4 << 20}}) as cluster:
         cluster.run(work(cluster.async_client()))

@@ -84,13 +84,13 @@ class Replica:
     """A replica that takes writes to one key, as those of both modes do."""
 
     def __init__(self, actor: int) -> None:
-        self.actor, self.counter, self.stamp = actor, 0, 0
+        self.actor, self.counter, self.timestamp = actor, 0, 0
         self.known, self.merger = EMPTY_VERSIONS, Merger(lines)
 
     def put(self, value: bytes, context: Context) -> Context:
         """Write, and return the context that the client has afterwards."""
-        self.stamp += 1
-        one = Sibling(self.actor, self.counter + 1, self.stamp, value, self.actor, self.stamp)
+        self.timestamp += 1
+        one = Sibling(self.actor, self.counter + 1, self.timestamp, value, self.actor, self.timestamp)
         after = after_write(self.known, one, context)
         seen = context_for_writer(after, one.dot)
         self.known = self.merger.merge_surplus(after, one.dot, NOW)

@@ -79,7 +79,7 @@ async def test_conditions(cluster: InProcessCluster) -> None:
 
 
 async def test_a_version_of_another_key_never_matches(cluster: InProcessCluster) -> None:
-    """Stamps are unique inside a partition only: two keys of two partitions may have the same."""
+    """Timestamps are unique inside a partition only: two keys of two partitions may have the same."""
     kv = cluster.kv()
     written = Version.parse((await kv.Put(pb.PutRequest(key=b"key", value=b"1"))).version)
     keys = [b"k%d" % i for i in range(99)]

@@ -18,7 +18,7 @@ def test_a_watch_that_begins_after_a_drop_does_not_create_the_database_again():
         await db.drop_keyspace("redis-1")
 
         with pytest.raises(UnknownKeyspace):
-            await feed.present_stamp()
+            await feed.present_timestamp()
         with pytest.raises(UnknownKeyspace):
             await db.describe_keyspace("redis-1")
 

@@ -167,7 +167,7 @@ def test_a_retry_beside_merged_siblings_gets_the_first_answer() -> None:
     answer = cluster.answer(N1, WriteRequest(partition_id, encode(batch_of(77, 0, both))))
     assert isinstance(answer, Written), answer
     again, new = decode_results(answer.results)
-    assert again.stamp < new.stamp - 1, "that of the first try, and not the one before the new write's"
+    assert again.timestamp < new.timestamp - 1, "that of the first try, and not the one before the new write's"
     assert len(known(cluster, N1, partition_id).siblings) == 1
 
 

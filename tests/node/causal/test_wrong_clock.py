@@ -45,7 +45,7 @@ def test_values_and_locks_expire_on_time(cluster, mode, conflicts, restarts):
         space.put("hour", b"1", ttl="1h")
     db.lock("report", ttl=600).acquire()
     write_with_a_fast_clock(cluster, site, restarts=restarts)
-    assert "writes to site have stamps 119 minutes ahead" in str(db.status().nodes)
+    assert "writes to site have timestamps 119 minutes ahead" in str(db.status().nodes)
     for _ in range(2):
         for space in (db, site):
             space.put("seconds", b"1", ttl=3)
@@ -56,7 +56,7 @@ def test_values_and_locks_expire_on_time(cluster, mode, conflicts, restarts):
                 assert cluster.client(near=node).keyspace(name).get_many(["hour", "seconds"]) == {"hour": b"1"}
         with pytest.raises(LockHeld):
             cluster.client().lock("report", ttl=600).acquire()
-        with db.transaction() as transaction:  # it begins at the latest stamp that the client has seen
+        with db.transaction() as transaction:  # it begins at the latest timestamp that the client has seen
             assert transaction.get("hour") == b"1"
         for node in cluster.nodes:
             cluster.kill(node)

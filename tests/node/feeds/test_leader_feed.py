@@ -15,7 +15,7 @@ from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch,
 from kvstore.node.feeds.change_search import FoundChanges
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.log_reader import LogReader
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.replication.raft.log import Log
 
 FIRST, CLIENT = 1_000, 7
@@ -25,10 +25,10 @@ AdminResult = list[list[tuple[bytes, int]]]
 
 
 class State:
-    """The part of a state that a feed reads: results by operation, and the newest stamp of keys."""
+    """The part of a state that a feed reads: results by operation, and the newest timestamp of keys."""
 
-    def __init__(self, answers: dict[int, tuple[int, ...]], newest: dict[bytes, int], stamp: int) -> None:
-        self._answers, self._newest, self.stamp = answers, newest, stamp
+    def __init__(self, answers: dict[int, tuple[int, ...]], newest: dict[bytes, int], timestamp: int) -> None:
+        self._answers, self._newest, self.timestamp = answers, newest, timestamp
         self.applied = LogPosition(Term(1), Index(1))
         self.last_change = self.applied.index
         self.client_table = self
@@ -47,7 +47,7 @@ def reported(
     newest: dict[bytes, int] | None = None,
     now: int = FIRST + 100,
 ) -> AdminResult:
-    """Return the keys and stamps of an entry with these batches, grouped as they must be delivered."""
+    """Return the keys and timestamps of an entry with these batches, grouped as they must be delivered."""
     payload = encode(EntryPayload(FIRST, [encode(batch) for batch in batches]))
     log = Log(LOG_START, [Entry(Term(1), Index(1), payload)])
     host = SimpleNamespace(
@@ -88,7 +88,7 @@ def test_a_prepared_branch_has_no_changes_until_its_decision() -> None:
 
 
 @pytest.mark.detects("feeds-are-whole")
-def test_writes_after_a_transaction_keep_their_stamps() -> None:
+def test_writes_after_a_transaction_keep_their_timestamps() -> None:
     last = batch_of(CLIENT, 0, [Command(6, PUT, b"c", b"1")])
     batches = (branch(), DecisionQuery(CLIENT, 4), Decision(CLIENT, 3, 0), last)
     assert reported(*batches, answers={5: (8, 0, FIRST), 6: (0, FIRST + 4)}) == [[(b"c", FIRST + 4)]]
@@ -103,7 +103,7 @@ def test_a_write_that_a_prepared_transaction_delayed_is_delivered_when_it_is_app
 
 
 def test_rows_identify_plain_writes_whose_outcomes_have_expired() -> None:
-    put, later = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")]), FIRST + 2 * WINDOW_STAMPS
+    put, later = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")]), FIRST + 2 * WINDOW_TIMESTAMPS
     for newest in (FIRST, FIRST + 5):
         assert reported(put, newest={b"a": newest}, now=later) == [[(b"a", FIRST)]]
     assert reported(put, newest={b"a": FIRST - 5}, now=later) == [], "it was a retry"
@@ -124,10 +124,10 @@ def test_rows_identify_plain_writes_whose_outcomes_have_expired() -> None:
 )
 def test_changes_that_cannot_be_reconstructed_are_reported(batch: LogBatch, newest: dict[bytes, int]) -> None:
     with pytest.raises(FeedCompacted):
-        reported(batch, newest=newest, now=FIRST + 2 * WINDOW_STAMPS)
+        reported(batch, newest=newest, now=FIRST + 2 * WINDOW_TIMESTAMPS)
 
 
 def test_an_old_put_without_a_row_is_sent_unless_it_is_a_retry_after_the_delete() -> None:
     put = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")])
     delete = batch_of(CLIENT, 0, [Command(2, DELETE, b"a")])
-    assert reported(put, delete, put, now=FIRST + 2 * WINDOW_STAMPS) == [[(b"a", FIRST)], [(b"a", FIRST + 1)]]
+    assert reported(put, delete, put, now=FIRST + 2 * WINDOW_TIMESTAMPS) == [[(b"a", FIRST)], [(b"a", FIRST + 1)]]

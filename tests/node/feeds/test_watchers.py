@@ -53,7 +53,7 @@ def test_only_applied_writes_are_delivered_and_only_once(watched: Watched) -> No
     watched.write(first)
     watched.write(Command(501, PUT, b"a", b"refused", Condition.ABSENT.value))
     watched.write(Command(502, DELETE, b"absent"))
-    watched.write(Command(503, PUT, b"a", b"2", Condition.STAMP.value, 7), Command(504, DELETE, b"a"))
+    watched.write(Command(503, PUT, b"a", b"2", Condition.TIMESTAMP.value, 7), Command(504, DELETE, b"a"))
     watched.write(first)  # a retry
     assert watched.poll_changes() == [(b"a", b"1"), (b"a", None)]
 

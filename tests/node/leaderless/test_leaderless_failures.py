@@ -127,7 +127,9 @@ def test_a_node_whose_clock_is_ahead_of_the_only_known_one_takes_no_writes(confl
 
 
 def test_an_isolated_node_with_a_wrong_clock_is_not_the_last_writer_for_ever() -> None:
-    """While isolated it cannot detect that it is ahead. Nodes that receive its write use larger stamps from then on."""
+    """While isolated it cannot detect that it is ahead. Nodes that receive its write use larger timestamps from then
+    on.
+    """
     carts = CartsWithFastClock(conflicts="lww", exchange_ms=500)
     carts.cut, carts.ahead_ms = {N1}, 86_400_000
     carts.run(3_000)

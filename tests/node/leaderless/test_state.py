@@ -26,7 +26,7 @@ from kvstore.node.leaderless.log import log_payload, read_payload
 from kvstore.node.leaderless.state import LeaderlessState
 from kvstore.node.replicas.raft_group import StateMachine
 from kvstore.node.storage import client_table
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation
 from kvstore.replication.leaderless.record_store import RecordTable
@@ -38,7 +38,7 @@ DATA = 5
 HERE, THERE = 11, 22
 KEYS = [b"a", b"a\0", b"ab", b"b", b"c"]
 CLIENTS = [1, 2]
-NOW = 20 * WINDOW_STAMPS
+NOW = 20 * WINDOW_TIMESTAMPS
 
 
 class SumTree:
@@ -168,26 +168,26 @@ class QuorumMachine(RuleBasedStateMachine):
         self.taken: dict[tuple[int, int], list[int]] = {}
         self.counter = self.sequence = 0
         self.rounds = (0, 0)
-        self.next_stamp = NOW
+        self.next_timestamp = NOW
         self.unflushed_for = 0
 
     def teardown(self) -> None:
         self.patch.undo()
 
     def _written(self, known: Versions, actor: int, value: bytes | None, client: int, seen: Context) -> Versions:
-        self.counter, self.sequence, self.next_stamp = self.counter + 1, self.sequence + 1, self.next_stamp + 1
-        sibling = Sibling(actor, self.counter, self.next_stamp, value, client, self.sequence if client else 0)
+        self.counter, self.sequence, self.next_timestamp = self.counter + 1, self.sequence + 1, self.next_timestamp + 1
+        sibling = Sibling(actor, self.counter, self.next_timestamp, value, client, self.sequence if client else 0)
         return self._kept(after_write(known, sibling, seen))
 
     def _kept(self, versions: Versions) -> Versions:
         return newest_only(versions) if self.lww else versions
 
     def _take(self, records: dict[bytes, Versions], siblings: list[Sibling], shown: bool) -> None:
-        operations = [(each.client, each.sequence, each.stamp) for each in siblings if each.client]
+        operations = [(each.client, each.sequence, each.timestamp) for each in siblings if each.client]
         self.replica.take(list(records.items()), operations, shown)
         self.known |= records
-        for client, sequence, stamp in operations:
-            self.taken.setdefault((client, sequence), []).append(stamp)
+        for client, sequence, timestamp in operations:
+            self.taken.setdefault((client, sequence), []).append(timestamp)
 
     @rule(keys=st.lists(st.sampled_from(KEYS), min_size=1, max_size=4), value=st.none() | st.binary(max_size=3),
           client=st.sampled_from([0, *CLIENTS]), blind=st.booleans())  # fmt: skip
@@ -231,7 +231,7 @@ class QuorumMachine(RuleBasedStateMachine):
 
     @rule(windows=st.sampled_from([0.4, 0.9, 2]))
     def time_passes(self, windows: float) -> None:
-        self.next_stamp += int(windows * WINDOW_STAMPS)
+        self.next_timestamp += int(windows * WINDOW_TIMESTAMPS)
 
     @rule(rows_max=st.integers(1, 4), slice_steps=st.integers(1, 3))
     def continue_flush(self, rows_max: int, slice_steps: int) -> None:
@@ -268,12 +268,12 @@ class QuorumMachine(RuleBasedStateMachine):
     @invariant()
     def remembers_operations_as_long_as_promised(self) -> None:
         state = self.replica.state
-        youngest = max((max(stamps) for stamps in self.taken.values()), default=0)
-        assert state.stamp == youngest
+        youngest = max((max(timestamps) for timestamps in self.taken.values()), default=0)
+        assert state.timestamp == youngest
         for client in CLIENTS:
             for sequence in range(1, self.sequence + 2):
-                stamps = self.taken.get((client, sequence), [])
-                counting = [(0, stamp) for stamp in stamps if stamp >= youngest - WINDOW_STAMPS]
+                timestamps = self.taken.get((client, sequence), [])
+                counting = [(0, timestamp) for timestamp in timestamps if timestamp >= youngest - WINDOW_TIMESTAMPS]
                 assert state.outcome(client, sequence) in (counting or [None])
 
     @invariant()
@@ -328,7 +328,7 @@ def test_a_crash_between_any_two_slices_costs_nothing_and_the_old_index_stays() 
         assert [replica.state.known(key) for key, _ in after] == [versions for _, versions in after]
         assert replica.tree.in_memory == SumTree.sums({key: encode(versions) for key, versions in after})
         assert [replica.state.outcome(7, number + 1) for number in range(10)] == [(0, NOW + n) for n in range(10)]
-        assert replica.state.stamp == NOW + 9
+        assert replica.state.timestamp == NOW + 9
         replica.flush()
         assert len(replica.engine.get(outcome_key(DATA, 7, 0)) or b"") == 4 + 19, "each answer is there once"
     assert flushed == 11, "forty steps did not reach the end of the flush"
@@ -499,16 +499,16 @@ def test_operations_are_found_after_flush_and_start_and_also_those_no_record_sho
 def test_an_operation_that_arrives_late_does_not_expire_newer_ones(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_table, "CLIENT_WINDOW_STAMPS", WINDOW_STAMPS)
-    replica.take([(b"a", one(b"1"))], [(7, 1, NOW + WINDOW_STAMPS), (7, 2, NOW + 1)], shown=False)
+    monkeypatch.setattr(client_table, "CLIENT_WINDOW_TIMESTAMPS", WINDOW_TIMESTAMPS)
+    replica.take([(b"a", one(b"1"))], [(7, 1, NOW + WINDOW_TIMESTAMPS), (7, 2, NOW + 1)], shown=False)
     replica.flush()
-    replica.take([(b"a", one(b"2", 2))], [(8, 1, NOW + WINDOW_STAMPS + 10)], shown=False)
+    replica.take([(b"a", one(b"2", 2))], [(8, 1, NOW + WINDOW_TIMESTAMPS + 10)], shown=False)
     replica.flush()
-    replica.take([(b"a", one(b"3", 3))], [(8, 2, NOW + 2 * WINDOW_STAMPS)], shown=False)
+    replica.take([(b"a", one(b"3", 3))], [(8, 2, NOW + 2 * WINDOW_TIMESTAMPS)], shown=False)
     replica.flush()
-    assert replica.state.outcome(7, 1) == (0, NOW + WINDOW_STAMPS)
+    assert replica.state.outcome(7, 1) == (0, NOW + WINDOW_TIMESTAMPS)
     assert replica.state.outcome(7, 2) is None
-    replica.take([(b"a", one(b"4", 4))], [(8, 3, NOW + 4 * WINDOW_STAMPS)], shown=False)
+    replica.take([(b"a", one(b"4", 4))], [(8, 3, NOW + 4 * WINDOW_TIMESTAMPS)], shown=False)
     replica.flush()
     replica.take([(b"a", one(b"5", 5))], [(9, 1, NOW)], shown=False)
     replica.flush()

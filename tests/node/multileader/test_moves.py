@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.change_feed import decode_records
 from kvstore.core.errors import OperationExpired
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.faults import Mend, Partition, between
 from kvstore.node.requests.messages import FeedRequest, OutcomeRequest
 from kvstore.sim.machine import NullObserver
@@ -131,11 +131,11 @@ def test_a_dead_leader_is_replaced():
 
 
 @pytest.mark.detects("new-leader-observes-clocks")
-def test_a_new_leader_writes_with_larger_stamps_than_the_old_one_has_used():
+def test_a_new_leader_writes_with_larger_timestamps_than_the_old_one_has_used():
     with moving_leaders(2, 1) as moving:
         old = moving.host(moving.old[0]).replica.clock
         now = moving.simulator.machines[moving.old[0]].clock.instant(moving.simulator.now)
-        old.observe(stamp_at(now.wall + 60_000))
+        old.observe(timestamp_at(now.wall + 60_000))
         moving.move(*moving.spare)
         assert moving.host(moving.spare[0]).replica.clock.latest >= old.latest
 

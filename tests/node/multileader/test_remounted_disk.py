@@ -98,7 +98,7 @@ def test_an_unsent_put_is_applied_if_no_newer_tombstone_was_collected(cluster):
 
 
 @pytest.mark.parametrize(
-    ("present", "collected_stamp", "is_kept"),
+    ("present", "collected_timestamp", "is_kept"),
     [
         pytest.param(Sibling(3, 1, 30, None), 0, False, id="newer tombstone"),
         pytest.param(Sibling(3, 1, 30, b"v", expires=99), 0, False, id="newer expiring value"),
@@ -107,10 +107,10 @@ def test_an_unsent_put_is_applied_if_no_newer_tombstone_was_collected(cluster):
         pytest.param(Sibling(3, 1, 10, b"v", expires=99), 30, True, id="older expiring value"),
     ],
 )
-def test_an_unsent_put_of_a_key_with_a_row(present, collected_stamp, is_kept):
+def test_an_unsent_put_of_a_key_with_a_row(present, collected_timestamp, is_kept):
     table = DictTable()
     table.put(b"k", encode_record(build_versions([present])))
     data = encode_change_set(ChangeSet(5, 1, 1, {}, [Change(b"k", Sibling(5, 1, 20, b"unsent"))]))
     lost = []
-    (change,) = decode_change_set(without_deleted_values(data, table, {}, collected_stamp, lost)).changes
+    (change,) = decode_change_set(without_deleted_values(data, table, {}, collected_timestamp, lost)).changes
     assert (change.sibling.value, len(lost)) == ((b"unsent", 0) if is_kept else (None, 1))

@@ -11,7 +11,7 @@ from msgspec.structs import asdict
 from kvstore.core.causality import Sibling, encode_single
 from kvstore.core.errors import InvalidRequest, KvError, RequestFailed
 from kvstore.core.format_levels import CLIENT_LEVEL, NEWEST_LEVEL
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.node.requests.cluster_requests import JoinRequest
 from kvstore.placement.nodes import NodeInfo
 from kvstore.server.admin.api import CALLS
@@ -227,12 +227,12 @@ def test_changed_pages_of_a_restore_leave_all_keys_usable(mode, conflicts, seed)
 
 
 @pytest.mark.parametrize("mode", MODES[1:])
-def test_a_write_after_a_restart_beats_the_later_stamp_of_a_known_operation(mode):
+def test_a_write_after_a_restart_beats_the_later_timestamp_of_a_known_operation(mode):
     with GatedCluster(1, partitions=1, mode=mode, conflicts="lww") as cluster:
         cluster.lock()
         db = cluster.client(timeout=30)
         for key, ahead_ms in ((b"first", 0), (b"second", 60_000)):
-            write = Sibling(9, 1, stamp_at(cluster["n1"].wall() + ahead_ms), b"old", client=7, sequence=1)
+            write = Sibling(9, 1, timestamp_at(cluster["n1"].wall() + ahead_ms), b"old", client=7, sequence=1)
             call(cluster, pb.RestorePageRequest(group=db.where(key).group, rows=encode([(key, encode_single(write))])))
         cluster.kill("n1")
         cluster.start("n1")

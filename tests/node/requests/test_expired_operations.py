@@ -53,8 +53,8 @@ def store(request: pytest.FixtureRequest) -> Iterator[Store]:
     yield Store(request.param)
 
 
-def stamp_of(answer: Written) -> int:
-    return decode_results(answer.results)[0].stamp
+def timestamp_of(answer: Written) -> int:
+    return decode_results(answer.results)[0].timestamp
 
 
 def is_expired(answer: Answer) -> bool:
@@ -66,7 +66,7 @@ def test_a_retry_is_answered_as_before_or_refused_but_never_applied_again(store:
     assert isinstance(first, Written)
     store.wait(OUTCOME_WINDOW_MS // 2)
     again = store.put(3)
-    assert isinstance(again, Written) and stamp_of(again) == stamp_of(first)
+    assert isinstance(again, Written) and timestamp_of(again) == timestamp_of(first)
     assert isinstance(store.put(9), Written)
     store.wait(2 * OUTCOME_WINDOW_MS)
     assert isinstance(store.put(1, OTHER), Written), "time goes on in the log"

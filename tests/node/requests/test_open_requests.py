@@ -242,7 +242,7 @@ def test_a_disk_that_falls_behind_is_overload(check_write, space) -> None:
             check_write(request, PLACE)
 
 
-def test_a_clock_far_ahead_stamps_nothing() -> None:
+def test_a_clock_far_ahead_timestamps_nothing() -> None:
     clock_guard = ClockGuard(ahead_ms_max=10_000)
     clock_guard.update(10_000)
     clock_guard.check()

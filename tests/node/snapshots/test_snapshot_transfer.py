@@ -107,7 +107,7 @@ def test_the_copy_equals_the_state_for_any_size_of_chunks(source: Source, chunk_
     engine = copied(chunks)
     assert bare(engine, COPY) == bare(source.engine, DATA)
     copy = SinglePartitionState(engine, COPY, HISTORY_KEPT)
-    assert copy.applied == source.state.applied and copy.stamp == source.state.stamp
+    assert copy.applied == source.state.applied and copy.timestamp == source.state.timestamp
     for number in range(20):
         assert copy.rows.versions_of(b"key%02d" % number) == source.state.rows.versions_of(b"key%02d" % number)
         assert copy.outcome(7, number + 1) == source.state.outcome(7, number + 1)

@@ -1,4 +1,4 @@
-"""The client table: results are found within their window, wherever they are stored, and expire by stamps alone."""
+"""The client table: results are found within their window, wherever they are stored, and expire by timestamps alone."""
 
 import pytest
 
@@ -8,13 +8,13 @@ from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage import client_table
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.answers import ROW_SEQUENCES, Answer
-from kvstore.node.storage.client_table import WINDOW_STAMPS, ClientTable
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS, ClientTable
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 
 DATA, CLIENT = 3, 77
-NOW = 100 * WINDOW_STAMPS
+NOW = 100 * WINDOW_TIMESTAMPS
 
 
 def give(kept: ClientTable, answers: dict[int, Answer], client: int = CLIENT) -> None:
@@ -123,7 +123,7 @@ def test_an_operation_decided_again_after_it_expired_has_its_new_answer(
     kept: ClientTable, engine: MemoryEngine
 ) -> None:
     kept.window(CLIENT).written(1, 10, NOW)
-    late = NOW + 2 * WINDOW_STAMPS
+    late = NOW + 2 * WINDOW_TIMESTAMPS
     kept.window(CLIENT).record_answer(4, (2, 9, late))
     for _ in range(2):
         assert kept.find(CLIENT, 4, late + 1) == (2, 9, late) and kept.find(CLIENT, 5, late + 1) is None
@@ -135,7 +135,7 @@ def test_an_operation_decided_again_after_it_expired_has_its_new_answer(
 @pytest.fixture
 def forgetful(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients expire together with their answers."""
-    monkeypatch.setattr(client_table, "CLIENT_WINDOW_STAMPS", WINDOW_STAMPS)
+    monkeypatch.setattr(client_table, "CLIENT_WINDOW_TIMESTAMPS", WINDOW_TIMESTAMPS)
 
 
 @pytest.mark.usefixtures("forgetful")
@@ -147,11 +147,11 @@ def test_a_row_is_as_new_as_its_newest_answer_in_any_order(engine: MemoryEngine)
     window.written(2, 50, NOW + 10)
     flush(kept, engine)
     batch = DiskBatch()
-    kept.sweep(batch, NOW + 59 + WINDOW_STAMPS, rows_max=10)
+    kept.sweep(batch, NOW + 59 + WINDOW_TIMESTAMPS, rows_max=10)
     engine.commit(batch)
-    assert kept.find(CLIENT, 51, NOW + 59 + WINDOW_STAMPS) == (0, NOW + 59)
+    assert kept.find(CLIENT, 51, NOW + 59 + WINDOW_TIMESTAMPS) == (0, NOW + 59)
     batch = DiskBatch()
-    ClientTable(engine, DATA).sweep(batch, NOW + 60 + WINDOW_STAMPS, rows_max=10)
+    ClientTable(engine, DATA).sweep(batch, NOW + 60 + WINDOW_TIMESTAMPS, rows_max=10)
     assert batch.operations == [(outcome_key(DATA, CLIENT, 0), None, None)]
 
 
@@ -165,13 +165,13 @@ def test_other_clients_and_other_states_have_answers_of_their_own(kept: ClientTa
     assert ClientTable(engine, DATA).window(CLIENT - 1).sequence_max == 0
 
 
-def test_an_answer_expires_at_the_same_stamp_wherever_it_is_stored(kept: ClientTable, engine: MemoryEngine) -> None:
+def test_an_answer_expires_at_the_same_timestamp_wherever_it_is_stored(kept: ClientTable, engine: MemoryEngine) -> None:
     give(kept, {1: (0, NOW)})
     for _ in range(2):
-        assert kept.find(CLIENT, 1, NOW + WINDOW_STAMPS) == (0, NOW)
-        assert kept.find(CLIENT, 1, NOW + WINDOW_STAMPS + 1) is None
+        assert kept.find(CLIENT, 1, NOW + WINDOW_TIMESTAMPS) == (0, NOW)
+        assert kept.find(CLIENT, 1, NOW + WINDOW_TIMESTAMPS + 1) is None
         flush(kept, engine)
-    assert WINDOW_STAMPS == OUTCOME_WINDOW_MS << 16, "the window is in hybrid time"
+    assert WINDOW_TIMESTAMPS == OUTCOME_WINDOW_MS << 16, "the window is in hybrid time"
 
 
 def test_the_age_of_a_refusal_is_its_own_not_that_of_what_it_found(kept: ClientTable, engine: MemoryEngine) -> None:
@@ -191,7 +191,7 @@ def test_a_client_that_returns_after_long_keeps_its_new_answer(kept: ClientTable
     """Its row is rewritten and swept in the same batch: the new content counts, not the old one."""
     give(kept, {1: (0, NOW)})
     flush(kept, engine)
-    late = NOW + 2 * WINDOW_STAMPS
+    late = NOW + 2 * WINDOW_TIMESTAMPS
     give(kept, {2: (0, late)})
     kept.freeze()
     batch = DiskBatch()
@@ -206,7 +206,7 @@ def test_a_client_that_returns_after_long_keeps_its_new_answer(kept: ClientTable
 def test_expired_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: ClientTable, engine: MemoryEngine) -> None:
     give(kept, {ROW_SEQUENCES * row: (0, NOW + row) for row in range(1, 21)})
     flush(kept, engine)
-    late = NOW + 10 + WINDOW_STAMPS
+    late = NOW + 10 + WINDOW_TIMESTAMPS
     seen = []
     for _ in range(8):
         batch = DiskBatch()
@@ -238,12 +238,12 @@ def test_the_last_expired_row_bounds_the_age_of_an_operation(
     give(kept, {ROW_SEQUENCES * row: (0, NOW + row) for row in range(1, 8)})
     give(kept, {5: (0, NOW)}, client=CLIENT + 1)
     flush(kept, engine)
-    late = NOW + 5 + WINDOW_STAMPS
+    late = NOW + 5 + WINDOW_TIMESTAMPS
 
-    def swept(stamp: int) -> list[tuple[int, int]]:
+    def swept(timestamp: int) -> list[tuple[int, int]]:
         for _ in range(20):
             batch = DiskBatch()
-            kept.sweep(batch, stamp, rows_max)
+            kept.sweep(batch, timestamp, rows_max)
             engine.commit(batch)
         keys = [key for key, _ in engine.scan(*table_range(OUTCOME, DATA))]
         return [(int.from_bytes(key[-16:-8], "big"), int.from_bytes(key[-8:], "big") // ROW_SEQUENCES) for key in keys]
@@ -254,18 +254,18 @@ def test_the_last_expired_row_bounds_the_age_of_an_operation(
     for client, sequence in ((CLIENT, 4 * ROW_SEQUENCES), (CLIENT, 1), (CLIENT + 1, 5), (CLIENT + 1, 1)):
         with pytest.raises(OperationExpired):
             kept.check_age(client, sequence, NOW + 5)
-    assert not swept(NOW + 8 + client_table.CLIENT_WINDOW_STAMPS)
+    assert not swept(NOW + 8 + client_table.CLIENT_WINDOW_TIMESTAMPS)
 
 
 @pytest.mark.usefixtures("forgetful")
 def test_rounds_of_the_sweep_have_a_minimum_interval(kept: ClientTable, engine: MemoryEngine) -> None:
     """So soon after a round, too little has expired for another one."""
     kept.sweep(DiskBatch(), NOW, rows_max=3)
-    give(kept, {1: (0, NOW - WINDOW_STAMPS)})
+    give(kept, {1: (0, NOW - WINDOW_TIMESTAMPS)})
     flush(kept, engine)
-    for stamp, expected in ((NOW + client_table.SWEEP_STAMPS - 1, 0), (NOW + client_table.SWEEP_STAMPS, 1)):
+    for timestamp, expected in ((NOW + client_table.SWEEP_TIMESTAMPS - 1, 0), (NOW + client_table.SWEEP_TIMESTAMPS, 1)):
         batch = DiskBatch()
-        kept.sweep(batch, stamp, rows_max=3)
+        kept.sweep(batch, timestamp, rows_max=3)
         assert len(batch.operations) == expected
 
 
@@ -295,12 +295,12 @@ def test_level_1_writes_no_rows_that_older_versions_cannot_read(engine: MemoryEn
 @pytest.mark.parametrize("slice_parts", [7, 1_000])
 def test_scattered_operations_share_rows(engine: MemoryEngine, slice_parts: int) -> None:
     kept, sequences = reopened(engine), [*range(100, 20_000, 100), SEQUENCE_MAX]
-    stamps = range(NOW, NOW + len(sequences))
-    kept.add_written([CLIENT] * len(sequences), sequences, stamps)
+    timestamps = range(NOW, NOW + len(sequences))
+    kept.add_written([CLIENT] * len(sequences), sequences, timestamps)
     flush(kept, engine, slice_parts)
     assert len(list(engine.scan(b"a", b"z"))) == -(-len(sequences) // min(slice_parts, client_table.ROW_RUNS_MAX))
     fresh = reopened(engine)
-    assert [fresh.recorded(CLIENT, sequence) for sequence in sequences] == [(0, stamp) for stamp in stamps]
+    assert [fresh.recorded(CLIENT, sequence) for sequence in sequences] == [(0, timestamp) for timestamp in timestamps]
     assert not any(fresh.recorded(CLIENT, sequence - 1) for sequence in sequences)
     assert fresh.window(CLIENT).sequence_max == SEQUENCE_MAX
 
@@ -313,7 +313,7 @@ def test_the_last_expired_row_of_runs_bounds_the_age_of_an_operation(engine: Mem
         flush(kept, engine)
     for _ in range(20):
         batch = DiskBatch()
-        kept.sweep(batch, NOW + 32 + WINDOW_STAMPS, 2)
+        kept.sweep(batch, NOW + 32 + WINDOW_TIMESTAMPS, 2)
         engine.commit(batch)
     rows = engine.scan(*table_range(OUTCOME_RUNS, DATA))
     assert [int.from_bytes(key[-8:], "big") for key, _ in rows] == [3_001, 4_001, 5_001]

@@ -358,12 +358,12 @@ def test_after_a_crash_in_the_middle_of_a_flush_everything_is_as_it_was(alone: S
     alone.run(FOUNDED_MS)
     host = host_of(alone, N1, b"k0")
     assert host.state is not None and isinstance(answer, Written)
-    stamps = [result.stamp for result in decode_results(answer.results)]
-    assert [host.state.rows.read(command.key) for command in again] == [(stamp, b"new") for stamp in stamps]
+    timestamps = [result.timestamp for result in decode_results(answer.results)]
+    assert [host.state.rows.read(command.key) for command in again] == [(timestamp, b"new") for timestamp in timestamps]
     retried = alone.answer(N1, alone.batch(again))
     assert isinstance(retried, Written)
-    assert [(one.status, one.stamp) for one in decode_results(retried.results)] == [
-        (Status.WRITTEN, stamp) for stamp in stamps
+    assert [(one.status, one.timestamp) for one in decode_results(retried.results)] == [
+        (Status.WRITTEN, timestamp) for timestamp in timestamps
     ]
 
 

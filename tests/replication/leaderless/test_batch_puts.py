@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.causality import decode, decode_context, encoded_context_of
-from kvstore.core.commands import PutBatch, StampRun
+from kvstore.core.commands import PutBatch, TimestampRun
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import Received
 from kvstore.replication.leaderless import replica, writes
@@ -181,7 +181,7 @@ def test_one_disk_does_not_count_as_two() -> None:
     assert not cluster.in_flight and handle not in cluster.answers
     cluster.sync(N2)
     cluster.settle()
-    assert cluster.wrote(handle).on_disk == 2 and not isinstance(cluster.wrote(handle).results, StampRun)
+    assert cluster.wrote(handle).on_disk == 2 and not isinstance(cluster.wrote(handle).results, TimestampRun)
 
 
 def test_a_fetch_reads_a_repeated_key_once_and_answers_each_place(monkeypatch) -> None:

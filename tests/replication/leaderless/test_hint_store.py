@@ -23,8 +23,8 @@ from kvstore.replication.leaderless.settings import ExchangeSettings, Leaderless
 N1, N2, N3, N4, N9 = (NodeId(name) for name in ("n1", "n2", "n3", "n4", "n9"))
 
 
-def versions_of(actor: int, counter: int, value: bytes = b"v", stamp: int = 0) -> bytes:
-    return encode(Versions({actor: counter}, (Sibling(actor, counter, stamp or counter, value, 0, 0),)))
+def versions_of(actor: int, counter: int, value: bytes = b"v", timestamp: int = 0) -> bytes:
+    return encode(Versions({actor: counter}, (Sibling(actor, counter, timestamp or counter, value, 0, 0),)))
 
 
 class HintStoreHarness:

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvstore.core.causality import encode_context
-from kvstore.core.commands import PutBatch, StampRun
+from kvstore.core.commands import PutBatch, TimestampRun
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.multileader import writes
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS, Policy
@@ -71,7 +71,7 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     replica = cluster.replicas[n1]
     now = cluster.instant()
 
-    def taken(keys: list[bytes], contexts: list[bytes], sequence: int) -> tuple[StampRun, int] | None:
+    def taken(keys: list[bytes], contexts: list[bytes], sequence: int) -> tuple[TimestampRun, int] | None:
         batch = PutBatch(7, 0, sequence, keys, [b"v"] * len(keys), contexts)
         requested = WriteRequested(1, 7, batch, 1, Millis(0))
         return writes.put_all(replica, now, requested)

@@ -1,4 +1,4 @@
-"""A retry has an old stamp. All leaders agree on the key although only some have removed its newer tombstone."""
+"""A retry has an old timestamp. All leaders agree on the key although only some have removed its newer tombstone."""
 
 import pytest
 

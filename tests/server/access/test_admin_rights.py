@@ -21,7 +21,7 @@ from kvstore.core.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at, wall_of
+from kvstore.core.hybrid_clock import TIMESTAMP_MAX, timestamp_at, wall_of
 from kvstore.node.causal.client_records import checked_change_set
 from kvstore.node.status.document import NodeStatus
 from kvstore.replication.multileader.actors import actor_of
@@ -44,7 +44,7 @@ OWN_SERVICES = [
     for service in module.DESCRIPTOR.services_by_name.values()
 ]
 FOR_ANY_USER = {"GetRing", "Status", "ListAccess", "WhoAmI"}
-FUTURE_RECORD = encode_single(Sibling(5, 1, STAMP_MAX, b"v"))
+FUTURE_RECORD = encode_single(Sibling(5, 1, TIMESTAMP_MAX, b"v"))
 
 
 def path_of(method):
@@ -201,9 +201,9 @@ async def test_the_conflict_ledger_shows_only_allowed_keys(cluster):
 # ── offline leaders ──
 
 
-def change_set(key, proof=99, left_out=0, stamp=1, origin=None, **fields):
+def change_set(key, proof=99, left_out=0, timestamp=1, origin=None, **fields):
     origin = origin or actor_of(proof)
-    change = Change(key, Sibling(origin, 1, stamp, b"offline", **fields))
+    change = Change(key, Sibling(origin, 1, timestamp, b"offline", **fields))
     return {
         "commits": peer_pb2.Commits(
             id=1, commits=[encode_change_set(ChangeSet(origin, 1, 1 + left_out, {}, [change], left_out))], proof=proof
@@ -233,7 +233,7 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     assert await root.get("theirs:key") == b"secret"
 
 
-def latest_stamp(node):
+def latest_timestamp(node):
     return max(each.replica.clock.latest for each in node.replicas.multileader_partitions())
 
 
@@ -245,22 +245,22 @@ async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(c
         (change_set(b"mine:k", 202, client=-1), MalformedFrame),
         (change_set(b"mine:k", 203, expires=1 << 60), MalformedFrame),
         (change_set(b"mine:k", origin=-204), MalformedFrame),
-        (change_set(b"mine:k", 205, stamp=STAMP_MAX), ClockTooFarAhead),
+        (change_set(b"mine:k", 205, timestamp=TIMESTAMP_MAX), ClockTooFarAhead),
     ]
     if not prefix:
         page = peer_pb2.StateFetched(id=1, vector=b"\x90", keys=[b"k"], versions=[FUTURE_RECORD])
         refusals.append(({"state_fetched": page}, ClockTooFarAhead))
     for message, kind in refusals:
         assert type(await refusal_of(await lead(user, prefix, message))) is kind, message
-    assert latest_stamp(cluster.one.node) < STAMP_MAX
+    assert latest_timestamp(cluster.one.node) < TIMESTAMP_MAX
 
 
 async def test_the_writes_of_an_offline_leader_with_a_fast_clock_wait_for_their_time(cluster):
     user, node = await add_user(cluster, *may("rw", "multileader", b"mine:")), cluster.one.node
-    stamp = stamp_at(cluster.one.now().wall + 300)
-    stream = await lead(user, b"mine:", change_set(b"mine:early", 301, stamp=stamp))
-    await until(lambda: latest_stamp(node) >= stamp, "the write is not applied")
-    assert wall_of(stamp) <= cluster.one.now().wall + 5
+    timestamp = timestamp_at(cluster.one.now().wall + 300)
+    stream = await lead(user, b"mine:", change_set(b"mine:early", 301, timestamp=timestamp))
+    await until(lambda: latest_timestamp(node) >= timestamp, "the write is not applied")
+    assert wall_of(timestamp) <= cluster.one.now().wall + 5
     stream.cancel()
 
 
@@ -273,7 +273,7 @@ async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user
     )
     key = next(key for n in range(99) if cluster.partition_id_of(key := b"mine:%d" % n, "multileader") == partition_id)
     forged = change_set(
-        key, 302, stamp=stamp_at(cluster.one.now().wall), client=client_id_of(other.name, 7), sequence=1
+        key, 302, timestamp=timestamp_at(cluster.one.now().wall), client=client_id_of(other.name, 7), sequence=1
     )
     stream = await lead(user, b"mine:", forged)
     replica = cluster.one.node.replicas.multileader_partition(partition_id).replica

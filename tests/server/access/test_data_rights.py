@@ -15,7 +15,7 @@ from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
 from kvstore.core.crdt import updates
 from kvstore.core.errors import NotReady, PermissionDenied, TransactionConflict, TransactionExpired, UnknownKeyspace
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import (
     AnyBatch,
@@ -174,7 +174,7 @@ async def test_a_transaction_that_turns_to_locks_still_writes_what_its_user_may_
 async def test_the_client_repeats_a_read_of_the_near_future_until_its_time_has_come(cluster):
     db = (await (await add_user(cluster, *may("r"))).client()).keyspace("leader")
     then = cluster.one.now().wall + 60
-    assert await db.get(THEIRS, as_of=stamp_at(then)) == b"secret" and cluster.one.now().wall >= then - 5
+    assert await db.get(THEIRS, as_of=timestamp_at(then)) == b"secret" and cluster.one.now().wall >= then - 5
 
 
 async def test_a_watch_group_is_open_to_users_who_may_read_its_name(cluster):
@@ -292,7 +292,7 @@ async def test_the_operation_ids_of_another_user_can_be_neither_used_nor_queried
     await ann.write(partition_id, PutBatch(client, 0, 2, [key], [b"ann again"]))
     retry = await ann.write(partition_id, CommandBatch(client, 0, False, [put(key)]))
     assert await cluster.root.keyspace("leader").get(key) == b"ann again"
-    assert decode_results(retry.results)[0].stamp == decode_results(first.results)[0].stamp
+    assert decode_results(retry.results)[0].timestamp == decode_results(first.results)[0].timestamp
     for user, known, is_found in ((ann, client, True), (bob, client, False), (bob, stored, False)):
         reply = await user.call(partition_id, outcome=pb.OutcomeQuery(client=known, sequence=1))
         assert (msgspec.msgpack.decode(reply.outcome) is not None) == is_found

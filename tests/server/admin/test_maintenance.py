@@ -91,8 +91,8 @@ async def test_why_a_tombstone_is_kept_and_that_it_is_collected_by_all(tmp_path:
 N1, N2 = NodeId("n1"), NodeId("n2")
 
 
-def noted(stamp: int, number: int, reason: Reason = Reason.LAST_WRITER_WINS) -> LedgerEntry:
-    return LedgerEntry(stamp, PartitionId(7), DroppedValue(b"k", reason, Sibling(1, number, 0, b"v", 77, number)))
+def noted(timestamp: int, number: int, reason: Reason = Reason.LAST_WRITER_WINS) -> LedgerEntry:
+    return LedgerEntry(timestamp, PartitionId(7), DroppedValue(b"k", reason, Sibling(1, number, 0, b"v", 77, number)))
 
 
 def found(pages: dict[NodeId, LedgerPage], limit: int = 0) -> tuple[list[tuple[str, int]], int]:
@@ -111,7 +111,7 @@ def test_nothing_is_listed_beyond_the_reach_of_a_page() -> None:
     assert found({N1: LedgerPage([], 6), N2: LedgerPage([noted(4, 4)], 0)}) == ([], 6)
 
 
-def test_a_page_does_not_end_between_equal_stamps() -> None:
+def test_a_page_does_not_end_between_equal_timestamps() -> None:
     pages = {N1: LedgerPage([noted(9, 1), noted(5, 2)], 0), N2: LedgerPage([noted(9, 3), noted(4, 4)], 0)}
     assert found(pages, limit=1) == ([(N1, 1), (N2, 3)], 9)
     assert found(pages, limit=4) == ([(N1, 1), (N2, 3), (N1, 2), (N2, 4)], 0)

@@ -20,7 +20,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongTimeline,
 )
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.multileader.messages import Truncated
 from kvstore.server.offline.sync_streams import SyncStream
@@ -65,7 +65,7 @@ async def greeted(cluster: InProcessCluster, output: pb.SyncHello) -> Any:
     return stream
 
 
-AHEAD = stamp_at(Millis(time.time_ns() // 1_000_000 + 3_600_000))
+AHEAD = timestamp_at(Millis(time.time_ns() // 1_000_000 + 3_600_000))
 REFUSED: list[tuple[dict[str, Any], type[KvError], str]] = [
     ({"cluster": "another"}, WrongCluster, "this is cluster 'stage'; laptop leads a keyspace of 'another'"),
     ({"timeline": 1}, WrongTimeline, "laptop comes from 00000001.*Join it from an empty folder"),

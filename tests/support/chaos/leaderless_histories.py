@@ -18,12 +18,14 @@ def write(
     ttl_ms: int = 0,
     outcome: Outcome = Outcome.OK,
     kind: str = "write",
-    stamp: int | None = None,
+    timestamp: int | None = None,
     repeated: bool = False,
 ) -> Operation:
-    """A write of that name from `begin` to `end` (the next instant unless said); its stamp is `begin` unless said."""
+    """A write of that name from `begin` to `end` (the next instant unless said); its timestamp is `begin`
+    unless said.
+    """
     returned_at = None if outcome is Outcome.UNKNOWN else begin + 1 if end is None else end
-    given = (begin if stamp is None else stamp, repeated) if outcome is Outcome.OK else None
+    given = (begin if timestamp is None else timestamp, repeated) if outcome is Outcome.OK else None
     return Operation(
         "c", kind, "k", (name, tuple(read), after, quorum, sloppy, ttl_ms), given, begin, returned_at, outcome
     )
@@ -37,8 +39,8 @@ def unknown(name: str, begin: int, *, read: Iterable[str] = ()) -> Operation:
     return write(name, begin, read=read, outcome=Outcome.UNKNOWN)
 
 
-def seen(name: str, stamp: int, tombstone: bool = False) -> Version:
-    return (name, stamp, tombstone)
+def seen(name: str, timestamp: int, tombstone: bool = False) -> Version:
+    return (name, timestamp, tombstone)
 
 
 def read(begin: int, *versions: Version, end: int | None = None, quorum: int = 2, process: str = "r") -> Operation:

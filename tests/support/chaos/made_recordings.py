@@ -15,7 +15,7 @@ from kvstore.core.vector_clocks import draw_node_actor
 
 NASTY = "</script><script>alert(1)</script>\"'&\x00\u202e\ud800"
 RAW_VALUE = re.compile(r"\(\(|\('[^']*',|, (?:False|True|None)\b|frozenset|\] process | -> |\d{15}")
-"""What a report must not show: Python's tuples, the text form of operations, and stamps."""
+"""What a report must not show: Python's tuples, the text form of operations, and timestamps."""
 
 
 def operation(
@@ -60,14 +60,14 @@ def lost_sibling() -> Recording:
     """c1 writes `a` and replaces it by `b`. Then c2's concurrent `c` wrongly replaces both."""
     n1 = draw_node_actor(Random(1), "n1")
     n2 = draw_node_actor(Random(2), "n2")
-    stamp = 114688000090505216
+    timestamp = 114688000090505216
 
     def write(process: str, at: float, name: str, seen: tuple[str, ...], clock: dict[int, int]) -> Operation:
         receipt = (("clock", tuple(clock.items())),)
         parameters = (name, seen, "", 2, False, 0)
-        return Operation(process, "write", "k", parameters, (stamp, False), at, at + 0.1, Outcome.OK, receipt)
+        return Operation(process, "write", "k", parameters, (timestamp, False), at, at + 0.1, Outcome.OK, receipt)
 
-    left = (("c", stamp, False),)
+    left = (("c", timestamp, False),)
     history = (
         write("c1", 1.0, "a", (), {n1: 1}),
         write("c1", 1.5, "b", ("a",), {n1: 2}),

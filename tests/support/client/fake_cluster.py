@@ -13,7 +13,7 @@ from itertools import count
 import msgspec
 
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.commands import Command, Condition, Kind, Result, StampRun, Status, decode_batch, encode
+from kvstore.core.commands import Command, Condition, Kind, Result, Status, TimestampRun, decode_batch, encode
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
 from kvstore.core.transaction_messages import Release, decode_any
 from kvstore.placement.hashing import partition_of
@@ -53,11 +53,11 @@ class FakePartition:
     """Operation ids in the order in which they really happened."""
     batches: list[tuple[int, bool, int]] = field(default_factory=list)
     """(answered_below, atomic, commands) of each batch that arrived."""
-    stamp: int = 1_700_000_000_000 << 16
+    timestamp: int = 1_700_000_000_000 << 16
     ttls: dict[bytes, int] = field(default_factory=dict)
     """The last ttl of each key, in milliseconds."""
     log: list[tuple[int, bytes, bytes | None]] = field(default_factory=list)
-    """Stamp, key and value of every write, oldest first; None is a deletion."""
+    """Timestamp, key and value of every write, oldest first; None is a deletion."""
 
     def write(self, data: bytes) -> list[Result]:
         if isinstance(decode_any(data), Release):  # the turn of a lock; reads are granted theirs at once
@@ -79,39 +79,39 @@ class FakePartition:
         return self.answers[name]
 
     def _refusal(self, command: Command) -> Result | None:
-        stamp = self.rows.get(command.key, (0, b""))[0]
+        timestamp = self.rows.get(command.key, (0, b""))[0]
         wrong = {
             Condition.NONE: False,
-            Condition.ABSENT: stamp != 0,
-            Condition.STAMP: stamp != command.stamp,
+            Condition.ABSENT: timestamp != 0,
+            Condition.TIMESTAMP: timestamp != command.timestamp,
         }[Condition(command.condition)]
-        return Result(Status.FAILED_CONDITION, stamp) if wrong else None
+        return Result(Status.FAILED_CONDITION, timestamp) if wrong else None
 
     def _execute(self, name: tuple[int, int], command: Command) -> Result:
         self.executed.append(name)
         if command.kind == Kind.DELETE and command.key not in self.rows:
             return Result(Status.NOT_FOUND, 0)
-        self.stamp += 1
+        self.timestamp += 1
         if command.kind == Kind.DELETE:
             del self.rows[command.key]
         else:
-            self.rows[command.key] = (self.stamp, command.value)
+            self.rows[command.key] = (self.timestamp, command.value)
             self.ttls[command.key] = command.ttl_ms
-        self.log.append((self.stamp, command.key, None if command.kind == Kind.DELETE else command.value))
-        return Result(Status.WRITTEN, self.stamp)
+        self.log.append((self.timestamp, command.key, None if command.kind == Kind.DELETE else command.value))
+        return Result(Status.WRITTEN, self.timestamp)
 
     def rows_at(self, as_of: int) -> dict[bytes, tuple[int, bytes]]:
-        """Return the rows as of that stamp; 0: the current ones."""
-        newest = {key: (stamp, value) for stamp, key, value in self.log if stamp <= as_of}
-        then = {key: (stamp, value) for key, (stamp, value) in newest.items() if value is not None}
+        """Return the rows as of that timestamp; 0: the current ones."""
+        newest = {key: (timestamp, value) for timestamp, key, value in self.log if timestamp <= as_of}
+        then = {key: (timestamp, value) for key, (timestamp, value) in newest.items() if value is not None}
         return then if as_of else self.rows
 
 
-def shortest(results: list[Result]) -> list[Result] | StampRun:
+def shortest(results: list[Result]) -> list[Result] | TimestampRun:
     """Encode answers as a node does."""
-    first = results[0].stamp
+    first = results[0].timestamp
     rising = [Result(Status.WRITTEN, first + place) for place in range(len(results))]
-    return StampRun(first, len(results)) if results == rising else results
+    return TimestampRun(first, len(results)) if results == rising else results
 
 
 class FakeNode:
@@ -270,7 +270,7 @@ class FakeCluster:
             reply.page.CopyFrom(history_of(partition, call.history))
         else:
             found = partition.answers.get((call.outcome.client, call.outcome.sequence))
-            reply.outcome = msgspec.msgpack.encode(None if found is None else (found.status, found.stamp))
+            reply.outcome = msgspec.msgpack.encode(None if found is None else (found.status, found.timestamp))
         return reply
 
 
@@ -280,8 +280,8 @@ def page_of(partition: FakePartition, page: pb.Page) -> pb.PageReply:
     rows: list[tuple[bytes, int, bytes]] = []
     size = 0
     for key in keys:
-        stamp, value = found[key]
-        rows.append((key, stamp, b"" if page.keys_only else value))
+        timestamp, value = found[key]
+        rows.append((key, timestamp, b"" if page.keys_only else value))
         size += len(key) + (0 if page.keys_only else len(value))
         if (page.limit and len(rows) == page.limit) or (page.bytes_max and size >= page.bytes_max):
             break
@@ -291,9 +291,9 @@ def page_of(partition: FakePartition, page: pb.Page) -> pb.PageReply:
 def history_of(partition: FakePartition, requested: pb.History) -> pb.PageReply:
     """Two versions a page."""
     past = [
-        (stamp, value, 0)
-        for stamp, key, value in reversed(partition.log)
-        if key == requested.key and (not requested.before or stamp < requested.before)
+        (timestamp, value, 0)
+        for timestamp, key, value in reversed(partition.log)
+        if key == requested.key and (not requested.before or timestamp < requested.before)
     ]
     page = past[: min(2, requested.limit)]
     return pb.PageReply(rows=msgspec.msgpack.encode(page), more=len(page) < len(past))

@@ -24,12 +24,12 @@ class FeedCluster(FakeCluster):
         """Write some keys of one partition together; None deletes."""
         partition_id, changes = self.partition_of(pairs[0][0]), []
         for key, value in pairs:
-            partition_id.stamp += 1
-            changes.append(FeedChange(key, partition_id.stamp, value, 0, 7, partition_id.stamp))
+            partition_id.timestamp += 1
+            changes.append(FeedChange(key, partition_id.timestamp, value, 0, 7, partition_id.timestamp))
             if value is None:
                 partition_id.rows.pop(key, None)
             else:
-                partition_id.rows[key] = (partition_id.stamp, value)
+                partition_id.rows[key] = (partition_id.timestamp, value)
         self.logs[partition_id.number].append(changes)
         parked, self._parked = self._parked, []
         for node, call in parked:

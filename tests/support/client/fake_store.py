@@ -92,9 +92,9 @@ class TransactionalCluster(FakeCluster):
     def _write(self, node: FakeNode, partition: FakePartition, call: pb.Call) -> pb.Reply:
         batch = decode_any(call.write.commands)
         if not isinstance(batch, PrepareRequest | CommitRequest | Release):
-            partition.stamp = self.now
+            partition.timestamp = self.now
             reply = super().execute(node, partition, call)
-            self.now = partition.stamp
+            self.now = partition.timestamp
             return reply
         name = (batch.client, batch.sequence)
         self.ended.append(batch)
@@ -145,15 +145,15 @@ class TransactionalCluster(FakeCluster):
 
 def judged(partition: FakePartition, branch: PrepareRequest) -> int | None:
     """Return the position of the first check that fails; None if all hold."""
-    stamps = {key: stamp for key, (stamp, _) in partition.rows.items()}
+    timestamps = {key: timestamp for key, (timestamp, _) in partition.rows.items()}
     for place, check in enumerate(branch.checks):
-        if stamps.get(check.key, 0) != check.stamp:
+        if timestamps.get(check.key, 0) != check.timestamp:
             return place
     for place, what in enumerate(branch.ranges, len(branch.checks)):
         rows = msgspec.msgpack.decode(page_of(partition, pb.Page(start=what.start, end=what.end)).rows)
-        if digest_of((key, stamp) for key, stamp, _ in rows) != what.digest:
+        if digest_of((key, timestamp) for key, timestamp, _ in rows) != what.digest:
             return place
     for place, command in enumerate(branch.commands, len(branch.checks) + len(branch.ranges)):
-        if branch.snapshot and stamps.get(command.key, 0) > branch.snapshot:
+        if branch.snapshot and timestamps.get(command.key, 0) > branch.snapshot:
             return place
     return None

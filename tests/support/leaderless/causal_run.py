@@ -225,4 +225,4 @@ class CausalRun:
 
 
 def reported(versions: Versions) -> tuple[Version, ...]:
-    return tuple((f"w{each.sequence}", each.stamp, each.value is None) for each in versions.writes)
+    return tuple((f"w{each.sequence}", each.timestamp, each.value is None) for each in versions.writes)

@@ -9,7 +9,7 @@ from random import Random
 import msgspec
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode, encode_context, merged, newest_only
-from kvstore.core.commands import Command, Kind, PutBatch, StampRun, batch_of
+from kvstore.core.commands import Command, Kind, PutBatch, TimestampRun, batch_of
 from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import HybridClock
@@ -49,7 +49,7 @@ class DictTable:
         self.rows: dict[bytes, bytes] = {}
         self.operations: dict[tuple[int, int], tuple[int, int]] = {}
         self.damaged: set[bytes] = set()
-        self.stamp = 0
+        self.timestamp = 0
         self.gc_rounds = (0, 0)
 
     def remove(self, key: bytes) -> None:
@@ -105,18 +105,18 @@ class DictTable:
         taken = keys[:limit]
         return [(key, self.record(key)) for key in taken], keys[limit] if len(keys) > limit else b""
 
-    def remember(self, client: int, sequence: int, stamp: int) -> None:
-        self.operations[client, sequence] = (0, stamp)
-        self.stamp = max(self.stamp, stamp)
+    def remember(self, client: int, sequence: int, timestamp: int) -> None:
+        self.operations[client, sequence] = (0, timestamp)
+        self.timestamp = max(self.timestamp, timestamp)
 
-    def remember_once(self, client: int, sequence: int, stamp: int) -> None:
-        self.operations.setdefault((client, sequence), (0, stamp))
-        self.stamp = max(self.stamp, stamp)
+    def remember_once(self, client: int, sequence: int, timestamp: int) -> None:
+        self.operations.setdefault((client, sequence), (0, timestamp))
+        self.timestamp = max(self.timestamp, timestamp)
 
-    def remember_all(self, client: int, sequence: int, count: int, stamp: int) -> None:
+    def remember_all(self, client: int, sequence: int, count: int, timestamp: int) -> None:
         assert self.is_new(client, sequence)
         for offset in range(count):
-            self.remember(client, sequence + offset, stamp + offset)
+            self.remember(client, sequence + offset, timestamp + offset)
 
     def is_new(self, client: int, sequence: int) -> bool:
         return all(known != client or number < sequence for known, number in self.operations)
@@ -125,7 +125,9 @@ class DictTable:
         return self.operations.get((client, sequence))
 
     def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes]:
-        return [(*operation, 1, stamp) for operation, (_, stamp) in self.operations.items() if stamp < bound], b""
+        return [
+            (*operation, 1, timestamp) for operation, (_, timestamp) in self.operations.items() if timestamp < bound
+        ], b""
 
     def log_payload(
         self, records: list[Record], operations: list[Operation], removed: Sequence[bytes] = (),
@@ -203,8 +205,8 @@ class LeaderlessCluster:
                 table.remove(key)
             for key, record in records:
                 self._replay(table, key, record)
-            for client, sequence, stamp in operations:
-                table.remember(client, sequence, stamp)
+            for client, sequence, timestamp in operations:
+                table.remember(client, sequence, timestamp)
         options = {"configuration": Configuration(self.names), "recovering": recovering} | self.replica_options(name)
         self.replicas[name] = LeaderlessReplica(
             me=name, settings=self.settings, table=table, last=Index(len(self.logs[name])), clock=HybridClock(),
@@ -220,7 +222,7 @@ class LeaderlessCluster:
             known = newest_only(known)
         table.put(key, encode_of(known))
         for sibling in known.siblings:
-            table.remember(sibling.client, sibling.sequence, sibling.stamp)
+            table.remember(sibling.client, sibling.sequence, sibling.timestamp)
 
     def crash(self, name: NodeId) -> None:
         """What was not synced is gone."""
@@ -259,7 +261,7 @@ class LeaderlessCluster:
         self.awaiting_fsync[name] += [(len(self.logs[name]), peer, message) for peer, message in out.send_after_fsync]
         for handle, answer in out.replies:
             assert handle not in self.answers, "answered twice"
-            if isinstance(answer, WriteDone) and isinstance(answer.results, StampRun):
+            if isinstance(answer, WriteDone) and isinstance(answer.results, TimestampRun):
                 answer = answer._replace(results=list(answer.results))  # type: ignore[arg-type]  # it has contexts
             self.answers[handle] = answer
         self._send_after_fsync(name)

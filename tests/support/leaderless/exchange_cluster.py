@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable
 from random import Random
 
 from kvstore.core.causality import Sibling, Versions, decode, encode, merged
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
@@ -14,14 +14,14 @@ from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
 from kvstore.replication.merkle import BITS_MIN, Tree
 
 START = 1_000_000
-"""The initial wall time; records with smaller stamps are old."""
+"""The initial wall time; records with smaller timestamps are old."""
 DELAY_MS = 1
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
-def versions_of(actor: int, counter: int, value: bytes | None = b"v", stamp_ms: int = 0) -> Versions:
+def versions_of(actor: int, counter: int, value: bytes | None = b"v", timestamp_ms: int = 0) -> Versions:
     """Return the versions of a key after one write."""
-    sibling = Sibling(actor, counter, stamp_at(Millis(stamp_ms)), value)
+    sibling = Sibling(actor, counter, timestamp_at(Millis(timestamp_ms)), value)
     return Versions({actor: counter}, (sibling,))
 
 

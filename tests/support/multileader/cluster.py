@@ -14,7 +14,7 @@ from kvstore.core.commands import Command, Kind, PutBatch
 from kvstore.core.crdt.updates import Update
 from kvstore.core.crdt.updates import encode as encode_update
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import HybridClock, Stamp
+from kvstore.core.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
@@ -117,7 +117,7 @@ class MultileaderCluster:
         step = decode_step(disk.entries[last]) if last else EMPTY_STEP
         self.tables[name] = table
         clock = HybridClock()
-        clock.observe(Stamp(max((stamp for _, stamp in table.operations.values()), default=0)))
+        clock.observe(Timestamp(max((timestamp for _, timestamp in table.operations.values()), default=0)))
         log = Log(Index(disk.begins), last, step, disk.read, lambda: Index(disk.readable), TAIL_BYTES)
         self.replicas[name] = MultileaderReplica(
             me=name, membership=Membership((name,)) if name in self.offline_leaders else self.memberships[name],

@@ -26,9 +26,9 @@ def as_group_entry(entry):
     if not entry.payload:
         return entry
     payload = decode_payload(entry.payload)
-    next_stamp = payload.first_stamp + sum(len(decode_logged(batch)) for batch in payload.batches)
-    subentries = [Subentry(PARTITION, payload.first_stamp, payload.batches)] if payload.batches else []
-    content = GroupEntry(payload.first_stamp, next_stamp, payload.closed_timestamp, subentries)
+    next_timestamp = payload.first_timestamp + sum(len(decode_logged(batch)) for batch in payload.batches)
+    subentries = [Subentry(PARTITION, payload.first_timestamp, payload.batches)] if payload.batches else []
+    content = GroupEntry(payload.first_timestamp, next_timestamp, payload.closed_timestamp, subentries)
     return Entry(entry.term, entry.index, encode_entry(content))
 
 

@@ -11,10 +11,10 @@ from kvstore.core.log_entries import Entry
 from kvstore.node.leader.rows.mvcc_store import PageRow, Row
 from kvstore.node.leader.rows.row_format import Version
 from kvstore.node.storage.answers import Answer
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 
 Whole = tuple[int, int, int]
-"""status, stamp, decided"""
+"""status, timestamp, decided"""
 
 
 def whole(answer: Answer) -> Whole:
@@ -27,30 +27,30 @@ class PartitionModel:
     def __init__(self) -> None:
         self.versions: dict[bytes, list[Version]] = {}
         self.outcomes: dict[tuple[int, int], Whole] = {}
-        self.stamp = self.time = 0
+        self.timestamp = self.time = 0
 
     def apply(self, entry: Entry) -> list[list[Whole]]:
         payload = decode_payload(entry.payload)
-        stamp, answers = payload.first_stamp, []
-        self.time = stamp >> COUNTER_BITS
+        timestamp, answers = payload.first_timestamp, []
+        self.time = timestamp >> COUNTER_BITS
         for data in payload.batches:
             batch = decode_batch(data)
-            answers.append(self._apply_batch(batch, stamp))
-            stamp += len(batch.commands)
-        self.stamp, self.time = stamp, stamp >> COUNTER_BITS
+            answers.append(self._apply_batch(batch, timestamp))
+            timestamp += len(batch.commands)
+        self.timestamp, self.time = timestamp, timestamp >> COUNTER_BITS
         return answers
 
-    def _apply_batch(self, batch: WriteBatch, stamp: int) -> list[Whole]:
+    def _apply_batch(self, batch: WriteBatch, timestamp: int) -> list[Whole]:
         if not batch.atomic:
-            return [self._once(batch.client, command, stamp + i) for i, command in enumerate(batch.commands)]
-        known = [self.outcome(batch.client, command.sequence, stamp) for command in batch.commands]
-        stamps = range(stamp, stamp + len(batch.commands))
+            return [self._once(batch.client, command, timestamp + i) for i, command in enumerate(batch.commands)]
+        known = [self.outcome(batch.client, command.sequence, timestamp) for command in batch.commands]
+        timestamps = range(timestamp, timestamp + len(batch.commands))
         if any(answer is not None for answer in known):
             refusals = known
         else:
-            refusals = [self._refusal(command, at) for command, at in zip(batch.commands, stamps, strict=True)]
+            refusals = [self._refusal(command, at) for command, at in zip(batch.commands, timestamps, strict=True)]
         answers = []
-        for command, refusal, at in zip(batch.commands, refusals, stamps, strict=True):
+        for command, refusal, at in zip(batch.commands, refusals, timestamps, strict=True):
             if any(each is not None for each in refusals):
                 answer = refusal or (Status.NOT_EXECUTED.value, 0, at)
             else:
@@ -60,47 +60,49 @@ class PartitionModel:
             self.outcomes[batch.client, command.sequence] = answer
         return answers
 
-    def _once(self, client: int, command: Command, stamp: int) -> Whole:
-        known = self.outcome(client, command.sequence, stamp)
+    def _once(self, client: int, command: Command, timestamp: int) -> Whole:
+        known = self.outcome(client, command.sequence, timestamp)
         if known is not None:
             return known
-        answer = self._refusal(command, stamp) or self._write(command, stamp)
+        answer = self._refusal(command, timestamp) or self._write(command, timestamp)
         self.outcomes[client, command.sequence] = answer
         return answer
 
-    def _refusal(self, command: Command, stamp: int) -> Whole | None:
+    def _refusal(self, command: Command, timestamp: int) -> Whole | None:
         current = self.read(command.key)
         found = current[0] if current is not None else 0
         held = {
             Condition.NONE: True,
             Condition.ABSENT: current is None,
-            Condition.STAMP: current is not None and found == command.stamp,
+            Condition.TIMESTAMP: current is not None and found == command.timestamp,
         }[Condition(command.condition)]
-        return None if held else (Status.FAILED_CONDITION.value, found, stamp)
+        return None if held else (Status.FAILED_CONDITION.value, found, timestamp)
 
-    def _write(self, command: Command, stamp: int) -> Whole:
+    def _write(self, command: Command, timestamp: int) -> Whole:
         current = self.read(command.key)
         if command.kind == Kind.DELETE and current is None:
-            return (Status.NOT_FOUND.value, 0, stamp)
+            return (Status.NOT_FOUND.value, 0, timestamp)
         value = None if command.kind == Kind.DELETE else command.value
         if command.kind == Kind.UPDATE:  # the effect on a value is tested in tests/core/crdt
-            made = value_after(current[1] if current is not None else None, command.value, stamp, VALUE_BYTES_DEFAULT)
+            made = value_after(
+                current[1] if current is not None else None, command.value, timestamp, VALUE_BYTES_DEFAULT
+            )
             if isinstance(made, Refusal):
-                return (*made, stamp)
+                return (*made, timestamp)
             value = made
         expires = self.time + command.ttl_ms if command.ttl_ms else 0
-        self.versions.setdefault(command.key, []).insert(0, (stamp, value, expires))
-        return (Status.WRITTEN.value, stamp, stamp)
+        self.versions.setdefault(command.key, []).insert(0, (timestamp, value, expires))
+        return (Status.WRITTEN.value, timestamp, timestamp)
 
     def read(self, key: bytes) -> Row | None:
-        stamp, value, expires = self.versions.get(key, [(0, None, 0)])[0]
+        timestamp, value, expires = self.versions.get(key, [(0, None, 0)])[0]
         if value is None or 0 < expires <= self.time:
             return None
-        return (stamp, value, expires) if expires else (stamp, value)
+        return (timestamp, value, expires) if expires else (timestamp, value)
 
-    def outcome(self, client: int, sequence: int, stamp: int) -> Whole | None:
+    def outcome(self, client: int, sequence: int, timestamp: int) -> Whole | None:
         answer = self.outcomes.get((client, sequence))
-        return answer if answer is not None and answer[2] >= stamp - WINDOW_STAMPS else None
+        return answer if answer is not None and answer[2] >= timestamp - WINDOW_TIMESTAMPS else None
 
     def rows(self, start: bytes, end: bytes) -> list[PageRow]:
         alive = ((key, self.read(key)) for key in sorted(self.versions))
@@ -113,5 +115,5 @@ class PartitionModel:
         """
         versions = self.versions.get(key, [])[: max(1, count)]
         versions = list(takewhile(lambda one: not 0 < one[2] <= horizon >> COUNTER_BITS, versions))
-        superseded_at = [stamp for stamp, _, _ in versions]
+        superseded_at = [timestamp for timestamp, _, _ in versions]
         return versions[:1] + [one for one, at in zip(versions[1:], superseded_at, strict=False) if at >= horizon]

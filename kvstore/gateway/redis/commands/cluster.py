@@ -16,7 +16,7 @@ import msgspec
 from kvstore.client.options import Acks
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import DeadlineExceeded, PreconditionFailed, Unavailable, UnknownKeyspace
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId
 from kvstore.core.versions import Version
 from kvstore.gateway.redis.keys import Database
@@ -172,7 +172,7 @@ async def _reaches_all(database: Database, route: Route, seconds: float) -> bool
     """
 
     async def confirm(partition_id: PartitionId, key: bytes) -> None:
-        impossible = Version(route.timeline, route.partition_id_of(key), Stamp(1))
+        impossible = Version(route.timeline, route.partition_id_of(key), Timestamp(1))
         try:
             await database.erase(key, if_version=impossible, acks="all", timeout=seconds)
         except PreconditionFailed:

@@ -47,7 +47,7 @@ async def watch(call: Call, key: bytes, *keys: bytes) -> Reply:
     session.watched.update(((database.name, name), UNREAD) for name in names)
     await database.require_leader()
     for name, state in zip(names, await read_all(call.keys, names, _state_of), strict=True):
-        session.watched[database.name, name] = state or WatchedKey(False, await _last_stamp(database, name))
+        session.watched[database.name, name] = state or WatchedKey(False, await _last_timestamp(database, name))
     return OK
 
 
@@ -55,15 +55,15 @@ def _state_of(row: StoredValue | None) -> WatchedKey | None:
     return None if row is None else WatchedKey(True, row.stamp)
 
 
-async def _last_stamp(database: Database, key: bytes) -> int:
-    """Return the stamp of the newest version that is kept, which may be a deletion; 0 if there is none."""
+async def _last_timestamp(database: Database, key: bytes) -> int:
+    """Return the timestamp of the newest version that is kept, which may be a deletion; 0 if there is none."""
     return max((each.version.stamp for each in await database.history(key, limit=1) if each.version), default=0)
 
 
 async def _has_changed(database: Database, key: bytes, state: WatchedKey | None, watched: WatchedKey) -> bool:
     if state is not None:
         return watched != state
-    return watched.exists or await _last_stamp(database, key) > watched.stamp
+    return watched.exists or await _last_timestamp(database, key) > watched.timestamp
 
 
 async def _is_unchanged(call: Call, watched: dict[tuple[str, bytes], WatchedKey]) -> bool:

@@ -50,7 +50,7 @@ def next_slice(
         last = entry.index
         if not entry.payload:
             continue
-        first_stamp, subentries = subentries_of(entry.payload, group.id, partial(has_position, entry.index))
+        first_timestamp, subentries = subentries_of(entry.payload, group.id, partial(has_position, entry.index))
         subentry_count += len(subentries)
         for subentry in subentries:
             position = position_of(subentry.partition, entry.index)
@@ -59,7 +59,7 @@ def next_slice(
             if writes and writes[-1].position == position:
                 writes[-1].subentries.append(subentry)
             else:
-                writes.append(LoggedWrites(position, first_stamp, [subentry]))
+                writes.append(LoggedWrites(position, first_timestamp, [subentry]))
     return found, last
 
 

@@ -25,9 +25,9 @@ def written_keys(
     """Return the keys that the last entries of a log have changed, by partition. Raises Corruption."""
     found: defaultdict[PartitionId, dict[bytes, LostKey]] = defaultdict(dict)
     for payload in filter(has_commands, (entry.payload for entry in entries)):
-        first_stamp, subentries = subentries_of(payload, group, states.__contains__)
+        first_timestamp, subentries = subentries_of(payload, group, states.__contains__)
         for subentry in subentries:
-            for key in _changed_keys(subentry.batches, first_stamp, states[subentry.partition]):
+            for key in _changed_keys(subentry.batches, first_timestamp, states[subentry.partition]):
                 found[subentry.partition][key.key] = key
     return {partition: keys.values() for partition, keys in found.items()}
 
@@ -35,8 +35,8 @@ def written_keys(
 def _changed_keys(batches: Iterable[bytes], since: int, state: PartitionState) -> Iterator[LostKey]:
     for batch in map(decode_logged, batches):
         for command in batch.commands if isinstance(batch, (*PLAIN_BATCHES, PrepareRequest, Decision)) else ():
-            stamp, value, expires = next(state.rows.iter_versions(command.key), (0, None, 0))
-            if stamp >= since or (not stamp and command.kind == Kind.DELETE):  # a tombstone may be gone
+            timestamp, value, expires = next(state.rows.iter_versions(command.key), (0, None, 0))
+            if timestamp >= since or (not timestamp and command.kind == Kind.DELETE):  # a tombstone may be gone
                 yield LostKey(command.key, value, expires)
 
 

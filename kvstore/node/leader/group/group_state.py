@@ -23,7 +23,7 @@ class GroupState(StateMachine, Protocol):
     """Memory tables that are on disk, and can be freed."""
 
     @property
-    def stamp(self) -> int:
+    def timestamp(self) -> int:
         """The hybrid timestamp after all applied writes."""
 
     @property
@@ -32,7 +32,7 @@ class GroupState(StateMachine, Protocol):
 
     @property
     def closed_timestamp(self) -> int:
-        """The stamp up to which leaders may have served snapshot reads."""
+        """The timestamp up to which leaders may have served snapshot reads."""
 
     @property
     def is_expiring(self) -> bool:

@@ -14,8 +14,7 @@ work, which its components do:
 
 This class is abstract; clusters run its subclass `SharedGroup`. A *position* is an index of the log plus the
 partition's offset, so that positions continue when it changes its group. The *archive* has writes that were cut off the
-log, for watches. The *alarm* is when the group needs a step for its own work, besides Raft's timers. A *stamp* is a
-timestamp of the hybrid clock; each write of a partition has its own.
+log, for watches. The *alarm* is when the group needs a step for its own work, besides Raft's timers.
 """
 
 from abc import abstractmethod
@@ -25,7 +24,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
-from kvstore.core.hybrid_clock import HybridClock, Stamp
+from kvstore.core.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Entry, LogPosition, PartitionChange, Seal
 from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
@@ -175,9 +174,13 @@ class PartitionGroup(RaftGroup):
 
     @abstractmethod
     def encode_payload(
-        self, first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+        self,
+        first_timestamp: Timestamp,
+        writes: list[QueuedWrite],
+        closed_timestamp: int,
+        changes: Sequence[PartitionChange],
     ) -> bytes:
-        """Return the payload of a log entry whose writes get consecutive stamps."""
+        """Return the payload of a log entry whose writes get consecutive timestamps."""
 
     @property
     def has_collected_writes(self) -> bool:
@@ -212,8 +215,8 @@ class PartitionGroup(RaftGroup):
     def _propose(self, out: StepOutput, *, may_propose: bool) -> bool:
         """Propose changes, writes, and entries that only advance the time. Return whether writes were proposed.
 
-        A new leader proposes nothing before it has applied an entry of its own term: only then has it seen every stamp
-        in its log, and a stamp must never be used twice. It may also have to wait for its clock.
+        A new leader proposes nothing before it has applied an entry of its own term: only then has it seen every
+        timestamp in its log, and a timestamp must never be used twice. It may also have to wait for its clock.
         """
         wait_ms = 0
         is_catching_up = self._is_catching_up

@@ -3,8 +3,7 @@
 `PartitionGroup` calls `propose_collected` at the end of a step, and `answer` when it has applied an entry. A write with
 `acks=leader` may be answered earlier, when this disk has it, and one with `acks=all` later. A *handle* identifies a
 request until it is answered through `out`, the output of the node's present step. A write with handle 0 needs no
-answer. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. A write with
-`partition_runs` spans several partitions, and one with `commit` is part of a transaction.
+answer. A write with `partition_runs` spans several partitions, and one with `commit` is part of a transaction.
 
 Values expire by the log's time, which stands still without writes. So a leader proposes an entry without commands when
 a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a linearizable or snapshot
@@ -20,9 +19,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import StampRun
+from kvstore.core.commands import TimestampRun
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
-from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Stamp, wall_of
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Timestamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis, PartitionId, Term
 from kvstore.core.log_entries import Entry, LogPosition, PartitionChange
 from kvstore.core.ranges import KeyRange, KeySet
@@ -73,12 +72,12 @@ class AppliedWrite(NamedTuple):
 class ProposedEntry:
     """The writes of one log entry that is not applied yet."""
 
-    __slots__ = ("_keys", "_partition_keys", "answers_early", "first_stamp", "term", "writes")
+    __slots__ = ("_keys", "_partition_keys", "answers_early", "first_timestamp", "term", "writes")
 
-    def __init__(self, term: Term, writes: list[QueuedWrite], first_stamp: int) -> None:
+    def __init__(self, term: Term, writes: list[QueuedWrite], first_timestamp: int) -> None:
         self.term = term
         self.writes = writes
-        self.first_stamp = first_stamp
+        self.first_timestamp = first_timestamp
         self.answers_early = _LEADER in [write.acks for write in writes]
         """Whether a write is answered as soon as this disk has it."""
         self._keys: dict[int, frozenset[bytes]] = {}
@@ -141,9 +140,9 @@ class Proposals:
         self._budget = ApplyBudget(self.entries)
 
     def is_writing(self, partition: LeaderPartition, keys: KeySet | None, until: int) -> bool:
-        """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
+        """Return whether a write to one of the keys (None: to any) is in progress, at a timestamp up to `until`."""
         for proposed in self.entries.values():
-            if proposed.first_stamp > until:
+            if proposed.first_timestamp > until:
                 return False
             if proposed.changes(partition, keys):
                 return True
@@ -194,11 +193,11 @@ class Proposals:
     ) -> bool:
         """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
         group = self._group
-        count = sum([write.stamps for write in writes])
+        count = sum([write.timestamps for write in writes])
 
-        # The stamps must follow those of earlier leaders, whose clocks may have been ahead of this one.
+        # The timestamps must follow those of earlier leaders, whose clocks may have been ahead of this one.
         if (state := group.state) is not None:
-            self._clock.observe(Stamp(state.stamp))
+            self._clock.observe(Timestamp(state.timestamp))
             group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
         first = self._clock.reserve(out.now.wall, max(1, count))  # an entry without writes carries the log's time
 
@@ -323,24 +322,24 @@ class Proposals:
         seen: dict[tuple[PartitionId, int], int] = {}
         """The largest operation number of each client in a partition's entries that are not applied yet."""
         for index, proposed in entries:
-            stamp = proposed.first_stamp
+            timestamp = proposed.first_timestamp
             for position, write in enumerate(proposed.writes):
                 batch = write.batch
                 state = write.partition.state
                 if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
-                    stamp += len(batch)
+                    timestamp += len(batch)
                     continue
 
                 is_new = batch.first > seen.get((write.partition.id, batch.client), 0)
                 is_new = is_new and state is not None and state.takes_at_once(batch)
                 if is_new and write.acks == Acks.LEADER and write.handle:
                     receipt = write.partition.receipt(index)
-                    out.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
+                    out.reply(write.handle, Written(encode(TimestampRun(timestamp, len(batch))), receipt))
                     proposed.writes[position] = write._replace(handle=0)
 
                 for partition, _ in write.partition_runs or [(write.partition.id, 0)]:
                     seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)
-                stamp += len(batch)
+                timestamp += len(batch)
 
     def on_leadership_lost(self, out: StepOutput) -> None:
         """Answer all writes in progress: the next leader may commit them or not."""
@@ -359,11 +358,11 @@ class Proposals:
         return proposed + [write for _, write, _ in self.awaiting_all_replicas]
 
 
-def _answer_on_proposal(out: StepOutput, writes: list[QueuedWrite], last_stamp: int) -> None:
-    """Answer the writes that wait only for their stamp. Their second answer, after the commit, is dropped."""
+def _answer_on_proposal(out: StepOutput, writes: list[QueuedWrite], last_timestamp: int) -> None:
+    """Answer the writes that wait only for their timestamp. Their second answer, after the commit, is dropped."""
     for write in writes:
         if write.acks == ON_PROPOSAL:
-            out.reply(write.handle, Written(encode([]), replace(write.partition.receipt(), stamp=last_stamp)))
+            out.reply(write.handle, Written(encode([]), replace(write.partition.receipt(), stamp=last_timestamp)))
 
 
 def _fail(out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:

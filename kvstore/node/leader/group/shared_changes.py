@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from kvstore.core.hybrid_clock import HybridClock, Stamp
+from kvstore.core.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.log_entries import (
     AdoptPartition,
@@ -151,7 +151,7 @@ class SharedPartitionChanges(PartitionChanges):
         return not is_leaving and metadata.is_over(row.hand_over)
 
     def _missing_adoption(self, out: StepOutput, state: SharedState) -> list[AdoptPartition]:
-        """Return the adoption that is due. Its stamp must be beyond all that the source has used or closed."""
+        """Return the adoption that is due. Its timestamp must be beyond all that the source has used or closed."""
         hand_over = self.metadata.hand_over
         if hand_over is None or hand_over.target != self._group.id or hand_over.stage != Stage.ADOPTING:
             return []
@@ -161,7 +161,7 @@ class SharedPartitionChanges(PartitionChanges):
         if wait_ms := self._group.closed_timestamps.ms_until(seal.closed_timestamp, out.now.wall):
             self.adopt_at = Millis(out.now.monotonic + wait_ms)
             return []
-        self._clock.observe(Stamp(max(seal.stamp, seal.closed_timestamp)))
+        self._clock.observe(Timestamp(max(seal.timestamp, seal.closed_timestamp)))
         return [AdoptPartition(hand_over.partition, hand_over.source, hand_over.settings, seal)]
 
 

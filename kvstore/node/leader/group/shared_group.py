@@ -13,7 +13,7 @@ group safe from the loss of a node. The second one makes a late chunk harmless: 
 from collections.abc import Sequence
 
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Entry, GroupEntry, PartitionChange, Seal, Subentry, encode_entry
 from kvstore.node.leader.group.apply_waits import ApplyWaits
@@ -170,11 +170,15 @@ class SharedGroup(PartitionGroup):
     # ── proposals ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def encode_payload(
-        self, first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+        self,
+        first_timestamp: Timestamp,
+        writes: list[QueuedWrite],
+        closed_timestamp: int,
+        changes: Sequence[PartitionChange],
     ) -> bytes:
         """Return the entry of a group that carries many partitions."""
         subentries: list[Subentry] = []
-        stamp: int = first_stamp
+        timestamp: int = first_timestamp
         transaction_number = 0
 
         # Transactions and spanning batches get subentries of their own. Adjacent plain batches of one partition share
@@ -182,16 +186,16 @@ class SharedGroup(PartitionGroup):
         for write in writes:
             if write.commit is not None:
                 transaction_number += bool(write.handle)  # only the first branch of a transaction has a handle
-                subentries.append(Subentry(write.partition.id, stamp, [write.data], transaction_number))
+                subentries.append(Subentry(write.partition.id, timestamp, [write.data], transaction_number))
             elif write.partition_runs:
-                subentries.append(Subentry(write.partition.id, stamp, [write.data], 0, write.partition_runs))
+                subentries.append(Subentry(write.partition.id, timestamp, [write.data], 0, write.partition_runs))
             elif subentries and subentries[-1].partition == write.partition.id and not subentries[-1].partition_runs:
                 subentries[-1].batches.append(write.data)
             else:
-                subentries.append(Subentry(write.partition.id, stamp, [write.data]))
-            stamp += write.stamps
+                subentries.append(Subentry(write.partition.id, timestamp, [write.data]))
+            timestamp += write.timestamps
 
-        return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, subentries, list(changes)))
+        return encode_entry(GroupEntry(first_timestamp, timestamp, closed_timestamp, subentries, list(changes)))
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         # Committed entries that have waited for their rows may be ready by now.

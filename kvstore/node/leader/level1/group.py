@@ -14,7 +14,7 @@ from msgspec.msgpack import encode
 
 from kvstore.core.commands import EntryPayload
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_partition
 from kvstore.core.log_entries import GroupEntry, PartitionChange, PartitionSettings, Seal, encode_entry
 from kvstore.node.leader.group.partition_changes import PartitionChanges
@@ -99,12 +99,16 @@ class SinglePartitionGroup(PartitionGroup):
         return state.seal if state is not None and state.is_frozen else None
 
     def encode_payload(
-        self, first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+        self,
+        first_timestamp: Timestamp,
+        writes: list[QueuedWrite],
+        closed_timestamp: int,
+        changes: Sequence[PartitionChange],
     ) -> bytes:
         """Return the entry of a group with a single partition."""
         if changes:
-            return encode_entry(GroupEntry(first_stamp, first_stamp, closed_timestamp, [], list(changes)))
-        return encode(EntryPayload(first_stamp, [write.data for write in writes], closed_timestamp))
+            return encode_entry(GroupEntry(first_timestamp, first_timestamp, closed_timestamp, [], list(changes)))
+        return encode(EntryPayload(first_timestamp, [write.data for write in writes], closed_timestamp))
 
     def discard_outdated_archive(self, batch: DiskBatch) -> None:
         self.archive.discard(batch, self._partition_id, unless_upto=self.raft.log_start.index)

@@ -62,17 +62,17 @@ class SinglePartitionState(PartitionState):
             content = decode_entry(entry.payload)
             for change in content.changes:
                 if isinstance(change, AlterPartition):
-                    self.alter(content.first_stamp, change)
+                    self.alter(content.first_timestamp, change)
                 else:
                     assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
-                    self.apply_seal(entry.index, content.first_stamp, change)
-            self.advance(position, content.next_stamp, max(self.closed_timestamp, content.closed_timestamp))
+                    self.apply_seal(entry.index, content.first_timestamp, change)
+            self.advance(position, content.next_timestamp, max(self.closed_timestamp, content.closed_timestamp))
         elif has_commands(entry.payload):
             payload = decode_payload(entry.payload)
             decoded = list(map(decode_logged, payload.batches)) if batches is None else batches
-            answers = apply_batches(self, entry.index, payload.first_stamp, decoded)
-            stamp = payload.first_stamp + sum(map(len, decoded))
-            self.advance(position, stamp, max(self.closed_timestamp, payload.closed_timestamp))
+            answers = apply_batches(self, entry.index, payload.first_timestamp, decoded)
+            timestamp = payload.first_timestamp + sum(map(len, decoded))
+            self.advance(position, timestamp, max(self.closed_timestamp, payload.closed_timestamp))
         else:
             self.rows.applied = position
 

@@ -1,21 +1,20 @@
 """Writes the frozen memory table of a partition to the engine, in slices that keep each commit short.
 
-`PartitionFlusher` asks for the slices. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its
-own. The disk has a *current* row for each key, and a *superseded* row for each older version that is kept. A *place* is
-the number of a write in the memory table.
+`PartitionFlusher` asks for the slices. The disk has a *current* row for each key, and a *superseded* row for each older
+version that is kept. A *place* is the number of a write in the memory table.
 
 A slice touches few pages, because its rows are close together: first the answers (`client_table.py`), then the
-superseded versions in the order of their stamps, then the current values in the order of their keys. The price is that
-between the first and the last slice the rows are neither the old state nor the new one. After a crash in between, the
-applied index is still the old one, and the log still has all entries from there. What the slices wrote too early does
-no harm:
+superseded versions in the order of their timestamps, then the current values in the order of their keys. The price is
+that between the first and the last slice the rows are neither the old state nor the new one. After a crash in between,
+the applied index is still the old one, and the log still has all entries from there. What the slices wrote too early
+does no harm:
 
-* Answers: an answer that was decided at or after the stamp of the command that looks it up does not count
+* Answers: an answer that was decided at or after the timestamp of the command that looks it up does not count
   (`ClientTable.find`).
 * Superseded versions: no row refers to them, and they are written again with the same content.
 * Values: the first slice with values also writes `redo_until`, the last entry of the flush. Entries up to it are not
   validated again but *redone*: each command's answer is on disk by then, and a command that was written is put where
-  the row is still older than it (ARIES calls this repeating history; the stamp in the row is its page LSN).
+  the row is still older than it (ARIES calls this repeating history; the timestamp in the row is its page LSN).
 
 The last slice writes the new applied index, and clears `redo_until`.
 
@@ -47,7 +46,7 @@ from kvstore.node.leader.rows.meta_rows import PartitionMeta
 from kvstore.node.leader.rows.row_format import (
     BEHIND_MAX,
     DROPPED,
-    STAMP,
+    TIMESTAMP,
     behind_of,
     expiry_of,
     pack_all_superseded,
@@ -140,7 +139,7 @@ class Flush:
             rows_max = min(rows_max, NARROW_ROWS_MAX)
         if free_bytes < LOW_SPACE_BYTES and self._writes_done < self._superseding:
             self._drops_history = True
-            self.after = self.after._replace(past_from=self.after.stamp)  # history is complete only from there on
+            self.after = self.after._replace(past_from=self.after.timestamp)  # history is complete only from there on
 
         # Values come first only while all keys are new. Otherwise they get the rows that the history leaves.
         rows = self._put_new_values(batch, rows_max) if self._may_be_new else 0
@@ -206,7 +205,7 @@ class Flush:
         begin = self._writes_done - len(records)
         end = self._writes_done
         keys = table.keys[begin:end]
-        stamps = table.stamps[begin:end]
+        timestamps = table.timestamps[begin:end]
 
         # A record that is set to None is left out of the batch.
         if self._keys_done:  # these keys were new, and their rows may be on disk by now
@@ -227,7 +226,7 @@ class Flush:
         else:
             rows = pack_all_superseded(list(compress(keys, records)), list(filter(None, records)))
 
-        batch.put_all(history_keys(self._storage_id, compress(stamps, records)), rows)
+        batch.put_all(history_keys(self._storage_id, compress(timestamps, records)), rows)
 
     def _superseded(self, start: int, end: int) -> list[bytes | None]:
         """Return the row of the version before each of these writes, and record how many versions are behind it."""
@@ -248,7 +247,7 @@ class Flush:
             else:
                 expires = table.expiries.get(before, 0)
                 committed = table.committed.get(before, 0)
-                record = pack_current(table.stamps[before], table.values[before], 0, expires, committed)
+                record = pack_current(table.timestamps[before], table.values[before], 0, expires, committed)
                 behind.append(behind[before] + 1)
             records.append(record)
         return records
@@ -275,7 +274,7 @@ class Flush:
     ) -> None:
         """Put the writes at these places of the table as the current rows of their keys."""
         table = self.table
-        stamps = list(map(table.stamps.__getitem__, places))
+        timestamps = list(map(table.timestamps.__getitem__, places))
         values = list(map(table.values.__getitem__, places))
 
         expiries = [table.expiries.get(place, 0) for place in places] if self._expiring else None
@@ -283,7 +282,7 @@ class Flush:
             self._put_expiries(batch, keys, row_keys, expiries)
 
         committed = [table.committed.get(place, 0) for place in places] if table.committed else None
-        rows = pack_currents(stamps, values, behind, expiries, committed, with_tombstones=table.deletes > 0)
+        rows = pack_currents(timestamps, values, behind, expiries, committed, with_tombstones=table.deletes > 0)
         if table.deletes and not self._with_history:  # the time of the deletion is not needed
             for row_key, value in zip(row_keys, values, strict=True):
                 if value is None:
@@ -325,7 +324,7 @@ class Flush:
         record = self._engine.get(self._prefix + key)
         while record is not None and record != DROPPED:
             try:
-                row_key = history_key(self._storage_id, read_current(record)[STAMP])
+                row_key = history_key(self._storage_id, read_current(record)[TIMESTAMP])
                 row = self._engine.get(row_key)
                 if row is None:
                     break

@@ -1,6 +1,6 @@
 """Caches *gaps*: ranges in which all keys are deleted or expired, so that scans can skip them.
 
-Each `PartitionRows` has its own. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
+Each `PartitionRows` has its own.
 
 Deleted rows stay as long as the history does. Without gaps, each scan for the head of a queue would pass all items
 that were taken during that time. Scans find the gaps, and a put in one cuts it in two. They are only a cache: a read
@@ -21,7 +21,7 @@ _END = attrgetter("end")
 
 
 class Gap(NamedTuple):
-    """No key from `start` to before `end` has had a value from the stamp `since` on."""
+    """No key from `start` to before `end` has had a value from the timestamp `since` on."""
 
     start: bytes
     end: bytes
@@ -79,13 +79,13 @@ class Gaps:
         place = bisect_right(gaps, start, key=_END)
         return place < len(gaps) and (not end or gaps[place].start < end)
 
-    def outside(self, start: bytes, end: bytes, stamp: int) -> list[tuple[bytes, bytes]]:
-        """Return the parts of a range (`end` b"": no end) in which keys may have had values at that stamp."""
+    def outside(self, start: bytes, end: bytes, timestamp: int) -> list[tuple[bytes, bytes]]:
+        """Return the parts of a range (`end` b"": no end) in which keys may have had values at that timestamp."""
         parts = []
         for gap in self._gaps[bisect_right(self._gaps, start, key=_END) :]:
             if end and gap.start >= end:
                 break
-            if gap.since <= stamp:
+            if gap.since <= timestamp:
                 if start < gap.start:
                     parts.append((start, gap.start))
                 start = gap.end
@@ -136,7 +136,7 @@ class GapFinder:
         """Where the present gap begins; None after a key that has a value."""
 
     def pass_deleted(self, key: bytes, since: int) -> None:
-        """Extend the present gap by a key that has had no value from that stamp on, or begin one."""
+        """Extend the present gap by a key that has had no value from that timestamp on, or begin one."""
         if self.start is None:
             self.start = key
         self.key_count += 1

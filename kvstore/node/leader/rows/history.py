@@ -1,8 +1,7 @@
 """The limits of a partition's history: the replaced versions that it keeps for reads of the past.
 
 They come from the keyspace's `history_versions` and `history_seconds`. Reads, flushes and the removal of outdated rows
-all use this class, so they agree on what is kept. A *stamp* is a timestamp of the hybrid clock; each write of a
-partition has its own.
+all use this class, so they agree on what is kept.
 """
 
 from kvstore.core.errors import HistoryGone
@@ -13,8 +12,8 @@ from kvstore.node.leader.rows.meta_rows import AlteredSettings
 class History:
     """How much history a partition keeps: up to `versions` of a key, each for `seconds` after it was replaced.
 
-    Versions that exceed the count cannot be read any more; `flush.py` describes when they are deleted. Before the stamp
-    `start`, earlier settings may have kept less.
+    Versions that exceed the count cannot be read any more; `flush.py` describes when they are deleted. Before the
+    timestamp `start`, earlier settings may have kept less.
     """
 
     __slots__ = ("seconds", "start", "versions")
@@ -30,12 +29,12 @@ class History:
             return self
         return History(altered.history_versions, altered.history_seconds, altered.history_from)
 
-    def complete_from(self, stamp: int, versions: int) -> int:
-        """Return the `start` for new settings that take effect at `stamp`, and keep this many `versions`.
+    def complete_from(self, timestamp: int, versions: int) -> int:
+        """Return the `start` for new settings that take effect at `timestamp`, and keep this many `versions`.
 
         What is kept already satisfies them, unless they ask for more versions.
         """
-        return self.horizon(stamp) if self.is_kept and versions <= self.versions else stamp
+        return self.horizon(timestamp) if self.is_kept and versions <= self.versions else timestamp
 
     @property
     def is_kept(self) -> bool:
@@ -46,9 +45,9 @@ class History:
         """How many versions of a key can be read, with the current one."""
         return self.versions if self.is_kept else 1
 
-    def horizon(self, stamp: int) -> int:
-        """Return the stamp before which superseded versions may be deleted."""
-        return max(self.start, stamp - ((self.seconds * 1000) << COUNTER_BITS))
+    def horizon(self, timestamp: int) -> int:
+        """Return the timestamp before which superseded versions may be deleted."""
+        return max(self.start, timestamp - ((self.seconds * 1000) << COUNTER_BITS))
 
     def error(self, why: str) -> HistoryGone:
         """Return the error for reads of history that is not kept."""

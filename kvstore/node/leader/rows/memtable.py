@@ -1,11 +1,10 @@
 """The memory table of a partition: the writes that are applied and not on disk yet.
 
-`PartitionRows` adds writes and looks here before it reads the disk; a flush moves a whole table to the disk. A *stamp*
-is a timestamp of the hybrid clock; each write of a partition has its own.
+`PartitionRows` adds writes and looks here before it reads the disk; a flush moves a whole table to the disk.
 
-The writes are in columns. Every write has a place, counted from 0 in the order of stamps, and each column has its data
-there. A put extends the columns. This costs less than creating an object for it, and adds no object that the garbage
-collector would have to track.
+The writes are in columns. Every write has a place, counted from 0 in the order of timestamps, and each column has its
+data there. A put extends the columns. This costs less than creating an object for it, and adds no object that the
+garbage collector would have to track.
 """
 
 from array import array
@@ -28,12 +27,12 @@ def size_of(keys: Sequence[bytes], values: Sequence[bytes]) -> int:
 class MemoryTable:
     """The writes of one partition, and the newest one of each key. Other modules only read the columns and runs.
 
-    `put` and `put_all` require increasing stamps.
+    `put` and `put_all` require increasing timestamps.
     """
 
     __slots__ = (
         "committed", "deletes", "expiries", "keys", "newest", "numbers", "older", "runs", "size_bytes",
-        "sorted_writes", "stamps", "values",
+        "sorted_writes", "timestamps", "values",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -46,9 +45,9 @@ class MemoryTable:
         self.expiries: dict[int, int] = {}
         """Times of expiry by place, for values that expire."""
         self.committed: dict[int, int] = {}
-        """When writes took effect, by place, if that was earlier than their own stamps (`row_format.py`)."""
+        """When writes took effect, by place, if that was earlier than their own timestamps (`row_format.py`)."""
 
-        self.stamps = array("Q")
+        self.timestamps = array("Q")
         self.older = array("I")
         """Place of the previous write to the same key. The first write of a key in this table has its own place."""
         self.numbers = array("I")
@@ -66,9 +65,9 @@ class MemoryTable:
     def __len__(self) -> int:
         return len(self.keys)
 
-    def put(self, key: bytes, stamp: int, value: bytes | None, expires: int = 0, committed: int = 0) -> None:
+    def put(self, key: bytes, timestamp: int, value: bytes | None, expires: int = 0, committed: int = 0) -> None:
         place = len(self.keys)
-        if committed and committed != stamp:
+        if committed and committed != timestamp:
             self.committed[place] = committed
         if expires:
             self.expiries[place] = expires
@@ -76,7 +75,7 @@ class MemoryTable:
         older = self.newest.get(key, place)
         self.keys.append(key)
         self.values.append(value)
-        self.stamps.append(stamp)
+        self.timestamps.append(timestamp)
         self.older.append(older)
         self.numbers.append(1 if older == place else self.numbers[older] + 1)
         self.newest[key] = place
@@ -85,7 +84,7 @@ class MemoryTable:
             self.deletes += 1
         self.size_bytes += len(key) + len(value or b"") + ROW_OVERHEAD_BYTES
 
-    def put_all(self, keys: Sequence[bytes], values: Sequence[bytes], stamps: Iterable[int]) -> None:
+    def put_all(self, keys: Sequence[bytes], values: Sequence[bytes], timestamps: Iterable[int]) -> None:
         """Add many puts."""
         newest = self.newest
         numbers = self.numbers
@@ -100,7 +99,7 @@ class MemoryTable:
                 numbers.append(numbers[older] + 1)
         self.keys += keys
         self.values += values
-        self.stamps.fromlist([*stamps])  # faster than `extend`
+        self.timestamps.fromlist([*timestamps])  # faster than `extend`
         self.size_bytes += size_of(keys, values)
 
     def sort_keys(self) -> SortedRuns:
@@ -114,15 +113,15 @@ class MemoryTable:
     def get(self, key: bytes) -> Version | None:
         """Return the newest write to a key; None if there is none in this table."""
         place = self.newest.get(key)
-        return None if place is None else (self.stamps[place], self.values[place], self.expiries.get(place, 0))
+        return None if place is None else (self.timestamps[place], self.values[place], self.expiries.get(place, 0))
 
-    def place_of(self, stamp: int) -> int | None:
-        """Return the place of the write with this stamp; None if it is not in this table."""
-        place = bisect_left(self.stamps, stamp)
-        return place if place < len(self.stamps) and self.stamps[place] == stamp else None
+    def place_of(self, timestamp: int) -> int | None:
+        """Return the place of the write with this timestamp; None if it is not in this table."""
+        place = bisect_left(self.timestamps, timestamp)
+        return place if place < len(self.timestamps) and self.timestamps[place] == timestamp else None
 
     def version_at(self, place: int) -> Version:
-        return self.stamps[place], self.values[place], self.expiries.get(place, 0)
+        return self.timestamps[place], self.values[place], self.expiries.get(place, 0)
 
     def versions(self, key: bytes) -> Iterator[Version]:
         """Return all writes to a key, newest first."""

@@ -1,17 +1,17 @@
 """The keys of one partition with their versions: takes writes, and reads the present state or an earlier one.
 
-The state machine writes here, and requests and change feeds read. A *stamp* is a timestamp of the hybrid clock; each
-write of a partition has its own.
+The state machine writes here, and requests and change feeds read.
 
 Newest first, a key's versions are in the memory table `dirty`, in the table `flushing` that is being written, and on
 disk, where each row leads to the one that it has replaced. A read of the past gets the newest version that had taken
 effect then; or HistoryGone if that may have been dropped, because it was too many versions or too long ago.
 
-Time is that of the log: the largest stamp applied. A value expires at the stamp of its entry plus its ttl. It is gone
-for every command and reader from the entry on whose stamp has reached that, whatever clocks show.
+Time is that of the log: the largest timestamp applied. A value expires at the timestamp of its entry plus its ttl. It
+is gone for every command and reader from the entry on whose timestamp has reached that, whatever clocks show.
 
-A *gap* is a range of keys that are all deleted or expired. Scans record the gaps that they pass, each with the stamp
-since which it has had no value, and later scans skip them (`gaps.py`). They are a cache, and change no result.
+A *gap* is a range of keys that are all deleted or expired. Scans record the gaps that they pass, each with the
+timestamp since which it has had no value, and later scans skip them (`gaps.py`). They are a cache, and change no
+result.
 """
 
 from collections.abc import Iterator, Sequence
@@ -25,7 +25,7 @@ from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.crdt.updates import keeps_expiry
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp_at, wall_of
+from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX, Timestamp, last_timestamp_at, wall_of
 from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import AlterPartition
@@ -40,7 +40,7 @@ from kvstore.node.leader.rows.meta_rows import AlteredSettings, PartitionMeta, l
 from kvstore.node.leader.rows.row_format import (
     DROPPED,
     EXPIRES,
-    STAMP,
+    TIMESTAMP,
     VALUE,
     Version,
     committed_of,
@@ -52,11 +52,11 @@ from kvstore.storage.keys import expiry_key, history_key, removed_expiry_key, va
 from kvstore.txn.locks import PreparedLocks
 
 Row = tuple[int, bytes] | tuple[int, bytes, int]
-"""Stamp and value of a key that exists; and when it expires, if it does, in milliseconds since 1970."""
+"""Timestamp and value of a key that exists; and when it expires, if it does, in milliseconds since 1970."""
 PageRow = tuple[bytes, int, bytes] | tuple[bytes, int, bytes, int]
 """The same, after the key. Both are plain tuples, because they are sent to clients as they are."""
 PAGE_KEY: Final = 0
-PAGE_STAMP: Final = 1
+PAGE_TIMESTAMP: Final = 1
 PAGE_VALUE: Final = 2
 PAGE_EXPIRES: Final = 3
 
@@ -73,8 +73,8 @@ NEWER_VERSIONS_MAX = 1_000
 SORTED_RUN_WRITES = 2_048
 """Keys are sorted for scans and for the flush in runs of this length, as they come."""
 LARGE_VALUE_BYTES = 16 << 10
-DAMAGED_ROW_STAMP = 1
-"""Stands for the stamp of a damaged row. No write has so small a stamp."""
+DAMAGED_ROW_TIMESTAMP = 1
+"""Stands for the timestamp of a damaged row. No write has so small a timestamp."""
 _DELETE = int(Kind.DELETE)  # members of an enum are slow to look up
 
 
@@ -92,10 +92,10 @@ def _merged_rows(partitions: Sequence["PartitionRows"], start: bytes, end: bytes
         return
 
     run_bytes = 0
-    for key, (stamp, value, expires), rows in newest_versions_of(partitions, start, end):
+    for key, (timestamp, value, expires), rows in newest_versions_of(partitions, start, end):
         if value is not None and not 0 < expires <= rows.log_time:
             run_bytes = 0
-            yield (key, stamp, value, expires) if expires else (key, stamp, value)
+            yield (key, timestamp, value, expires) if expires else (key, timestamp, value)
             continue
 
         if not run_bytes:
@@ -140,8 +140,8 @@ class PartitionRows:
         """The history as of the applied entry, and as of the rows on disk, from which a restart applies entries."""
 
         self.applied = self.meta.applied
-        self.stamp = self.meta.stamp
-        self.log_time = wall_of(Stamp(self.stamp))
+        self.timestamp = self.meta.timestamp
+        self.log_time = wall_of(Timestamp(self.timestamp))
         """The time according to the log, in milliseconds since 1970."""
         self.closed_timestamp = self.meta.closed_timestamp
         """The closed timestamp: leaders may have served snapshots up to it (`closed_timestamps.py`)."""
@@ -156,29 +156,29 @@ class PartitionRows:
 
         self._gaps = Gaps()
         """Ranges of keys that are known to have no values, so that scans skip their tombstones."""
-        self._large_stamps: dict[bytes, int] = {}
-        """The stamps of large values without expiry that conditions have read since the last flush began."""
+        self._large_timestamps: dict[bytes, int] = {}
+        """The timestamps of large values without expiry that conditions have read since the last flush began."""
         self.unused_bytes = 0
         """Effort of all that reads have examined and not returned. Only differences have a meaning."""
 
     # ── writes ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def put(self, command: Command, stamp: int, committed: int) -> None:
-        """Write a put or a delete at a stamp. `committed` is when its whole batch or transaction took effect (0:
-        `stamp`).
+    def put(self, command: Command, timestamp: int, committed: int) -> None:
+        """Write a put or a delete at a timestamp. `committed` is when its whole batch or transaction took effect (0:
+        `timestamp`).
         """
         if command.kind == _DELETE:
-            self.dirty.put(command.key, stamp, None, 0, committed)
+            self.dirty.put(command.key, timestamp, None, 0, committed)
             return
         expires = 0
         if command.ttl_ms:
             expires = command.expiry(self.log_time)
             self._expiries.add(expires)
             self.is_expiring = True
-        self.dirty.put(command.key, stamp, command.value, expires, committed)
+        self.dirty.put(command.key, timestamp, command.value, expires, committed)
 
-    def put_all(self, batch: PutBatch, stamp: int) -> None:
-        self.dirty.put_all(batch.keys, batch.values, range(stamp, stamp + len(batch)))
+    def put_all(self, batch: PutBatch, timestamp: int) -> None:
+        self.dirty.put_all(batch.keys, batch.values, range(timestamp, timestamp + len(batch)))
 
     def sort_new_keys(self) -> None:
         """Sort the new keys of the memory table for scans and for its flush, if there are enough for a run."""
@@ -186,9 +186,9 @@ class PartitionRows:
             self.dirty.sort_keys()
             self._gaps.apply_puts(self.dirty)
 
-    def alter(self, stamp: int, change: AlterPartition) -> None:
-        """Change the settings by an entry with this stamp."""
-        history_from = self.history.complete_from(stamp, change.history_versions)
+    def alter(self, timestamp: int, change: AlterPartition) -> None:
+        """Change the settings by an entry with this timestamp."""
+        history_from = self.history.complete_from(timestamp, change.history_versions)
         self.altered = AlteredSettings(
             change.revision, change.history_versions, change.history_seconds, change.value_bytes_max, history_from
         )
@@ -199,12 +199,12 @@ class PartitionRows:
         """Begin a new memory table, and return the flush that writes the present one."""
         table = self.dirty
         after = PartitionMeta(
-            self.applied, self.stamp, Index(0), self.closed_timestamp, self.meta.past_from, self.altered
+            self.applied, self.timestamp, Index(0), self.closed_timestamp, self.meta.past_from, self.altered
         )
         keys = table.sort_keys().merged()
         self._expiries.freeze()
         self._gaps.end_table(table)
-        self._large_stamps.clear()
+        self._large_timestamps.clear()
         self.flushing = table
         self.dirty = MemoryTable()
         versions = self.history.readable_versions
@@ -232,31 +232,31 @@ class PartitionRows:
             if record is None:
                 return None
             version = read_current(record)
-        stamp, value, expires = version
+        timestamp, value, expires = version
         if not expires:
-            return None if value is None else (stamp, value)
-        return (stamp, value, expires) if value is not None and expires > self.log_time else None
+            return None if value is None else (timestamp, value)
+        return (timestamp, value, expires) if value is not None and expires > self.log_time else None
 
-    def stamp_of(self, key: bytes) -> int:
-        """Return the stamp of the value that a reader would get; 0 if there is none."""
-        if key in self._large_stamps and key not in self.dirty.newest:
-            return self._large_stamps[key]
+    def timestamp_of(self, key: bytes) -> int:
+        """Return the timestamp of the value that a reader would get; 0 if there is none."""
+        if key in self._large_timestamps and key not in self.dirty.newest:
+            return self._large_timestamps[key]
 
         try:
             current = self.read(key)
         except Corruption:
             if not self.is_single_replica:
                 raise
-            return DAMAGED_ROW_STAMP
+            return DAMAGED_ROW_TIMESTAMP
         if current is None:
             return 0
 
         # The next condition on a large value need not read it again. A row of two fields has no expiry.
         if len(current[VALUE]) > LARGE_VALUE_BYTES and len(current) == 2 and key not in self.dirty.newest:
-            self._large_stamps[key] = current[STAMP]
-        return current[STAMP]
+            self._large_timestamps[key] = current[TIMESTAMP]
+        return current[TIMESTAMP]
 
-    def lasting_stamp(self, key: bytes) -> int | None:
+    def lasting_timestamp(self, key: bytes) -> int | None:
         """Return the same for any later time of the log; None if the value expires, or its row is damaged."""
         try:
             row = self.read(key)
@@ -264,9 +264,9 @@ class PartitionRows:
             return None
         if row is None:
             return 0
-        return row[STAMP] if len(row) == 2 else None
+        return row[TIMESTAMP] if len(row) == 2 else None
 
-    def write_for_update(self, key: bytes, update: bytes, stamp: int) -> Command | Refusal:
+    def write_for_update(self, key: bytes, update: bytes, timestamp: int) -> Command | Refusal:
         """Return the put or delete that a CRDT update results in.
 
         If no other replica can repair it, a damaged value counts as a plain one.
@@ -278,23 +278,23 @@ class PartitionRows:
                 raise
             return Refusal(Status.WRONG_TYPE, 0)
 
-        value = value_after(current[VALUE] if current is not None else None, update, stamp, self.value_bytes_max)
+        value = value_after(current[VALUE] if current is not None else None, update, timestamp, self.value_bytes_max)
         if isinstance(value, Refusal):
             if value.status == Status.FAILED_CONDITION and current is not None:
-                return Refusal(value.status, current[STAMP])
+                return Refusal(value.status, current[TIMESTAMP])
             return value
 
         if current is not None and len(current) > EXPIRES and keeps_expiry(update):
             return command_for(key, value, current[EXPIRES])
         return Command(0, _DELETE, key) if value is None else Command(0, Kind.PUT.value, key, value)
 
-    def row_stamp(self, key: bytes) -> int:
-        """Return the stamp of the key's row, also of a tombstone; 0 if there is none."""
+    def row_timestamp(self, key: bytes) -> int:
+        """Return the timestamp of the key's row, also of a tombstone; 0 if there is none."""
         version = self.dirty.get(key)
         if version is not None:
-            return version[STAMP]
+            return version[TIMESTAMP]
         record = self._engine.get(self._prefix + key)
-        return 0 if record is None else read_current(record)[STAMP]
+        return 0 if record is None else read_current(record)[TIMESTAMP]
 
     # ── ranges ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -314,8 +314,8 @@ class PartitionRows:
 
         The page ends at `limit` rows (0: no limit), once it has `bytes_max` bytes, or before the row that would exceed
         the size of a message. It also ends after `UNUSED_BYTES_MAX`, but without any row only if it `may_be_empty`.
-        `as_of`: the state at that stamp. Without it, the rows of the partitions `beside` this one are merged in. Raises
-        Corruption or HistoryGone, and RequestTooLarge if the values are too large for a merge.
+        `as_of`: the state at that timestamp. Without it, the rows of the partitions `beside` this one are merged in.
+        Raises Corruption or HistoryGone, and RequestTooLarge if the values are too large for a merge.
         """
         assert not (as_of and beside), "only the present is merged"
         source = (
@@ -339,7 +339,7 @@ class PartitionRows:
             size += row_size
             if keys_only:
                 self.unused_bytes += len(row[PAGE_VALUE])
-                row = (row[PAGE_KEY], row[PAGE_STAMP], b"", *row[PAGE_EXPIRES:])
+                row = (row[PAGE_KEY], row[PAGE_TIMESTAMP], b"", *row[PAGE_EXPIRES:])
             rows.append(row)
         return rows, b""
 
@@ -367,35 +367,36 @@ class PartitionRows:
         if as_of:
             self._check_kept(as_of, 0)
 
-        # The scan shows the versions up to the stamp `latest` that have not expired at `time`.
+        # The scan shows the versions up to the timestamp `latest` that have not expired at `time`.
         now = self.log_time
-        time = wall_of(Stamp(as_of)) if as_of else now
-        latest = as_of or STAMP_MAX
+        time = wall_of(Timestamp(as_of)) if as_of else now
+        latest = as_of or TIMESTAMP_MAX
         pause_at = self.unused_bytes + skipped_max
 
-        # New puts are first cut out of the gaps. The scan then skips each gap that already existed at the stamp that it
-        # reads. For the present, that is the last stamp of the log's millisecond.
+        # New puts are first cut out of the gaps. The scan then skips each gap that already existed at the timestamp
+        # that it reads. For the present, that is the last timestamp of the log's millisecond.
         gaps = self._gaps
         gaps.apply_puts(self.dirty)
-        for first, last in gaps.outside(start, end, as_of or last_stamp_at(Millis(now))):
+        for first, last in gaps.outside(start, end, as_of or last_timestamp_at(Millis(now))):
             # The finder records each run of keys without a value as a new gap, when a value or `end_gap` ends it. Its
             # `start` is None between two runs. Gaps describe the present state, even in a scan of the past. Those of
             # inconsistent rows go to a `Gaps` that is thrown away.
             finder = GapFinder(gaps if self.is_consistent else Gaps(), first)
             key = first
-            for key, (stamp, value, expires) in self.newest_versions(first, last):
+            for key, (timestamp, value, expires) in self.newest_versions(first, last):
                 if value is None or 0 < expires <= now:
-                    # The key has had no value since its deletion or expiry. The shift turns milliseconds into a stamp.
-                    finder.pass_deleted(key, max(stamp, expires << COUNTER_BITS))
+                    # The key has had no value since its deletion or expiry. The shift turns milliseconds into a
+                    # timestamp.
+                    finder.pass_deleted(key, max(timestamp, expires << COUNTER_BITS))
                 elif finder.start is not None:
                     finder.end_at_value(key)
 
-                if stamp > latest:
+                if timestamp > latest:
                     if (row := self.read_at(key, as_of)) is not None:
                         yield (key, *row)
                         continue
                 elif value is not None and not 0 < expires <= time:
-                    yield (key, stamp, value, expires) if expires else (key, stamp, value)
+                    yield (key, timestamp, value, expires) if expires else (key, timestamp, value)
                     continue
 
                 # The key has no row to show. The caller may end its page after too many such keys.
@@ -445,17 +446,17 @@ class PartitionRows:
     # ── the past ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def read_at(self, key: bytes, as_of: int) -> Row | None:
-        """Return what a read at that stamp would have returned. Raises HistoryGone or Corruption."""
+        """Return what a read at that timestamp would have returned. Raises HistoryGone or Corruption."""
         row = self.read(key)
-        if row is not None and row[STAMP] <= as_of and len(row) == 2:
+        if row is not None and row[TIMESTAMP] <= as_of and len(row) == 2:
             return row  # the usual case: unchanged since then, and it does not expire
 
         newer = 0
-        for happened, (stamp, value, expires) in self._versions_with_times(key):
+        for happened, (timestamp, value, expires) in self._versions_with_times(key):
             if happened <= as_of:
-                if value is None or 0 < expires <= wall_of(Stamp(as_of)):
+                if value is None or 0 < expires <= wall_of(Timestamp(as_of)):
                     return None
-                return (stamp, value, expires) if expires else (stamp, value)
+                return (timestamp, value, expires) if expires else (timestamp, value)
             newer += 1
             if newer >= max(self.history.versions, NEWER_VERSIONS_MAX):
                 break
@@ -470,11 +471,11 @@ class PartitionRows:
 
         Raises HistoryGone if that is unknown.
         """
-        if as_of >= self.stamp:
+        if as_of >= self.timestamp:
             return
         history = self.history
         # History is complete after the horizon of its age limit, unless a full disk has dropped it up to `past_from`.
-        since = max(self.meta.past_from, self.history.horizon(self.stamp))
+        since = max(self.meta.past_from, self.history.horizon(self.timestamp))
         if not history.is_kept:
             raise history.error("old versions are not kept here")
         if as_of < since:
@@ -483,31 +484,31 @@ class PartitionRows:
             raise history.error(f"the key was written {newer} times since")
 
     def _versions_with_times(self, key: bytes, before: int = 0) -> Iterator[tuple[int, Version]]:
-        """Yield the versions of a key with the stamps at which they took effect, newest first.
+        """Yield the versions of a key with the timestamps at which they took effect, newest first.
 
         Deletions and expired versions are included. `before` is as in `iter_versions`; 0: everything.
         """
         oldest = before or 1 << 64
         for table in (self.dirty, self.flushing):
             for place in table.places(key):
-                if table.stamps[place] >= oldest:
+                if table.timestamps[place] >= oldest:
                     continue
-                oldest = table.stamps[place]
+                oldest = table.timestamps[place]
                 version = (oldest, table.values[place], table.expiries.get(place, 0))
                 yield table.committed.get(place, oldest), version
 
         record = self._engine.get(self._prefix + key)
-        if record is not None and before and read_current(record)[STAMP] >= before:
+        if record is not None and before and read_current(record)[TIMESTAMP] >= before:
             record = self._replaced_by(before, key)
         while record is not None:
             version = read_current(record)
-            if version[STAMP] < oldest:  # a flush in progress may have written versions of the tables
+            if version[TIMESTAMP] < oldest:  # a flush in progress may have written versions of the tables
                 yield committed_of(record), version
-            record = self._replaced_by(version[STAMP], key)
+            record = self._replaced_by(version[TIMESTAMP], key)
 
-    def _replaced_by(self, stamp: int, key: bytes) -> bytes | None:
-        """Return the row of the version that the write at that stamp superseded, if it is kept."""
-        row = self._engine.get(history_key(self.storage_id, stamp))
+    def _replaced_by(self, timestamp: int, key: bytes) -> bytes | None:
+        """Return the row of the version that the write at that timestamp superseded, if it is kept."""
+        row = self._engine.get(history_key(self.storage_id, timestamp))
         superseded = unpack_superseded(row) if row is not None else None
         if superseded is None or superseded.key != key or superseded.record == DROPPED:
             return None
@@ -517,39 +518,41 @@ class PartitionRows:
         """Return the versions of a key that are kept, newest first, also expired ones. Raises Corruption."""
         return list(self.iter_versions(key))
 
-    def version_from(self, key: bytes, stamp: int) -> Version | None:
-        """Return the version of a key with this stamp; if that is not kept, the next one that is. Raises Corruption."""
+    def version_from(self, key: bytes, timestamp: int) -> Version | None:
+        """Return the version of a key with this timestamp; if that is not kept, the next one that is. Raises
+        Corruption.
+        """
         for table in (self.dirty, self.flushing):
-            if (place := table.place_of(stamp)) is not None:
+            if (place := table.place_of(timestamp)) is not None:
                 return table.version_at(place)
-        later = list(takewhile(lambda version: version[STAMP] >= stamp, self.iter_versions(key)))
+        later = list(takewhile(lambda version: version[TIMESTAMP] >= timestamp, self.iter_versions(key)))
         return later[-1] if later else None
 
-    def version_before(self, key: bytes, stamp: int) -> Version | None:
-        """Return the version that the write at this stamp has replaced, if it is kept. Raises Corruption."""
+    def version_before(self, key: bytes, timestamp: int) -> Version | None:
+        """Return the version that the write at this timestamp has replaced, if it is kept. Raises Corruption."""
         for table in (self.dirty, self.flushing):
-            if (place := table.place_of(stamp)) is not None:
+            if (place := table.place_of(timestamp)) is not None:
                 older = table.place_before(place)
-                return next(self.iter_versions(key, stamp), None) if older is None else table.version_at(older)
-        record = self._replaced_by(stamp, key)
+                return next(self.iter_versions(key, timestamp), None) if older is None else table.version_at(older)
+        record = self._replaced_by(timestamp, key)
         return None if record is None else read_current(record)
 
     def iter_versions(self, key: bytes, before: int = 0) -> Iterator[Version]:
-        """Yield the same one by one. `before` is the stamp of one of them: only older ones then. Raises Corruption."""
+        """Yield the same one by one; with `before`, the timestamp of one, only older ones. Raises Corruption."""
         kept = self.history.readable_versions
         return (version for _, version in islice(self._versions_with_times(key, before), kept))
 
-    def changed_after(self, key: bytes, stamp: int) -> bool:
-        """Return whether the key was written or deleted after that stamp, or may have been. Raises Corruption.
+    def changed_after(self, key: bytes, timestamp: int) -> bool:
+        """Return whether the key was written or deleted after that timestamp, or may have been. Raises Corruption.
 
         Part of the state machine. Replicas drop deletions at different times. So for a missing key only the time counts
         from which on all replicas certainly have its deletion. An expired value counts as if it had never existed.
         """
         happened, (_, value, expires) = next(self._versions_with_times(key), (0, (0, None, 0)))
         if value is not None and not 0 < expires <= self.log_time:
-            return happened > stamp
-        remembered = self.history.horizon(self.stamp) if self.history.is_kept else self.stamp
-        return stamp < remembered or (value is None and happened > stamp)
+            return happened > timestamp
+        remembered = self.history.horizon(self.timestamp) if self.history.is_kept else self.timestamp
+        return timestamp < remembered or (value is None and happened > timestamp)
 
     # ── values that have expired ──────────────────────────────────────────────────────────────────────────────────────
 
@@ -564,7 +567,8 @@ class PartitionRows:
         return 0 if record is None else int.from_bytes(verified_body(record, "state meta"))
 
     def expired_after(self, time: int, key: bytes) -> Iterator[tuple[int, bytes, int]]:
-        """Yield expiry, key and stamp of the current versions that have expired after (`time`, `key`), in that order.
+        """Yield expiry, key and timestamp of the current versions that have expired after (`time`, `key`), in that
+        order.
 
         Raises Corruption.
         """
@@ -586,9 +590,9 @@ class PartitionRows:
                 continue
             # An entry of the index counts only if the key's newest version still has that expiry.
             indexed_expiry, found_key = found
-            stamp, _, expires = next(self.iter_versions(found_key), (0, None, 0))
+            timestamp, _, expires = next(self.iter_versions(found_key), (0, None, 0))
             if expires == indexed_expiry:
-                yield expires, found_key, stamp
+                yield expires, found_key, timestamp
 
     def expired_reads(self, locks: PreparedLocks) -> set[bytes]:
         """Return the keys that have expired since prepared transactions have read them. Raises Corruption.
@@ -597,5 +601,5 @@ class PartitionRows:
         """
         if not (self.is_expiring and locks.prepared):
             return set()
-        since = min(each.stamp for each in locks.prepared.values()) >> COUNTER_BITS
+        since = min(each.timestamp for each in locks.prepared.values()) >> COUNTER_BITS
         return {key for _, key, _ in self.expired_after(since, b"") if locks.is_read(key)}

@@ -1,14 +1,14 @@
 """Frees the disk space of a partition's old versions, tombstones and expired values.
 
 Each slice of a flush calls this, and so does the node's periodic clean-up; on a full disk it asks for `everything`. A
-*stamp* is a timestamp of the hybrid clock; each write of a partition has its own. A replaced version is stored under
-the stamp of the write that replaced it, so the outdated ones are the first rows of the history table.
+replaced version is stored under the timestamp of the write that replaced it, so the outdated ones are the first rows of
+the history table.
 
 The row of an expired value stays as long as a deleted version would. Age is measured by the state on disk
 (`rows.meta`), not by that in memory: entries that a restart applies again must find the rows as they were.
 
-The *horizon* is the stamp before which replaced versions are outdated. A tombstone is found by the history row that its
-deletion wrote. If that row has to go early, a `DROPPED` marker without the value stays in its place.
+The *horizon* is the timestamp before which replaced versions are outdated. A tombstone is found by the history row that
+its deletion wrote. If that row has to go early, a `DROPPED` marker without the value stays in its place.
 """
 
 from collections.abc import Iterator
@@ -17,14 +17,14 @@ from itertools import islice
 
 from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Stamp, stamp_at, wall_of
+from kvstore.core.hybrid_clock import Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Millis
 from kvstore.node.leader.rows.expiry import expiry_of_row, expiry_span, key_of_row
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.rows.row_format import (
     BY_VALUE,
     DROPPED,
-    STAMP,
+    TIMESTAMP,
     expiry_of,
     pack_superseded,
     read_current,
@@ -57,7 +57,7 @@ class Reclaimer:
         """Up to where the index was searched for expired values."""
         self._purged_to = b""
         """Up to where all history was dropped before its time, for lack of space; later history comes after it."""
-        self._loaded_stamp = 0
+        self._loaded_timestamp = 0
         self.collected_bytes = 0
         """Size of the rows that were read to remove them. Only differences have a meaning."""
         self.expired_rows = 0
@@ -66,7 +66,7 @@ class Reclaimer:
     def next_rows(self, rows_max: int, start: bytes = b"") -> Iterator[Span]:
         """Yield what `collect` and `remove_expired` read next, unless they remove `everything`."""
         first = max(start, history_key(self._storage_id, 0))
-        horizon = history_key(self._storage_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
+        horizon = history_key(self._storage_id, self._rows.flushed_history.horizon(self._rows.meta.timestamp))
         yield Span(first, horizon, rows_max, self._collected_bytes_max, self._tombstone_of)
         if self._rows.is_expiring:
             end = self._expired_end(everything=False)
@@ -75,8 +75,8 @@ class Reclaimer:
     def is_loaded(self) -> bool:
         """Return whether the rows of a periodic clean-up are in memory. If not, they are loaded in the background."""
         prefetcher = self._engine.prefetcher
-        if self._loaded_stamp != self._rows.meta.stamp:  # more rows may be outdated by now
-            self._loaded_stamp = self._rows.meta.stamp
+        if self._loaded_timestamp != self._rows.meta.timestamp:  # more rows may be outdated by now
+            self._loaded_timestamp = self._rows.meta.timestamp
             prefetcher.forget(self)
         return prefetcher.is_loaded(self, self.next_rows(COLLECTED_ROWS_MIN))
 
@@ -88,7 +88,7 @@ class Reclaimer:
         """Return the end of the index rows whose values may be removed."""
         history = self._rows.flushed_history
         kept_ms = history.seconds * 1000 if history.is_kept and not everything else 0
-        return expiry_key(self._storage_id, max(0, wall_of(Stamp(self._rows.meta.stamp)) - kept_ms) + 1)
+        return expiry_key(self._storage_id, max(0, wall_of(Timestamp(self._rows.meta.timestamp)) - kept_ms) + 1)
 
     def collect(
         self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False, start: bytes = b""
@@ -100,13 +100,13 @@ class Reclaimer:
         """
         first, end = table_range(HISTORY, self._storage_id)
         start = max(first, start, self._purged_to if everything else b"")
-        if everything and self._rows.meta.past_from < self._rows.meta.stamp:
-            # The history will have gaps, so reads of the past before this stamp have to be refused.
-            self._rows.meta = self._rows.meta._replace(past_from=self._rows.meta.stamp)
+        if everything and self._rows.meta.past_from < self._rows.meta.timestamp:
+            # The history will have gaps, so reads of the past before this timestamp have to be refused.
+            self._rows.meta = self._rows.meta._replace(past_from=self._rows.meta.timestamp)
             self._rows.meta.put(batch, self._storage_id)
 
         # The rows before this key are outdated.
-        late_enough = history_key(self._storage_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
+        late_enough = history_key(self._storage_id, self._rows.flushed_history.horizon(self._rows.meta.timestamp))
         horizon = end if everything else late_enough
 
         last = b""
@@ -126,16 +126,16 @@ class Reclaimer:
                 batch.delete(row)
                 continue
 
-            stamp = int.from_bytes(row[-8:], "big")
+            timestamp = int.from_bytes(row[-8:], "big")
             if version.by_tombstone and row >= late_enough:  # every replica has to keep the deletion for the same time
                 if version.record != DROPPED:
                     batch.put(row, pack_superseded(version.key, DROPPED, by_tombstone=True))
                 continue
             if version.by_tombstone:
                 flushing = self._rows.flushing.get(version.key)
-                if flushing is not None and flushing[STAMP] == stamp:
+                if flushing is not None and flushing[TIMESTAMP] == timestamp:
                     continue  # its tombstone is being flushed: once on disk, this row leads to it
-                self._collect_tombstone(batch, version.key, stamp)
+                self._collect_tombstone(batch, version.key, timestamp)
             batch.delete(row)
 
         self.collected_bytes += self._collected_bytes_max - bytes_left
@@ -159,18 +159,21 @@ class Reclaimer:
         # In each table, such rows lie between the horizon of the log's time and that of the wall clock.
         kept_ms = history.seconds * 1000 if history.is_kept else 0
         ranges = [
-            [history_key(self._storage_id, history.horizon(stamp)) for stamp in (self._rows.stamp, stamp_at(wall))]
+            [
+                history_key(self._storage_id, history.horizon(timestamp))
+                for timestamp in (self._rows.timestamp, timestamp_at(wall))
+            ]
         ]
         if self._rows.is_expiring:
             ranges.append([expiry_key(self._storage_id, max(0, time - kept_ms) + 1) for time in (log_time, wall)])
         return any(True for start, end in ranges if start < end for _ in self._engine.scan(start, end))
 
-    def _collect_tombstone(self, batch: DiskBatch, key: bytes, stamp: int) -> None:
+    def _collect_tombstone(self, batch: DiskBatch, key: bytes, timestamp: int) -> None:
         if key in self._rows.flushing.newest or key in self._rows.dirty.newest:
             return
         record = self._engine.get(self._prefix + key)
         try:
-            if record is not None and read_current(record)[:2] == (stamp, None):
+            if record is not None and read_current(record)[:2] == (timestamp, None):
                 batch.delete(self._prefix + key)
         except Corruption:  # reported when it is read
             return

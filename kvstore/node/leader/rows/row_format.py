@@ -1,21 +1,22 @@
 """Encodes the versions of a key as rows of the tables `v` (values) and `h` (history).
 
-Flushes pack these rows, and reads and scrubs unpack them. A *stamp* is a timestamp of the hybrid clock; each write of a
-partition has its own.
+Flushes pack these rows, and reads and scrubs unpack them.
 
-    current     v storage_id key    ->  checksum  stamp u64  flags u8  behind u16  [expires u64]  [committed u64]  value
-    superseded  h storage_id stamp  ->  flags u8  key length u16  key  the current row as it was, with its checksum
+    current     v storage_id key
+                ->  checksum  timestamp u64  flags u8  behind u16  [expires u64]  [committed u64]  value
+    superseded  h storage_id timestamp
+                ->  flags u8  key length u16  key  the current row as it was, with its checksum
 
-A superseded version is stored under the stamp of the write that replaced it (unique inside a partition). So the version
-before the current one is at `h` of the current one's stamp, the one before that at `h` of *its* stamp, and so on; and
-everything superseded before some time is one range of `h`. A tombstone is a current row without a value; it is deleted
-with its history.
+A superseded version is stored under the timestamp of the write that replaced it (unique inside a partition). So the
+version before the current one is at `h` of the current one's timestamp, the one before that at `h` of *its* timestamp,
+and so on; and everything superseded before some time is one range of `h`. A tombstone is a current row without a value;
+it is deleted with its history.
 
 `behind` is how many superseded versions may follow this one. It is incremented at every overwrite, is too high once old
 versions were removed, and stops at `BEHIND_MAX`. Flags show whether `expires` (milliseconds since 1970) and `committed`
-are there. `committed` is the stamp at which a transaction took effect, for all its writes, in every partition; `stamp`
-is later then. Reads of the past use `committed`, so that they never see half of a transaction. Superseding copies bytes
-and computes nothing, because it happens at every overwrite on every replica.
+are there. `committed` is the timestamp at which a transaction took effect, for all its writes, in every partition;
+`timestamp` is later then. Reads of the past use `committed`, so that they never see half of a transaction. Superseding
+copies bytes and computes nothing, because it happens at every overwrite on every replica.
 """
 
 from itertools import repeat
@@ -44,8 +45,8 @@ BY_VALUE = b"\0"
 """The first byte of a superseded row whose successor is not a tombstone."""
 
 Version = tuple[int, bytes | None, int]
-"""Stamp, value (None: a deletion) and time of expiry (0: never). A plain tuple, since every read creates one."""
-STAMP: Final = 0
+"""Timestamp, value (None: a deletion) and time of expiry (0: never). A plain tuple, since every read creates one."""
+TIMESTAMP: Final = 0
 VALUE: Final = 1
 EXPIRES: Final = 2
 
@@ -67,8 +68,8 @@ class SupersededVersion(NamedTuple):
     by_tombstone: bool
 
 
-def pack_current(stamp: int, value: bytes | None, behind: int = 0, expires: int = 0, committed: int = 0) -> bytes:
-    """Pack a version of a key; `value` None is a tombstone. `committed` 0: the same as `stamp`."""
+def pack_current(timestamp: int, value: bytes | None, behind: int = 0, expires: int = 0, committed: int = 0) -> bytes:
+    """Pack a version of a key; `value` None is a tombstone. `committed` 0: the same as `timestamp`."""
     flags = _TOMBSTONE if value is None else 0
     extra = b""
     if expires and value is not None:
@@ -77,12 +78,12 @@ def pack_current(stamp: int, value: bytes | None, behind: int = 0, expires: int 
     if committed:
         flags = flags | _COMMITTED
         extra = extra + _U64.pack(committed)
-    body = _CURRENT.pack(stamp, flags, behind) + extra + (value or b"")
+    body = _CURRENT.pack(timestamp, flags, behind) + extra + (value or b"")
     return crc32(body).to_bytes(CHECKSUM_BYTES, "big") + body
 
 
 def pack_currents(
-    stamps: list[int],
+    timestamps: list[int],
     values: list[bytes | None],
     behind: list[int],
     expiries: list[int] | None,
@@ -94,30 +95,30 @@ def pack_currents(
     or took effect earlier (None).
     """
     if with_tombstones or expiries is not None or committed is not None:
-        return list(map(pack_current, stamps, values, behind, expiries or repeat(0), committed or repeat(0)))
-    bodies: list[bytes] = list(map(add, map(_CURRENT.pack, stamps, repeat(0), behind), values))
+        return list(map(pack_current, timestamps, values, behind, expiries or repeat(0), committed or repeat(0)))
+    bodies: list[bytes] = list(map(add, map(_CURRENT.pack, timestamps, repeat(0), behind), values))
     return list(map(add, map(_CHECKSUM.pack, map(crc32, bodies)), bodies))
 
 
 def read_current(record: bytes) -> Version:
     """Return the version in a row. Raises Corruption."""
     if len(record) >= _EXTRAS_AT:
-        checksum, stamp, flags = _HEAD.unpack_from(record)
+        checksum, timestamp, flags = _HEAD.unpack_from(record)
         if not flags and checksum == crc32(record[CHECKSUM_BYTES:]):  # the usual case, in half the time
-            return stamp, record[_EXTRAS_AT:], 0
+            return timestamp, record[_EXTRAS_AT:], 0
     body = verified_body(record, "value")
-    stamp, flags, _ = _CURRENT.unpack_from(body)
+    timestamp, flags, _ = _CURRENT.unpack_from(body)
     if flags & _TOMBSTONE:
-        return stamp, None, 0
+        return timestamp, None, 0
     expires = _U64.unpack_from(body, _CURRENT.size)[0] if flags & _EXPIRING else 0
-    return stamp, body[_CURRENT.size + _U64.size * ((flags & _EXPIRING > 0) + (flags & _COMMITTED > 0)) :], expires
+    return timestamp, body[_CURRENT.size + _U64.size * ((flags & _EXPIRING > 0) + (flags & _COMMITTED > 0)) :], expires
 
 
 def committed_of(record: bytes) -> int:
-    """Return when the version in a verified row took effect: its stamp, or that of the transaction that wrote it."""
-    stamp, flags, _ = _CURRENT.unpack_from(record, CHECKSUM_BYTES)
+    """Return when the version in a verified row took effect: its timestamp, or that of its transaction."""
+    timestamp, flags, _ = _CURRENT.unpack_from(record, CHECKSUM_BYTES)
     if not flags & _COMMITTED:
-        return int(stamp)
+        return int(timestamp)
     return int(_U64.unpack_from(record, _EXTRAS_AT + _U64.size * (flags & _EXPIRING > 0))[0])
 
 

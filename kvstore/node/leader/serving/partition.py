@@ -26,7 +26,7 @@ from kvstore.core.errors import (
     TransactionConflict,
     WrongPartition,
 )
-from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
+from kvstore.core.hybrid_clock import TIMESTAMP_MAX, HybridClock, Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.core.ranges import KeySet
 from kvstore.core.staged_names import is_intents
@@ -39,7 +39,7 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     TransactionBatch,
     keys_written,
-    latest_earlier_stamp,
+    latest_earlier_timestamp,
 )
 from kvstore.node.leader.rows.history import History
 from kvstore.node.leader.serving.admission import NO_PREPARED_LOCKS
@@ -53,7 +53,7 @@ from kvstore.node.leader.txn.drop_fence import check_drop_fence
 from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import Answers
-from kvstore.node.storage.client_table import CLIENT_WINDOW_STAMPS, expired
+from kvstore.node.storage.client_table import CLIENT_WINDOW_TIMESTAMPS, expired
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace
@@ -83,20 +83,20 @@ def _with_writes(write: QueuedWrite, state: PartitionState, wall: Millis) -> Que
     prepared = state.open.locks.prepared.get(TransactionId(decision.client, decision.sequence))
     if prepared is None:
         return write
-    age_ms = wall - wall_of(Stamp(decision.committed))
+    age_ms = wall - wall_of(Timestamp(decision.committed))
     commands = [replace(_aged(command, age_ms), sequence=place) for place, command in enumerate(prepared.writes)]
     decision = replace(decision, commands=commands)
-    return write._replace(data=encode(decision), batch=decision, stamps=len(decision))
+    return write._replace(data=encode(decision), batch=decision, timestamps=len(decision))
 
 
-def _check_retry(state: PartitionState, batch: WriteBatch, stamp: int) -> None:
+def _check_retry(state: PartitionState, batch: WriteBatch, timestamp: int) -> None:
     """Raise OperationExpired or OperationReused.
 
     The log refuses a reused id, too. But once the answers are forgotten, a change feed cannot tell that it has.
     """
-    state.client_table.check_retry(batch.client, batch.first, stamp)
+    state.client_table.check_retry(batch.client, batch.first, timestamp)
     with suppress(Corruption):  # found again when the batch is applied
-        if state.client_table.is_reused(batch.client, batch.first, batch.fingerprint, stamp):
+        if state.client_table.is_reused(batch.client, batch.first, batch.fingerprint, timestamp):
             raise OperationReused()
 
 
@@ -220,11 +220,11 @@ class LeaderPartition(LeaderPartitionReads):
                     check_drop_fence(batch, self.keyspace, 0 if state is None else state.revision)
                     write = write if state is None else _with_writes(write, state, out.now.wall)
                 elif write.partition_runs:
-                    check_spanning_write(self.raft_group, batch, write.partition_runs, stamp_at(out.now.wall))
+                    check_spanning_write(self.raft_group, batch, write.partition_runs, timestamp_at(out.now.wall))
                 elif state is None:
                     pass  # the entry that opens it is not applied yet
                 elif batch.first <= state.client_table.new_after(batch.client):  # it may be a retry
-                    _check_retry(state, batch, max(stamp_at(out.now.wall), state.stamp))
+                    _check_retry(state, batch, max(timestamp_at(out.now.wall), state.timestamp))
             except (NotReady, OperationExpired, OperationReused, TransactionConflict, WrongPartition) as error:
                 self.fail(out, [write.handle], error)
             else:
@@ -270,13 +270,14 @@ class LeaderPartition(LeaderPartitionReads):
 
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
         """
-        # The batch's stamp must exceed that of its snapshot, its participants or its commit. `observe` ensures that.
-        before = Stamp(latest_earlier_stamp(batch))
+        # The batch's timestamp must exceed that of its snapshot, its participants or its commit. `observe` ensures
+        # that.
+        before = Timestamp(latest_earlier_timestamp(batch))
         if isinstance(batch, PrepareRequest):
             if (state := self.state) is not None:
-                now = max(stamp_at(out.now.wall), state.stamp)
+                now = max(timestamp_at(out.now.wall), state.timestamp)
                 state.client_table.check_retry(batch.client, batch.first, now)
-                if 0 < batch.prepared_at < now - CLIENT_WINDOW_STAMPS // 2:  # the record of its abort may be gone
+                if 0 < batch.prepared_at < now - CLIENT_WINDOW_TIMESTAMPS // 2:  # the record of its abort may be gone
                     raise expired(batch.client, batch.sequence)
             self._clock.check(out.now.wall, before)
             self.admission.admit(batch)
@@ -362,7 +363,9 @@ class LeaderPartition(LeaderPartitionReads):
         self._reads = [(handle, request) for handle, request in self._reads if is_open(handle)]
         self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
         self._lock_queue.drop_closed(is_open)
-        self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
+        self._arrival_timestamps = {
+            handle: timestamp for handle, timestamp in self._arrival_timestamps.items() if is_open(handle)
+        }
 
         were_reserved = self._blocked_writes.end_reservations()
         if not (self.admission.locks.expire(out.now.monotonic) or were_reserved):
@@ -375,14 +378,14 @@ class LeaderPartition(LeaderPartitionReads):
     def is_idle(self) -> bool:
         """Whether no request waits here, and nothing has to be remembered of transactions that run."""
         waiting = self._collected_writes or self._reads or self._blocked_reads or self._lock_queue
-        remembered = self._arrival_stamps or self.admission.locks.may_expire
+        remembered = self._arrival_timestamps or self.admission.locks.may_expire
         return self._blocked_writes.is_idle and not (waiting or remembered)
 
     def is_writing(self, keys: KeySet | None, until: int) -> bool:
         return self.raft_group.proposals.is_writing(self, keys, until)
 
     def will_write(self, keys: KeySet) -> bool:
-        if self.is_writing(keys, STAMP_MAX):
+        if self.is_writing(keys, TIMESTAMP_MAX):
             return True
         # spanning ones are checked later
         passed = (write.batch for write in self._collected_writes if not write.partition_runs)
@@ -409,7 +412,7 @@ class LeaderPartition(LeaderPartitionReads):
         """Refuse what waits here, and drop all locks."""
         self.fail_waiting(out, self.not_leader())
         self.admission.drop_locks()
-        self._arrival_stamps.clear()
+        self._arrival_timestamps.clear()
 
     def fail_waiting(self, out: StepOutput, error: KvError) -> None:
         """Answer the requests that wait here and are in no log entry."""

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 ON_PROPOSAL: Final = -1
-"""In place of `acks`: the write is answered as soon as it is in an entry, with only the stamp of that."""
+"""In place of `acks`: the write is answered as soon as it is in an entry, with only the timestamp of that."""
 
 
 class QueuedWrite(NamedTuple):
@@ -31,8 +31,8 @@ class QueuedWrite(NamedTuple):
     handle: int
     data: bytes
     batch: LogBatch
-    stamps: int
-    """Number of stamps that the batch takes."""
+    timestamps: int
+    """Number of timestamps that the batch takes."""
     acks: int
     commit: "OnePhaseCommit | None" = None
     """The transaction of which this is one branch."""

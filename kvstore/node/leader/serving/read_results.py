@@ -15,7 +15,7 @@ from itertools import repeat
 from msgspec.msgpack import encode
 
 from kvstore.core.errors import Corruption, RequestTooLarge
-from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.ranges import is_within
@@ -66,9 +66,9 @@ def finds_unlogged_expiry(state: PartitionState, keys: Iterable[bytes] | None, t
 
 
 def finds_undecided(
-    state: PartitionState, request: ReadRequest | PageRequest | HistoryRequest, as_of: int = STAMP_MAX
+    state: PartitionState, request: ReadRequest | PageRequest | HistoryRequest, as_of: int = TIMESTAMP_MAX
 ) -> bool:
-    """Return whether a prepared transaction may have changed what the request reads, at a stamp up to `as_of`, or
+    """Return whether a prepared transaction may have changed what the request reads, at a timestamp up to `as_of`, or
     depends on one of its values that has expired.
     """
     holds = state.open.locks
@@ -90,7 +90,9 @@ def are_undecided(state: PartitionState, keys: list[bytes], as_of: int) -> list[
     expired = holds.expired_leaderless_reads(as_of)
     if state.rows.is_expiring and any(map(holds.is_read, keys)):
         expired |= state.rows.expired_reads(holds)
-    return [key in expired or ((writer := holds.writer_of(key)) is not None and writer.stamp <= as_of) for key in keys]
+    return [
+        key in expired or ((writer := holds.writer_of(key)) is not None and writer.timestamp <= as_of) for key in keys
+    ]
 
 
 def read_page(
@@ -198,4 +200,4 @@ def build_answer(
         case OutcomeRequest(client=client, sequence=sequence):
             if TransactionId(client, sequence) in state.open.locks.prepared:
                 return OutcomeFound(encode(None), receipt)  # accepted here, and decided elsewhere
-            return OutcomeFound(encode(state.client_table.known_outcome(client, sequence, state.stamp)), receipt)
+            return OutcomeFound(encode(state.client_table.known_outcome(client, sequence, state.timestamp)), receipt)

@@ -81,8 +81,10 @@ def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[PartitionRun, ...]:
     return tuple([(partition, len([*same])) for partition, same in groupby(partition_ids_of(keyspace, keys))])
 
 
-def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Sequence[PartitionRun], stamp: int) -> None:
-    """Check that a leader, which has applied its log, may propose the batch at about this stamp.
+def check_spanning_write(
+    group: "PartitionGroup", batch: WriteBatch, runs: Sequence[PartitionRun], timestamp: int
+) -> None:
+    """Check that a leader, which has applied its log, may propose the batch at about this timestamp.
 
     Raises WrongPartition or OperationExpired.
     """
@@ -114,7 +116,7 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
             are_locked += locking[partition].are_locked(part.keys)
         else:
             are_locked += map(state.open.locks.blocks_write, part.keys)
-        state.client_table.check_retry(part.client, part.first, max(stamp, state.stamp))
+        state.client_table.check_retry(part.client, part.first, max(timestamp, state.timestamp))
         try:
             if group.is_single_replica:
                 check_rows(state, part)
@@ -186,7 +188,7 @@ def merged_page(
 
 
 def covers_keyspace(group: "PartitionGroup", keyspace: Keyspace) -> bool:
-    """Return whether a new stamp of this leader is later than all finished writes of the keyspace, and earlier than
+    """Return whether a new timestamp of this leader is later than all finished writes of the keyspace, and earlier than
     all that begin afterwards. A snapshot at it is then one instant in real time.
 
     One log orders these writes, unless another clock takes part: that of a partition's next group, or that of the

@@ -1,8 +1,7 @@
 """The general way to apply what a committed log entry has for one partition.
 
 A *batch* is one request in the log: writes of a client, or a step of a transaction. The group's state machine calls
-`apply_batches`, which passes each to the function for its kind. A *stamp* is a timestamp of the hybrid clock; each
-write of a partition has its own.
+`apply_batches`, which passes each to the function for its kind.
 
 After a crash in the middle of a flush, the rows may already have some of the writes. Such entries are *redone* from
 their recorded answers, and not decided again.
@@ -32,32 +31,34 @@ from kvstore.node.leader.state.write_batches import apply_batch, redo_batch
 from kvstore.node.storage.answers import Answer, Answers
 
 
-def apply_batches(state: PartitionState, index: Index, stamp: int, batches: Iterable[LogBatch]) -> list[Answers | None]:
-    """Apply the partition's batches in the entry at `index`, at consecutive stamps.
+def apply_batches(
+    state: PartitionState, index: Index, timestamp: int, batches: Iterable[LogBatch]
+) -> list[Answers | None]:
+    """Apply the partition's batches in the entry at `index`, at consecutive timestamps.
 
-    `state.stamp` stays that of the previous entry until the whole entry is applied. Validation depends on it
+    `state.timestamp` stays that of the previous entry until the whole entry is applied. Validation depends on it
     (`changed_after`), and replicas apply the earlier batches of an entry in different ways.
     """
     answers: list[Answers | None] = []
-    state.begin_entry(index, stamp)
+    state.begin_entry(index, timestamp)
     for batch in batches:
         if isinstance(batch, PLAIN_BATCHES):
-            answers.append((redo_batch if state.is_redoing else apply_batch)(state, batch, stamp))
+            answers.append((redo_batch if state.is_redoing else apply_batch)(state, batch, timestamp))
         else:
-            answer = _apply_transaction(state, batch, stamp)
+            answer = _apply_transaction(state, batch, timestamp)
             answers.append(None if answer is None else [answer])
-        stamp += len(batch)
+        timestamp += len(batch)
     state.rows.sort_new_keys()
     return answers
 
 
-def _apply_transaction(state: PartitionState, batch: TransactionBatch, stamp: int) -> Answer | None:
+def _apply_transaction(state: PartitionState, batch: TransactionBatch, timestamp: int) -> Answer | None:
     match batch:
         case PrepareRequest():
-            return (redo_prepare if state.is_redoing else apply_prepare)(state, batch, stamp)
+            return (redo_prepare if state.is_redoing else apply_prepare)(state, batch, timestamp)
         case Decision():
-            return apply_decision(state, batch, stamp)
+            return apply_decision(state, batch, timestamp)
         case DecisionQuery():
-            return apply_decision_query(state, batch, stamp)
+            return apply_decision_query(state, batch, timestamp)
         case DecisionForgotten():
-            return apply_decision_forgotten(state, batch, stamp)
+            return apply_decision_forgotten(state, batch, timestamp)

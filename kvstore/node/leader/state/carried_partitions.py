@@ -116,7 +116,7 @@ class CarriedPartitions:
         ):
             state = self.states[partition] = self._load(row)
             if not state.has_applied(applied):
-                state.advance(self.flushed.applied, self.flushed.stamp, self.flushed.closed_timestamp)
+                state.advance(self.flushed.applied, self.flushed.timestamp, self.flushed.closed_timestamp)
             self.register(partition, state)
 
         return Index(redo_until - row.offset if redo_until else 0)
@@ -218,7 +218,7 @@ class CarriedPartitions:
         row = self.rows[partition] = self.rows[partition].with_data(NO_DATA)
         return row
 
-    def adopt(self, change: AdoptPartition, position: LogPosition, stamp: int, closed_timestamp: int) -> None:
+    def adopt(self, change: AdoptPartition, position: LogPosition, timestamp: int, closed_timestamp: int) -> None:
         """Take over the sealed rows of a partition. Raises Corruption if this node does not have them."""
         partition = change.partition
         seal = change.seal
@@ -229,7 +229,7 @@ class CarriedPartitions:
             storage_id = self._sealed_rows(change)
             row = PartitionRow(self._group, storage_id, change.settings, 0, position.index, offset, seal.hand_over)
             state = self._load(row)
-            state.adopt(position, stamp, closed_timestamp)
+            state.adopt(position, timestamp, closed_timestamp)
             self.states[partition] = state
             self.rows[partition] = self.changed_rows[partition] = row
             # A group of format level 1 has not recorded its readers.

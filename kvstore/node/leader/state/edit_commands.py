@@ -1,10 +1,10 @@
 """Checks and executes *edits*: commands that compute a key's value from its present one, such as an increment.
 
 The node calls `check_edits` when a request arrives, and `write_batches.py` calls the others for committed entries. An
-edit has a *reply*, such as the new number, which is kept for retries. A *stamp* is a timestamp of the hybrid clock;
-each write of a partition has its own. A *redo* repeats an edit after a crash has interrupted its flush.
+edit has a *reply*, such as the new number, which is kept for retries. A *redo* repeats an edit after a crash has
+interrupted its flush.
 
-The time of an edit is that of its own stamp, so a redo and a restore compute the same expiry.
+The time of an edit is that of its own timestamp, so a redo and a restore compute the same expiry.
 
 An edit of a few bytes may write a large value. So a partition executes the edits of one log entry only until they have
 searched `ENTRY_BYTES_MAX`. It refuses the others with Overloaded, and their clients send them again.
@@ -21,7 +21,7 @@ from kvstore.core.transaction_messages import AnyBatch, PrepareRequest
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
 from kvstore.node.leader.state.edit_replies import KeptReply
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.storage.answers import DECIDED, STAMP, STATUS, Answer
+from kvstore.node.storage.answers import DECIDED, STATUS, TIMESTAMP, Answer
 
 ENTRY_BYTES_MAX: Final = 16 << 20
 _EDIT = int(Kind.EDIT)
@@ -51,14 +51,14 @@ def check_edits(batch: AnyBatch, level: int) -> None:
         raise InvalidRequest("a batch has at most one edit that returns a value: send the others in further batches")
 
 
-def apply_edit(state: PartitionState, client: int, command: Command, stamp: int) -> Answer:
+def apply_edit(state: PartitionState, client: int, command: Command, timestamp: int) -> Answer:
     """Execute a new edit, and keep its reply. Raises Corruption."""
     is_changed = False
     is_deletion = False
     reply = _BUSY
     # `edited_bytes` adds its argument to the count of the present entry, and returns the total.
     if state.edited_bytes(0) < ENTRY_BYTES_MAX:
-        after = _execute(state, command, stamp)
+        after = _execute(state, command, timestamp)
         if isinstance(after, bytes):
             reply = after
         else:
@@ -66,39 +66,39 @@ def apply_edit(state: PartitionState, client: int, command: Command, stamp: int)
             reply = edits.encode_reply(after.result)
             is_deletion = is_changed and after.value is None
 
-    state.keep_reply(client, command.sequence, stamp, KeptReply(command.key, is_deletion, reply))
-    return (_WRITTEN, stamp) if is_changed else (_UNCHANGED, 0, stamp)
+    state.keep_reply(client, command.sequence, timestamp, KeptReply(command.key, is_deletion, reply))
+    return (_WRITTEN, timestamp) if is_changed else (_UNCHANGED, 0, timestamp)
 
 
-def redo_edit(state: PartitionState, command: Command, stamp: int) -> None:
+def redo_edit(state: PartitionState, command: Command, timestamp: int) -> None:
     """Repeat an edit that has changed its key, whose row is older.
 
     If the flush has removed the row, the edits before its deletion start from nothing and may give any value. So the
     deletion must not depend on that value.
     """
-    kept = _kept_reply(state, stamp, command.key)
+    kept = _kept_reply(state, timestamp, command.key)
     if kept is not None and kept.is_deletion:
-        state.rows.put(command_for(command.key, None, 0), stamp, 0)
+        state.rows.put(command_for(command.key, None, 0), timestamp, 0)
     else:
-        _execute(state, command, stamp)
+        _execute(state, command, timestamp)
 
 
 def with_reply(state: PartitionState, command: Command, answer: Answer) -> Answer:
     """Return the recorded answer to an edit with all fields of a `Result`. Raises Corruption."""
     kept = _kept_reply(state, answer[DECIDED], command.key)
-    return (answer[STATUS], answer[STAMP], answer[DECIDED], (kept and kept.reply) or _NOT_KEPT)  # type: ignore[return-value]
+    return (answer[STATUS], answer[TIMESTAMP], answer[DECIDED], (kept and kept.reply) or _NOT_KEPT)  # type: ignore[return-value]
 
 
-def _kept_reply(state: PartitionState, stamp: int, key: bytes) -> KeptReply | None:
+def _kept_reply(state: PartitionState, timestamp: int, key: bytes) -> KeptReply | None:
     try:
-        return state.replies.find(stamp, key)
+        return state.replies.find(timestamp, key)
     except Corruption:
         if not state.rows.is_single_replica:
             raise
         return None
 
 
-def _execute(state: PartitionState, command: Command, stamp: int) -> edits.Edited | bytes:
+def _execute(state: PartitionState, command: Command, timestamp: int) -> edits.Edited | bytes:
     """Write the value after an edit. Return it, or the reply that refuses the edit: the frames of an error would keep
     the value in memory.
     """
@@ -112,7 +112,7 @@ def _execute(state: PartitionState, command: Command, stamp: int) -> edits.Edite
     value = None if row is None else row[VALUE]
     expires = row[EXPIRES] if row is not None and len(row) > EXPIRES else 0
     edit = edits.decode(command.value)
-    now = stamp >> COUNTER_BITS
+    now = timestamp >> COUNTER_BITS
 
     state.edited_bytes(edits.cost_of(edit, len(value or b"")))
     try:
@@ -123,5 +123,5 @@ def _execute(state: PartitionState, command: Command, stamp: int) -> edits.Edite
         return edits.encode_reply(error)
 
     if after.result.changed:
-        state.rows.put(command_for(command.key, after.value, after.expires), stamp, 0)
+        state.rows.put(command_for(command.key, after.value, after.expires), timestamp, 0)
     return after

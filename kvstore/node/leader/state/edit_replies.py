@@ -1,10 +1,9 @@
 """Keeps the replies to edits, such as the result of an increment, so that a retry gets the first one.
 
-The table of answers (`client_table.py`) has only their status and stamp. `edit_commands.py` adds and finds replies, and
-the partition's flush writes them. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
-A client numbers its commands with a *sequence*.
+The table of answers (`client_table.py`) has only their status and timestamp. `edit_commands.py` adds and finds replies,
+and the partition's flush writes them. A client numbers its commands with a *sequence*.
 
-    r storage_id stamp  ->  checksum, then MessagePack [key, is_deletion, reply]
+    r storage_id timestamp  ->  checksum, then MessagePack [key, is_deletion, reply]
 
 A reply is dropped when a later batch of its client shows that it has arrived (`answered_below`). So most replies never
 get a row. The others are flushed before the values of their entries, and removed when the client table has forgotten
@@ -21,7 +20,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import EDIT_REPLY, edit_reply_key, table_range
 
@@ -37,7 +36,7 @@ _ROWS: Final = msgspec.msgpack.Decoder(KeptReply)
 
 
 class EditReplies:
-    """The replies of one partition, by the stamps of their commands."""
+    """The replies of one partition, by the timestamps of their commands."""
 
     __slots__ = (
         "_engine",
@@ -55,32 +54,32 @@ class EditReplies:
         self._storage_id = storage_id
         self._recent: dict[int, KeptReply] = {}
         self._unconfirmed: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
-        """For each client, a heap of the sequences and stamps of its recent replies."""
+        """For each client, a heap of the sequences and timestamps of its recent replies."""
         self._flushing: dict[int, KeptReply] = {}
         self._queue: list[int] = []
         self._rows_put = 0
         self._may_have_rows = True
 
-    def add(self, client: int, sequence: int, stamp: int, kept: KeptReply) -> None:
-        self._recent[stamp] = kept
-        heappush(self._unconfirmed[client], (sequence, stamp))
+    def add(self, client: int, sequence: int, timestamp: int, kept: KeptReply) -> None:
+        self._recent[timestamp] = kept
+        heappush(self._unconfirmed[client], (sequence, timestamp))
 
     def drop_answered(self, client: int, answered_below: int) -> None:
         """Drop the recent replies that a client has received."""
         waiting = self._unconfirmed.get(client)
         while waiting and waiting[0][0] < answered_below:
-            _, stamp = heappop(waiting)
-            kept = self._recent.pop(stamp)
+            _, timestamp = heappop(waiting)
+            kept = self._recent.pop(timestamp)
             if kept.is_deletion:
-                self._recent[stamp] = kept._replace(reply=b"")
+                self._recent[timestamp] = kept._replace(reply=b"")
 
-    def find(self, stamp: int, key: bytes) -> KeptReply | None:
-        """Return the reply to the edit at this stamp, if it was for this key. Raises Corruption.
+    def find(self, timestamp: int, key: bytes) -> KeptReply | None:
+        """Return the reply to the edit at this timestamp, if it was for this key. Raises Corruption.
 
         So the operation id of another client does not reveal the value of another key.
         """
-        kept = self._recent.get(stamp) or self._flushing.get(stamp)
-        if kept is None and (row := self._engine.get(edit_reply_key(self._storage_id, stamp))) is not None:
+        kept = self._recent.get(timestamp) or self._flushing.get(timestamp)
+        if kept is None and (row := self._engine.get(edit_reply_key(self._storage_id, timestamp))) is not None:
             kept = _ROWS.decode(verified_body(row, "reply to an edit"))
         return kept if kept is not None and kept.key == key else None
 
@@ -99,24 +98,25 @@ class EditReplies:
 
     def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
         """Put the next rows into a batch. Return their number."""
-        stamps = self._queue[-rows_max:]
+        timestamps = self._queue[-rows_max:]
         del self._queue[-rows_max:]
-        for stamp in stamps:
+        for timestamp in timestamps:
             batch.put(
-                edit_reply_key(self._storage_id, stamp), with_checksum(msgspec.msgpack.encode(self._flushing[stamp]))
+                edit_reply_key(self._storage_id, timestamp),
+                with_checksum(msgspec.msgpack.encode(self._flushing[timestamp])),
             )
-        self._rows_put += len(stamps)
-        return len(stamps)
+        self._rows_put += len(timestamps)
+        return len(timestamps)
 
     def end_flush(self) -> None:
         self._may_have_rows |= bool(self._flushing)
         self._flushing = {}
 
-    def sweep(self, batch: DiskBatch, stamp: int, rows_max: int) -> None:
-        """Delete rows whose operations are forgotten at `stamp`: up to `rows_max`, and as many as were put since."""
+    def sweep(self, batch: DiskBatch, timestamp: int, rows_max: int) -> None:
+        """Delete the rows of operations forgotten at `timestamp`: up to `rows_max`, and as many as were put since."""
         if not self._may_have_rows:
             return  # the usual case
-        oldest = edit_reply_key(self._storage_id, max(0, stamp - WINDOW_STAMPS))
+        oldest = edit_reply_key(self._storage_id, max(0, timestamp - WINDOW_TIMESTAMPS))
         count = rows_max + self._rows_put
         self._rows_put = 0
         self._may_have_rows = False

@@ -11,8 +11,7 @@ The gain is the CPU time of `SharedState.apply` without any shortcut, divided by
 kind with 64 puts of 100 bytes. Applying is only a part of what a write costs.
 
 The state machine tries these first. They take only *new* puts without a ttl: their sequence numbers exceed all
-that the partition knows of the client, so they are no retries. A *stamp* is a timestamp of the hybrid clock; each write
-of a partition has its own.
+that the partition knows of the client, so they are no retries.
 
 After a crash, a partition is *ahead* if its rows have the entry already, and *redoing* if an interrupted flush may have
 written a part of it. A *position* is an index of the log plus the partition's `offset`.
@@ -21,7 +20,7 @@ The simulator switches the shortcuts off on some replicas (`uses_fast_paths`), s
 further one has to gain 10 % end to end.
 """
 
-from kvstore.core.commands import SEQUENCE_MAX, Command, Condition, Kind, PutBatch, StampRun, Status
+from kvstore.core.commands import SEQUENCE_MAX, Command, Condition, Kind, PutBatch, Status, TimestampRun
 from kvstore.core.ids import Index
 from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.node.leader.rows.mvcc_store import SORTED_RUN_WRITES
@@ -35,14 +34,14 @@ _ABSENT = int(Condition.ABSENT)
 _WRITTEN = int(Status.WRITTEN)
 
 
-def apply_put_batch(state: PartitionState, batch: PutBatch, window: Window, stamp: int) -> StampRun:
+def apply_put_batch(state: PartitionState, batch: PutBatch, window: Window, timestamp: int) -> TimestampRun:
     """Write a whole batch of puts that are neither retried nor locked. `window` has the answers of its client."""
-    state.rows.put_all(batch, stamp)
-    window.written(batch.first, len(batch), stamp)
-    return StampRun(stamp, len(batch))
+    state.rows.put_all(batch, timestamp)
+    window.written(batch.first, len(batch), timestamp)
+    return TimestampRun(timestamp, len(batch))
 
 
-def apply_new_puts(state: PartitionState, index: Index, stamp: int, batch: PutBatch, start: int, end: int) -> int:
+def apply_new_puts(state: PartitionState, index: Index, timestamp: int, batch: PutBatch, start: int, end: int) -> int:
     """Do what `apply_batches` does for the usual part of a batch: puts that are neither retried, redone nor locked.
 
     Return the bytes that this adds to the memory table; 0, without any effect, for other puts. The caller has to
@@ -56,10 +55,10 @@ def apply_new_puts(state: PartitionState, index: Index, stamp: int, batch: PutBa
     table = state.rows.dirty
     size_bytes = table.size_bytes
     if end - start == 1:
-        table.put(batch.keys[start], stamp, batch.values[start])
+        table.put(batch.keys[start], timestamp, batch.values[start])
     else:
-        table.put_all(batch.keys[start:end], batch.values[start:end], range(stamp, stamp + end - start))
-    window.written(first, end - start, stamp)
+        table.put_all(batch.keys[start:end], batch.values[start:end], range(timestamp, timestamp + end - start))
+    window.written(first, end - start, timestamp)
     state.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this function
     if len(table.keys) - table.sorted_writes >= SORTED_RUN_WRITES:
         state.rows.sort_new_keys()
@@ -76,9 +75,9 @@ def puts_are_new_after(state: PartitionState, index: int, client: int) -> int | 
 
 def apply_buffered(state: PartitionState, puts: BufferedPuts) -> None:
     """Take over puts that the group has applied. The caller has to `advance` the state before it is used."""
-    keys, values, stamps, sequences, clients, last_index = columns_of(puts)
-    state.rows.dirty.put_all(keys, values, stamps)
-    state.client_table.add_written(clients, sequences, stamps)
+    keys, values, timestamps, sequences, clients, last_index = columns_of(puts)
+    state.rows.dirty.put_all(keys, values, timestamps)
+    state.client_table.add_written(clients, sequences, timestamps)
     state.last_change = Index(last_index + state.offset)
     state.rows.sort_new_keys()
 
@@ -91,8 +90,9 @@ def as_puts(state: PartitionState, client: int, commands: list[Command]) -> PutB
         if command.kind != _PUT or command.ttl_ms:
             return None
         if command.condition:
-            expected = 0 if command.condition == _ABSENT else (command.stamp or -1)  # no version has the stamp 0
-            if state.rows.lasting_stamp(command.key) != expected:
+            # no version has the timestamp 0
+            expected = 0 if command.condition == _ABSENT else (command.timestamp or -1)
+            if state.rows.lasting_timestamp(command.key) != expected:
                 return None
         values[command.key] = command.value
 
@@ -115,16 +115,16 @@ def has_valid_puts(state: PartitionState, branch: PrepareRequest) -> bool:
         if command.kind != _PUT or command.ttl_ms:
             return False
     for check in branch.checks:  # noqa: SIM110  # a generator costs more than the check
-        if state.rows.lasting_stamp(check.key) != check.stamp:
+        if state.rows.lasting_timestamp(check.key) != check.timestamp:
             return False
     return True
 
 
-def commit_puts(state: PartitionState, branch: PrepareRequest, stamp: int, committed: int) -> Answer:
+def commit_puts(state: PartitionState, branch: PrepareRequest, timestamp: int, committed: int) -> Answer:
     """Do what `apply_together` does for one branch, if all branches of the transaction are usual ones."""
-    answer = (_WRITTEN, committed, stamp)
+    answer = (_WRITTEN, committed, timestamp)
     for command in branch.commands:
-        state.rows.put(command, stamp, committed)
-        stamp += 1
+        state.rows.put(command, timestamp, committed)
+        timestamp += 1
     state.client_table.window(branch.client).record_answer(branch.sequence, answer)
     return answer

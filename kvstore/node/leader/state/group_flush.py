@@ -5,8 +5,8 @@ turn, and finally writes the group's own meta row.
 
 That row records that all partitions are on disk up to some index. The log may be cut there, and a restart applies the
 entries from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries
-that its rows contain. The stamp in the row is that of its index, not the latest one, because entries that are applied
-again must find the time as it was.
+that its rows contain. The timestamp in the row is that of its index, not the latest one, because entries that are
+applied again must find the time as it was.
 
 A partition begins its own flush at its turn, or before it is used next. So no step works on all partitions.
 """
@@ -61,9 +61,9 @@ class GroupFlush:
         state = self.waiting.pop(partition)
         if partition in self._puts:
             apply_buffered(state, self._puts.pop(partition))
-        state.advance(self.after.applied, self.after.stamp, self.after.closed_timestamp)
+        state.advance(self.after.applied, self.after.timestamp, self.after.closed_timestamp)
         state.advance_flushed(self._before)
-        state.begin_flush(self._before.stamp)
+        state.begin_flush(self._before.timestamp)
 
     def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int, prefetcher: Prefetcher) -> int:
         """Put the next rows into a batch. Return their number; 0 while they wait for the disk."""

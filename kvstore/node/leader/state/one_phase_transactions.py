@@ -1,7 +1,6 @@
 """Applies a one-phase commit: all partitions of the transaction are in one group, so a single entry decides it.
 
-`SharedEntry` calls `apply_together` on every replica. A *stamp* is a timestamp of the hybrid clock; each write of a
-partition has its own.
+`SharedEntry` calls `apply_together` on every replica.
 
 Partitions are flushed one after the other. So when a restart applies the entry again, each is in one of three
 conditions: *ahead* (its rows have the entry), *redoing* (they have its answer and perhaps some of its writes), or
@@ -32,11 +31,11 @@ _ABORTED = Status.ABORTED.value
 
 
 class OnePhaseBranch(msgspec.Struct, frozen=True, gc=False):
-    """The branch of one partition. Its writes get stamps from `stamp` on."""
+    """The branch of one partition. Its writes get timestamps from `timestamp` on."""
 
     state: PartitionState
     branch: PrepareRequest
-    stamp: int
+    timestamp: int
     is_ahead: bool
     """Whether the rows contain this entry already, because the partition was flushed before a crash."""
 
@@ -44,16 +43,16 @@ class OnePhaseBranch(msgspec.Struct, frozen=True, gc=False):
 def apply_together(branches: list[OnePhaseBranch]) -> list[Answer | None]:
     """Validate all branches of a transaction, and write all of them or none. Return an answer for each.
 
-    None: the transaction has to wait for a prepared one. All writes take effect at the stamp of the first branch. Every
-    partition records the outcome. So when an entry is applied again and one of them was flushed before the crash, its
-    record decides for those that were not.
+    None: the transaction has to wait for a prepared one. All writes take effect at the timestamp of the first branch.
+    Every partition records the outcome. So when an entry is applied again and one of them was flushed before the crash,
+    its record decides for those that were not.
     """
     is_new = True
     redone = None
     for each in branches:
         state = each.state
         if not each.is_ahead:
-            state.rows.log_time = each.stamp >> COUNTER_BITS  # type: ignore[assignment]  # a call of Millis costs more
+            state.rows.log_time = each.timestamp >> COUNTER_BITS  # type: ignore[assignment]  # a call of Millis costs more
         if each.is_ahead or state.is_redoing:
             redone = redone or each
         is_new = is_new and redone is None and state.takes_at_once(each.branch)
@@ -64,8 +63,8 @@ def apply_together(branches: list[OnePhaseBranch]) -> list[Answer | None]:
     if earlier is not None:
         return earlier
 
-    writes = [validated_writes(each.state, each.branch, each.stamp) for each in branches]
-    committed = 0 if ValidationFailure in map(type, writes) else branches[0].stamp
+    writes = [validated_writes(each.state, each.branch, each.timestamp) for each in branches]
+    committed = 0 if ValidationFailure in map(type, writes) else branches[0].timestamp
     return list(map(_finish_branch, branches, writes, repeat(committed)))
 
 
@@ -75,7 +74,7 @@ def _without_validation(branches: list[OnePhaseBranch]) -> list[Answer | None] |
     locks = [(each.state.open.locks, each.branch) for each in branches]
     if any(transaction in held.prepared for held, _ in locks):
         return [None] * len(branches)
-    known = [earlier_answer(each.state, each.branch, each.stamp) for each in branches]
+    known = [earlier_answer(each.state, each.branch, each.timestamp) for each in branches]
     earlier = next((answer for answer in known if answer is not None), None)
     if earlier is not None:
         return [earlier if answer is None else answer for answer in known]
@@ -87,30 +86,32 @@ def _without_validation(branches: list[OnePhaseBranch]) -> list[Answer | None] |
 def _finish_branch(each: OnePhaseBranch, writes: list[Command] | ValidationFailure, committed: int) -> Answer:
     """Write a branch if the transaction is committed, and record the outcome."""
     if isinstance(writes, ValidationFailure):
-        answer: Answer = (writes.status, writes.place, each.stamp)
+        answer: Answer = (writes.status, writes.place, each.timestamp)
     elif committed:
         for command in writes:  # the `sequence` of a validated write is its place in the branch
-            each.state.rows.put(command, each.stamp + command.sequence, committed)
-        answer = (_WRITTEN, committed, each.stamp)
+            each.state.rows.put(command, each.timestamp + command.sequence, committed)
+        answer = (_WRITTEN, committed, each.timestamp)
     else:
-        answer = (_ABORTED, 0, each.stamp)
+        answer = (_ABORTED, 0, each.timestamp)
     record_branch(each.state, each.branch, answer)
     return answer
 
 
 def _redo_together(branches: list[OnePhaseBranch], decided: OnePhaseBranch) -> list[Answer | None]:
     """Repeat what the entry did when it was first applied, as recorded by a partition whose rows have it."""
-    answer = decided.state.client_table.recorded(decided.branch.client, decided.branch.sequence, decided.stamp)
-    if answer is None or answer[DECIDED] != decided.stamp:
+    answer = decided.state.client_table.recorded(decided.branch.client, decided.branch.sequence, decided.timestamp)
+    if answer is None or answer[DECIDED] != decided.timestamp:
         return [None] * len(branches)  # it had to wait, or was decided before
 
     # A partition without a trace of the entry applies it with that outcome. A redoing one adds the missing writes.
-    committed = branches[0].stamp if answer[STATUS] == _WRITTEN else 0
+    committed = branches[0].timestamp if answer[STATUS] == _WRITTEN else 0
     for each in branches:
         if each.is_ahead:
             continue
         if not each.state.is_redoing:
-            _finish_branch(each, validated_writes(each.state, each.branch, each.stamp), committed)
+            _finish_branch(each, validated_writes(each.state, each.branch, each.timestamp), committed)
         elif committed:
-            write_commands(each.state, missing_writes(each.state, each.branch, each.stamp), each.stamp, committed)
+            write_commands(
+                each.state, missing_writes(each.state, each.branch, each.timestamp), each.timestamp, committed
+            )
     return [None] * len(branches)

@@ -52,10 +52,10 @@ class PartitionFlusher:
         """Whether the partition keeps its past writes for watches and backups, and the disk does not say so yet."""
 
         self._flush: Flush | None = None
-        self._replay_stamp = 0
-        """The stamp of the last complete flush. Until the present one is complete, a crash leaves the entries after it
-        to be applied again, and they need their answers. If this partition is ahead of its group, other partitions need
-        its answers to their one-phase commits.
+        self._replay_timestamp = 0
+        """The timestamp of the last complete flush. Until the present one is complete, a crash leaves the entries after
+        it to be applied again, and they need their answers. If this partition is ahead of its group, other partitions
+        need its answers to their one-phase commits.
         """
         self._collect_from = b""
         """Up to where history was examined since a slice was last on disk."""
@@ -79,10 +79,10 @@ class PartitionFlusher:
         assert self._flush is not None, "no flush is in progress"
         return self._flush.after.applied
 
-    def begin(self, seal: Seal | None, group_stamp: int) -> None:
-        """Begin a flush of everything applied so far. After a crash the group would replay from `group_stamp` on."""
+    def begin(self, seal: Seal | None, group_timestamp: int) -> None:
+        """Begin a flush of everything applied so far. After a crash the group replays from `group_timestamp`."""
         assert not self.is_flushing, "one flush at a time"
-        self._replay_stamp = min(self._rows.meta.stamp, group_stamp)
+        self._replay_timestamp = min(self._rows.meta.timestamp, group_timestamp)
         self._flushing_seal = seal
         self._flush = self._rows.freeze()
         self._loaded_rows = 0
@@ -116,8 +116,8 @@ class PartitionFlusher:
         self._collect_from = self._reclaimer.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
         if self._reclaimer.may_remove_expired():
             self._reclaimer.remove_expired(batch, rows_max)
-        self._client_table.sweep(batch, self._replay_stamp, self._client_table.rows_to_sweep(rows_max))
-        self._replies.sweep(batch, self._replay_stamp, rows_max)
+        self._client_table.sweep(batch, self._replay_timestamp, self._client_table.rows_to_sweep(rows_max))
+        self._replies.sweep(batch, self._replay_timestamp, rows_max)
 
         # No value may reach the disk before all replies and answers have.
         rows = self._replies.flush_slice(batch, rows_max)

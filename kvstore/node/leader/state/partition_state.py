@@ -8,13 +8,12 @@ The group's state machine changes it through `apply_batches.py`, and requests re
 same entries give the same answers and the same visible state on every replica. Applied values can be read from memory
 at once. They reach the engine later, in a flush; until then the log makes them durable.
 
-A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. Once a seal is flushed, nothing
-changes the rows. The state counts in *positions*: the index of an entry plus `offset`, which is not 0 only after a
-hand-over. Methods take indexes of the log.
+Once a seal is flushed, nothing changes the rows. The state counts in *positions*: the index of an entry plus `offset`,
+which is not 0 only after a hand-over. Methods take indexes of the log.
 """
 
 from kvstore.core.commands import WriteBatch
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
+from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import Index, Millis
 from kvstore.core.log_entries import AlterPartition, LogPosition, Seal, SealPartition, UnsealPartition
 from kvstore.core.transaction_messages import PrepareRequest
@@ -86,9 +85,9 @@ class PartitionState:
         return self.rows.applied
 
     @property
-    def stamp(self) -> int:
-        """The stamp after all writes up to that entry."""
-        return self.rows.stamp
+    def timestamp(self) -> int:
+        """The timestamp after all writes up to that entry."""
+        return self.rows.timestamp
 
     def set_alone(self, alone: bool) -> None:
         """Handle that the group has lost its other replicas, or got some."""
@@ -97,18 +96,18 @@ class PartitionState:
 
     # ── log entries ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def begin_entry(self, index: Index, stamp: int) -> None:
-        """Prepare for what the entry at `index` has for this partition, from this stamp on."""
-        self.rows.log_time = stamp >> COUNTER_BITS  # type: ignore[assignment]
+    def begin_entry(self, index: Index, timestamp: int) -> None:
+        """Prepare for what the entry at `index` has for this partition, from this timestamp on."""
+        self.rows.log_time = timestamp >> COUNTER_BITS  # type: ignore[assignment]
         self.last_change = index + self.offset  # type: ignore[assignment]
         self.is_redoing = self.last_change <= self.rows.meta.redo_until
 
-    def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
+    def advance(self, applied: LogPosition, timestamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""
         rows = self.rows
         rows.applied = LogPosition(applied.term, Index(applied.index + self.offset)) if self.offset else applied
-        rows.stamp = stamp
-        rows.log_time = Millis(stamp >> COUNTER_BITS)
+        rows.timestamp = timestamp
+        rows.log_time = Millis(timestamp >> COUNTER_BITS)
         rows.closed_timestamp = closed_timestamp
 
     def advance_flushed(self, group: GroupMeta) -> None:
@@ -119,7 +118,9 @@ class PartitionState:
         rows = self.rows
         position = LogPosition(group.applied.term, Index(group.applied.index + self.offset))
         if position.index > rows.meta.applied.index:
-            rows.meta = rows.meta._replace(applied=position, stamp=group.stamp, closed_timestamp=group.closed_timestamp)
+            rows.meta = rows.meta._replace(
+                applied=position, timestamp=group.timestamp, closed_timestamp=group.closed_timestamp
+            )
 
     def has_applied(self, index: int) -> bool:
         return self.rows.applied.index >= index + self.offset
@@ -131,20 +132,20 @@ class PartitionState:
         """The revision of the keyspace whose settings the partition has."""
         return 0 if self.rows.altered is None else self.rows.altered.revision
 
-    def alter(self, stamp: int, change: AlterPartition) -> bool:
-        """Change the settings by an entry with this stamp. Return whether that had an effect."""
+    def alter(self, timestamp: int, change: AlterPartition) -> bool:
+        """Change the settings by an entry with this timestamp. Return whether that had an effect."""
         if change.revision <= self.revision or self.seal is not None:
             return False
-        self.rows.alter(stamp, change)
+        self.rows.alter(timestamp, change)
         return True
 
     # ── hand-overs ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def apply_seal(self, index: Index, stamp: int, change: SealPartition | UnsealPartition) -> bool:
+    def apply_seal(self, index: Index, timestamp: int, change: SealPartition | UnsealPartition) -> bool:
         """Seal or unseal the partition by the entry at `index`. Return whether that had an effect."""
         before = self.seal
         if isinstance(change, SealPartition):
-            self.seal = before or Seal(change.hand_over, index + self.offset, stamp, self.rows.closed_timestamp)
+            self.seal = before or Seal(change.hand_over, index + self.offset, timestamp, self.rows.closed_timestamp)
         elif before is not None and before.hand_over == change.hand_over:
             self.seal = None
         return self.seal is not before
@@ -154,10 +155,12 @@ class PartitionState:
         """Whether the partition is sealed, and its rows are complete up to the seal."""
         return self.seal is not None and self.seal == self.flusher.stored_seal and not self.flusher.is_flushing
 
-    def adopt(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
+    def adopt(self, applied: LogPosition, timestamp: int, closed_timestamp: int) -> None:
         """Continue frozen rows at this entry of another group. The caller has to store that with `put_adopted`."""
-        self.advance(applied, stamp, closed_timestamp)
-        self.rows.meta = self.rows.meta._replace(applied=self.applied, stamp=stamp, closed_timestamp=closed_timestamp)
+        self.advance(applied, timestamp, closed_timestamp)
+        self.rows.meta = self.rows.meta._replace(
+            applied=self.applied, timestamp=timestamp, closed_timestamp=closed_timestamp
+        )
         self.seal = self.flusher.stored_seal = None
         self.last_change = self.applied.index
 
@@ -182,14 +185,14 @@ class PartitionState:
         self._edited_bytes += more
         return self._edited_bytes
 
-    def keep_reply(self, client: int, sequence: int, stamp: int, kept: KeptReply) -> None:
+    def keep_reply(self, client: int, sequence: int, timestamp: int, kept: KeptReply) -> None:
         """Keep the reply to an edit. Its size counts towards the next flush, even if the edit wrote nothing."""
-        self.replies.add(client, sequence, stamp, kept)
+        self.replies.add(client, sequence, timestamp, kept)
         self.rows.dirty.size_bytes += len(kept.key) + len(kept.reply)
 
     def outcome(self, client: int, sequence: int) -> Answer | None:
         """Return the answer to an operation; None if it is unknown or forgotten. Raises Corruption."""
-        return self.client_table.find(client, sequence, self.stamp)
+        return self.client_table.find(client, sequence, self.timestamp)
 
     def takes_at_once(self, batch: WriteBatch | PrepareRequest) -> bool:
         """Return whether no operation of the batch was applied before, and no prepared transaction can delay it."""
@@ -213,6 +216,8 @@ class PartitionState:
         """The log position up to which the rows are complete. A restart needs all later entries."""
         return self.rows.meta.applied
 
-    def begin_flush(self, group_stamp: int = STAMP_MAX) -> None:
-        """Begin a flush of everything applied so far. `group_stamp`: from where a shared group would replay its log."""
-        self.flusher.begin(self.seal, group_stamp)
+    def begin_flush(self, group_timestamp: int = TIMESTAMP_MAX) -> None:
+        """Begin a flush of everything applied so far. `group_timestamp`: from where a shared group would replay its
+        log.
+        """
+        self.flusher.begin(self.seal, group_timestamp)

@@ -28,24 +28,29 @@ _PARTITION_OF = itemgetter(0)
 BufferedPuts = list[Any]
 """Four items for each put: key, value, the header of its batch, and its place in the batch.
 
-So a put needs no new object. The header is (first stamp, first sequence, client, index of the log entry).
+So a put needs no new object. The header is (first timestamp, first sequence, client, index of the log entry).
 """
 
 
 class PutColumns(NamedTuple):
     keys: list[bytes]
     values: list[bytes]
-    stamps: list[int]
+    timestamps: list[int]
     sequences: list[int]
     clients: tuple[int, ...]
     last_index: Index
 
 
 def columns_of(puts: BufferedPuts) -> PutColumns:
-    stamps, sequences, clients, indexes = zip(*puts[2::4], strict=True)
+    timestamps, sequences, clients, indexes = zip(*puts[2::4], strict=True)
     places = puts[3::4]
     return PutColumns(
-        puts[::4], puts[1::4], list(map(add, stamps, places)), list(map(add, sequences, places)), clients, indexes[-1]
+        puts[::4],
+        puts[1::4],
+        list(map(add, timestamps, places)),
+        list(map(add, sequences, places)),
+        clients,
+        indexes[-1],
     )
 
 
@@ -95,10 +100,10 @@ class PutBuffer:
         """Return whether no checked partition has an operation of the batch."""
         return batch.first > self._sequence_max.get(batch.client, 0)
 
-    def add(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[PartitionRun]) -> None:
+    def add(self, index: Index, timestamp: int, batch: PutBatch, runs: Sequence[PartitionRun]) -> None:
         """Add a new batch, whose partitions are checked."""
         puts = self.puts
-        header = (stamp, batch.first, batch.client, index)
+        header = (timestamp, batch.first, batch.client, index)
         partitions: Iterable[PartitionId] = map(_PARTITION_OF, runs)
         if len(runs) < len(batch):
             partitions = chain.from_iterable(starmap(repeat, runs))

@@ -7,9 +7,8 @@ one of these:
     spanning    one batch for several partitions, which its `partition_runs` name
     numbered    a branch of a transaction; adjacent subentries with the same number commit together
 
-Each takes a shortcut of `fast_paths.py` if one fits, and otherwise the general way. A *stamp* is a timestamp of the
-hybrid clock; each write of a partition has its own. After a restart a partition may have applied the entry already; it
-skips it, and gives no answer.
+Each takes a shortcut of `fast_paths.py` if one fits, and otherwise the general way. After a restart a partition may
+have applied the entry already; it skips it, and gives no answer.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -17,7 +16,7 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from kvstore.core.commands import PutBatch, StampRun, WriteBatch
+from kvstore.core.commands import PutBatch, TimestampRun, WriteBatch
 from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import (
     AdoptPartition,
@@ -76,12 +75,12 @@ class SharedEntry:
                 state = shared.to_change(change.partition)
                 if state is None or (state.has_applied(position.index) and change.partition not in self.touched):
                     return
-                if state.apply_seal(position.index, entry.first_stamp, change):
+                if state.apply_seal(position.index, entry.first_timestamp, change):
                     self.touched[change.partition] = partitions.dirty[change.partition] = state
 
             case AlterPartition():
                 state = shared.to_change(change.partition)
-                if state is not None and state.alter(entry.first_stamp, change):
+                if state is not None and state.alter(entry.first_timestamp, change):
                     self.touched[change.partition] = partitions.dirty[change.partition] = state
 
             case RetainFeeds():
@@ -93,7 +92,7 @@ class SharedEntry:
 
             case AdoptPartition() if change.seal.hand_over > partitions.adopted:
                 closed_timestamp = max(shared.closed_timestamp, entry.closed_timestamp)
-                partitions.adopt(change, position, entry.next_stamp, closed_timestamp)
+                partitions.adopt(change, position, entry.next_timestamp, closed_timestamp)
 
     def apply_subentries(self, subentries: list[Subentry], batches: Sequence[LogBatch] | None) -> list[Answers | None]:
         """Return the answers by batch. `batches` are the decoded ones, if known."""
@@ -109,7 +108,7 @@ class SharedEntry:
     def _apply_subentry(self, subentry: Subentry, batches: list[LogBatch]) -> None:
         self._count(subentry)
         if not subentry.partition_runs and not (len(batches) == 1 and isinstance(batches[0], PutBatch)):
-            self._answers += self._apply_batches(subentry.partition, subentry.first_stamp, batches)
+            self._answers += self._apply_batches(subentry.partition, subentry.first_timestamp, batches)
             return
 
         batch = batches[0]
@@ -118,14 +117,14 @@ class SharedEntry:
         shared = self._shared
         # Scattered puts that are certainly written get their answer now, and reach their partitions later.
         if subentry.partition_runs and type(batch) is PutBatch and shared.can_buffer(batch, runs):
-            shared.partitions.buffer.add(self._index, subentry.first_stamp, batch, runs)
+            shared.partitions.buffer.add(self._index, subentry.first_timestamp, batch, runs)
             shared.dirty_rows += len(batch)
             shared.dirty_bytes += size_of(batch.keys, batch.values)
-            self._answers.append(StampRun(subentry.first_stamp, len(batch)))
+            self._answers.append(TimestampRun(subentry.first_timestamp, len(batch)))
         else:
-            self._answers.append(self._apply_runs(subentry.first_stamp, batch, runs))
+            self._answers.append(self._apply_runs(subentry.first_timestamp, batch, runs))
 
-    def _apply_runs(self, stamp: int, batch: WriteBatch, runs: Iterable[PartitionRun]) -> Answers | None:
+    def _apply_runs(self, timestamp: int, batch: WriteBatch, runs: Iterable[PartitionRun]) -> Answers | None:
         """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
         shared = self._shared
         index = self._index
@@ -142,20 +141,20 @@ class SharedEntry:
             size_bytes = 0
             if state is not None and state.uses_fast_paths and state.rows.applied.index < index + state.offset:
                 if isinstance(batch, PutBatch):
-                    size_bytes = apply_new_puts(state, index, stamp + start, batch, start, end)
+                    size_bytes = apply_new_puts(state, index, timestamp + start, batch, start, end)
                 elif puts := as_puts(state, batch.client, batch.commands[start:end]):
-                    size_bytes = apply_new_puts(state, index, stamp + start, puts, 0, count)
+                    size_bytes = apply_new_puts(state, index, timestamp + start, puts, 0, count)
 
             if state is not None and size_bytes:
                 shared.partitions.dirty[partition] = state
                 shared.dirty_rows += count
                 shared.dirty_bytes += size_bytes
             else:
-                (found,) = self._apply_batches(partition, stamp + start, [batch.part(start, end)])
+                (found,) = self._apply_batches(partition, timestamp + start, [batch.part(start, end)])
                 others.append((start, end, found))
 
-        # The commands of the shortcut were all written, each at its own stamp.
-        run = StampRun(stamp, end)
+        # The commands of the shortcut were all written, each at its own timestamp.
+        run = TimestampRun(timestamp, end)
         if not others:
             return run
         answers: list[Answer] = list(run)  # type: ignore[arg-type]  # it has no contexts
@@ -165,7 +164,7 @@ class SharedEntry:
             answers[start:end] = found  # type: ignore[assignment]
         return answers
 
-    def _apply_batches(self, partition: PartitionId, stamp: int, batches: list[LogBatch]) -> list[Answers | None]:
+    def _apply_batches(self, partition: PartitionId, timestamp: int, batches: list[LogBatch]) -> list[Answers | None]:
         state = self._shared.to_change(partition)
         if state is None or state.has_applied(self._index):
             return [None] * len(batches)
@@ -173,7 +172,7 @@ class SharedEntry:
         table = state.rows.dirty
         rows_before = len(table.keys)
         bytes_before = table.size_bytes
-        answers = apply_batches(state, self._index, stamp, batches)
+        answers = apply_batches(state, self._index, timestamp, batches)
         self._on_changed(partition, state, rows_before, bytes_before)
         return answers
 
@@ -184,7 +183,7 @@ class SharedEntry:
         behind = {each: state for each, state in states.items() if state is not None and not state.has_applied(index)}
         sizes = [(len(state.rows.dirty.keys), state.rows.dirty.size_bytes) for state in behind.values()]
         for state in behind.values():
-            state.begin_entry(index, subentries[0].first_stamp)
+            state.begin_entry(index, subentries[0].first_timestamp)
 
         # The shortcut needs partitions without prepared transactions, and without a flush to redo.
         unlocked = {each: state for each, state in behind.items() if not state.is_redoing and not state.open.locks}
@@ -196,13 +195,13 @@ class SharedEntry:
                 batch = next(known)
                 partition = subentry.partition
                 assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
-                own.append((partition, batch, subentry.first_stamp))
+                own.append((partition, batch, subentry.first_timestamp))
                 is_fast = is_fast and partition in unlocked and has_valid_puts(unlocked[partition], batch)
 
             if is_fast:
-                _, _, committed = own[0]  # all branches take effect at the stamp of the first
-                for partition, batch, stamp in own:
-                    self._answers.append([commit_puts(unlocked[partition], batch, stamp, committed)])
+                _, _, committed = own[0]  # all branches take effect at the timestamp of the first
+                for partition, batch, timestamp in own:
+                    self._answers.append([commit_puts(unlocked[partition], batch, timestamp, committed)])
             else:
                 self._answers += _apply_transaction(own, states, behind)
 
@@ -232,11 +231,13 @@ def _apply_transaction(
     states: Mapping[PartitionId, PartitionState | None],
     behind: Container[PartitionId],
 ) -> list[Answers | None]:
-    """Apply the branches of any transaction, each with its stamp. Partitions that are not `behind` have the entry."""
+    """Apply the branches of any transaction, each with its timestamp. Partitions that are not `behind` have
+    the entry.
+    """
     parts = []
-    for partition, branch, stamp in branches:
+    for partition, branch, timestamp in branches:
         state = states[partition]
         if state is None:  # the group was never sent the partition, because it was dropped before
             return [None] * len(branches)
-        parts.append(OnePhaseBranch(state, branch, stamp, partition not in behind))
+        parts.append(OnePhaseBranch(state, branch, timestamp, partition not in behind))
     return [None if answer is None else [answer] for answer in apply_together(parts)]

@@ -1,8 +1,7 @@
 """The state machine of a Raft group: a `PartitionState` for each partition, and one time for all.
 
-`SharedGroup` gives it the committed entries, and lets it flush them to disk in slices. A *stamp* is a timestamp of the
-hybrid clock; each write of a partition has its own. The *closed timestamp* is the stamp up to which leaders may have
-served snapshot reads.
+`SharedGroup` gives it the committed entries, and lets it flush them to disk in slices. The *closed timestamp* is the
+timestamp up to which leaders may have served snapshot reads.
 
 An entry has the writes of some partitions. The others only advance: to its index, to its time, and to its closed
 timestamp. They do so when they are used next, so that idle partitions cost nothing. Puts that are scattered over
@@ -18,7 +17,7 @@ from dataclasses import dataclass
 
 from kvstore.core.commands import PutBatch
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
+from kvstore.core.hybrid_clock import COUNTER_BITS, Timestamp, wall_of
 from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
 from kvstore.core.log_entries import AdoptPartition, Entry, LogPosition, PartitionRun, decode_entry, has_commands
 from kvstore.core.transaction_messages import LogBatch
@@ -74,9 +73,9 @@ class SharedState:
         self.deferred_free = partitions.deferred_free
 
         self.applied = flushed.applied
-        self.stamp = flushed.stamp
+        self.timestamp = flushed.timestamp
         self.closed_timestamp = flushed.closed_timestamp
-        self.log_time = wall_of(Stamp(self.stamp))
+        self.log_time = wall_of(Timestamp(self.timestamp))
 
         self.logged: defaultdict[int, LoggedSize] = defaultdict(LoggedSize)
         """Subentries and bytes that were applied for each keyspace, since the caller last cleared this."""
@@ -117,7 +116,7 @@ class SharedState:
 
         # A partition counts entries with an offset, so that its count continues when it moves to another group.
         if state.rows.applied.index < self.applied.index + state.offset:
-            state.advance(self.applied, self.stamp, self.closed_timestamp)
+            state.advance(self.applied, self.timestamp, self.closed_timestamp)
         return state
 
     def to_change(self, partition: PartitionId) -> PartitionState | None:
@@ -184,11 +183,11 @@ class SharedState:
             for change in content.changes:
                 application.apply_change(position, content, change)
             answers = application.apply_subentries(content.subentries, batches)
-            self.stamp = content.next_stamp
-            self.log_time = Millis(content.next_stamp >> COUNTER_BITS)
+            self.timestamp = content.next_timestamp
+            self.log_time = Millis(content.next_timestamp >> COUNTER_BITS)
             self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
             for partition, state in application.touched.items():
-                state.advance(position, self.stamp, self.closed_timestamp)
+                state.advance(position, self.timestamp, self.closed_timestamp)
                 if state.rows.is_expiring or state.seal or state.open.locks.prepared or state.open.decided:
                     self.partitions.register(partition, state)
         self.applied = position
@@ -251,7 +250,7 @@ class SharedState:
         """Begin a flush of everything applied so far."""
         assert not self.is_flushing, "one flush at a time"
         after = GroupMeta(
-            self.applied, self.stamp, self.closed_timestamp, self.partitions.opened, self.partitions.adopted
+            self.applied, self.timestamp, self.closed_timestamp, self.partitions.opened, self.partitions.adopted
         )
         puts = self._buffer.take_all()
         states = self.partitions.dirty | {partition: self._states[partition] for partition in puts}

@@ -1,7 +1,6 @@
 """Applies the log entries of transactions to the state of one partition.
 
-A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. On every replica,
-`apply_batches.py` calls the function for each kind of entry:
+On every replica, `apply_batches.py` calls the function for each kind of entry:
 
     PrepareRequest     validate a branch; write it in a single partition or at the primary, elsewhere lock its keys
     Decision           write or discard the prepared branch, and unlock its keys
@@ -9,17 +8,17 @@ A *stamp* is a timestamp of the hybrid clock; each write of a partition has its 
     DecisionForgotten  delete decisions that every participant has
 
 `branch.primary` is set only if *another* partition decides. The primary partition's own branch has `participants`
-instead, and that of a single partition has neither. Each function gets the first `stamp` of its batch. A validated
-write has its place in the branch as its `sequence`, and is stored at `stamp + sequence`.
+instead, and that of a single partition has neither. Each function gets the first `timestamp` of its batch. A validated
+write has its place in the branch as its `sequence`, and is stored at `timestamp + sequence`.
 
 Answers are recorded in the client table, like those of all writes. So a branch that is logged twice, because its answer
-was lost, gets the first answer and is not validated again. An answer ends with the stamp at which it was decided:
+was lost, gets the first answer and is not validated again. An answer ends with the timestamp at which it was decided:
 
-    (WRITTEN, stamp)             the branch was written or prepared
-    (WRITTEN, committed, stamp)  the transaction took effect at the stamp `committed`, in all its partitions
-    (ABORTED, 0, stamp)          it was aborted
-    (REUSED, 0, stamp)           its id belongs to an operation with another fingerprint; this is not recorded
-    (status, place, stamp)       validation has failed at the check or command with that number
+    (WRITTEN, timestamp)         the branch was written or prepared
+    (WRITTEN, committed, timestamp)  the transaction took effect at the timestamp `committed`, in all its partitions
+    (ABORTED, 0, timestamp)      it was aborted
+    (REUSED, 0, timestamp)       its id belongs to an operation with another fingerprint; this is not recorded
+    (status, place, timestamp)   validation has failed at the check or command with that number
 
 A *fingerprint* is a hash of a transaction's content, which tells a retry from another transaction with the same id.
 
@@ -40,7 +39,7 @@ _ABORTED = Status.ABORTED.value
 _REUSED = Status.REUSED.value
 
 
-def apply_prepare(state: PartitionState, branch: PrepareRequest, stamp: int) -> Answer | None:
+def apply_prepare(state: PartitionState, branch: PrepareRequest, timestamp: int) -> Answer | None:
     """Validate and write or prepare a branch. None: it has to wait for a prepared transaction.
 
     Only transactions of a single partition wait.
@@ -49,23 +48,25 @@ def apply_prepare(state: PartitionState, branch: PrepareRequest, stamp: int) -> 
     prepared = locks.prepared.get(TransactionId(branch.client, branch.sequence))
     if prepared is not None:  # even if an interrupted flush has recorded a later answer
         if fingerprints_differ(prepared.fingerprint, branch.fingerprint):
-            return (_REUSED, 0, stamp)
-        return (_WRITTEN, prepared.stamp)
-    known = earlier_answer(state, branch, stamp)
+            return (_REUSED, 0, timestamp)
+        return (_WRITTEN, prepared.timestamp)
+    known = earlier_answer(state, branch, timestamp)
     if known is not None:
         return known
     if branch.is_single_partition and locks and locks.conflicts_with(branch):
         return None
-    answer = _validate_and_accept(state, branch, stamp)
+    answer = _validate_and_accept(state, branch, timestamp)
     record_branch(state, branch, answer)
     return answer
 
 
-def earlier_answer(state: PartitionState, request: PrepareRequest | DecisionQuery, stamp: int) -> Answer | None:
+def earlier_answer(state: PartitionState, request: PrepareRequest | DecisionQuery, timestamp: int) -> Answer | None:
     """Return the answer for a transaction whose id is known; None for a new one."""
-    known = state.client_table.known_answer(request.client, request.sequence, stamp)
-    if known is not None and state.client_table.is_reused(request.client, request.sequence, request.fingerprint, stamp):
-        return (_REUSED, 0, stamp)
+    known = state.client_table.known_answer(request.client, request.sequence, timestamp)
+    if known is not None and state.client_table.is_reused(
+        request.client, request.sequence, request.fingerprint, timestamp
+    ):
+        return (_REUSED, 0, timestamp)
     return known
 
 
@@ -76,26 +77,28 @@ def record_branch(state: PartitionState, branch: PrepareRequest, answer: Answer)
         state.client_table.record_fingerprint(branch.client, branch.sequence, branch.fingerprint, answer[DECIDED])
 
 
-def validated_writes(state: PartitionState, branch: PrepareRequest, stamp: int) -> list[Command] | ValidationFailure:
+def validated_writes(
+    state: PartitionState, branch: PrepareRequest, timestamp: int
+) -> list[Command] | ValidationFailure:
     """Return what a branch writes, or why it is refused."""
     # The transaction may have read a value of a leaderless keyspace, which has expired since.
-    if has_expired(branch, stamp):
+    if has_expired(branch, timestamp):
         return ValidationFailure(Status.CONFLICT.value, branch.operations)  # a place that names no key
     failure = find_conflict(branch, state.open.locks, state.rows)
     if failure is not None:
         return failure
-    return writes_of(branch, state.rows, stamp, range(len(branch.commands)))
+    return writes_of(branch, state.rows, timestamp, range(len(branch.commands)))
 
 
-def _validate_and_accept(state: PartitionState, branch: PrepareRequest, stamp: int) -> Answer:
-    writes = validated_writes(state, branch, stamp)
+def _validate_and_accept(state: PartitionState, branch: PrepareRequest, timestamp: int) -> Answer:
+    writes = validated_writes(state, branch, timestamp)
     if isinstance(writes, ValidationFailure):
-        return (writes.status, writes.place, stamp)
-    _accept(state, branch, writes, stamp)
-    return (_WRITTEN, stamp)
+        return (writes.status, writes.place, timestamp)
+    _accept(state, branch, writes, timestamp)
+    return (_WRITTEN, timestamp)
 
 
-def _accept(state: PartitionState, branch: PrepareRequest, writes: list[Command], stamp: int) -> None:
+def _accept(state: PartitionState, branch: PrepareRequest, writes: list[Command], timestamp: int) -> None:
     """Lock the keys of a valid branch if another partition decides. Otherwise commit it."""
     transaction = TransactionId(branch.client, branch.sequence)
     if branch.primary:
@@ -103,57 +106,57 @@ def _accept(state: PartitionState, branch: PrepareRequest, writes: list[Command]
         reads = [key for key in branch.keys if key not in changed]  # a delete of a missing key depends on that, too
         ranges = [(each.start, each.end) for each in branch.ranges]
         held = Prepared(
-            *transaction, branch.primary, stamp, reads, ranges, writes, branch.fingerprint, branch.valid_until
+            *transaction, branch.primary, timestamp, reads, ranges, writes, branch.fingerprint, branch.valid_until
         )
         state.open.locks.add(held)
         return
-    write_commands(state, writes, stamp, stamp)
+    write_commands(state, writes, timestamp, timestamp)
     if branch.participants:  # this is the primary, which keeps the decision until they all have it
-        state.open.decided[transaction] = Decided(*transaction, stamp, branch.participants, branch.fingerprint)
+        state.open.decided[transaction] = Decided(*transaction, timestamp, branch.participants, branch.fingerprint)
 
 
-def write_commands(state: PartitionState, writes: list[Command], stamp: int, committed: int) -> None:
+def write_commands(state: PartitionState, writes: list[Command], timestamp: int, committed: int) -> None:
     for command in writes:
-        state.rows.put(command, stamp + command.sequence, committed)
+        state.rows.put(command, timestamp + command.sequence, committed)
 
 
-def redo_prepare(state: PartitionState, branch: PrepareRequest, stamp: int) -> Answer | None:
+def redo_prepare(state: PartitionState, branch: PrepareRequest, timestamp: int) -> Answer | None:
     """Repeat what `apply_prepare` did when it was first applied, as far as the rows do not have it."""
-    answer = state.client_table.recorded(branch.client, branch.sequence, stamp)
-    if answer == (_WRITTEN, stamp) or _was_aborted_later(state, branch, answer, stamp):
-        _accept(state, branch, missing_writes(state, branch, stamp), stamp)
+    answer = state.client_table.recorded(branch.client, branch.sequence, timestamp)
+    if answer == (_WRITTEN, timestamp) or _was_aborted_later(state, branch, answer, timestamp):
+        _accept(state, branch, missing_writes(state, branch, timestamp), timestamp)
     return answer
 
 
-def missing_writes(state: PartitionState, branch: PrepareRequest, stamp: int) -> list[Command]:
+def missing_writes(state: PartitionState, branch: PrepareRequest, timestamp: int) -> list[Command]:
     """Return the writes of an accepted branch that the rows do not have yet."""
     keys = [command.key for command in branch.commands]
-    missing = [place for place, key in enumerate(keys) if state.rows.row_stamp(key) < stamp + place]
-    made = [writes_of(branch, state.rows, stamp, [place]) for place in missing]
+    missing = [place for place, key in enumerate(keys) if state.rows.row_timestamp(key) < timestamp + place]
+    made = [writes_of(branch, state.rows, timestamp, [place]) for place in missing]
     # A ValidationFailure is an update of a key that was deleted since, and left no row: that deletion is redone, too.
     return [write for writes in made if not isinstance(writes, ValidationFailure) for write in writes]
 
 
-def _was_aborted_later(state: PartitionState, branch: PrepareRequest, answer: Answer | None, stamp: int) -> bool:
+def _was_aborted_later(state: PartitionState, branch: PrepareRequest, answer: Answer | None, timestamp: int) -> bool:
     """Return whether the branch has to be prepared again, although a later abort has replaced its recorded answer."""
     if not branch.primary or answer is None:
         return False
-    is_aborted_later = answer[STATUS] == _ABORTED and answer[DECIDED] > stamp
+    is_aborted_later = answer[STATUS] == _ABORTED and answer[DECIDED] > timestamp
     return is_aborted_later and TransactionId(branch.client, branch.sequence) not in state.open.locks.prepared
 
 
-def apply_decision(state: PartitionState, decision: Decision, stamp: int) -> Answer:
+def apply_decision(state: PartitionState, decision: Decision, timestamp: int) -> Answer:
     """Apply a decision. Whatever the answer is, the transaction is finished for this participant."""
     transaction = TransactionId(decision.client, decision.sequence)
     prepared = state.open.locks.prepared.get(transaction)
     if prepared is not None and fingerprints_differ(prepared.fingerprint, decision.fingerprint):
-        return (_REUSED, 0, stamp)  # the prepared transaction is another one, and may have committed
+        return (_REUSED, 0, timestamp)  # the prepared transaction is another one, and may have committed
 
     state.open.locks.remove(transaction)
     if not decision.committed:
-        answer = (_ABORTED, 0, stamp)
+        answer = (_ABORTED, 0, timestamp)
         if not state.is_redoing and (
-            prepared is not None or state.client_table.known_answer(*transaction, stamp) is None
+            prepared is not None or state.client_table.known_answer(*transaction, timestamp) is None
         ):
             # This refuses a branch that was sent before the decision and is logged after it.
             state.client_table.window(transaction.client).record_answer(transaction.sequence, answer)
@@ -162,36 +165,38 @@ def apply_decision(state: PartitionState, decision: Decision, stamp: int) -> Ans
     if prepared is not None:
         writes = decision.commands
         if state.is_redoing:
-            # An interrupted flush has written the keys whose rows have this stamp, or a later one.
-            writes = [command for command in writes if state.rows.row_stamp(command.key) < stamp + command.sequence]
-        write_commands(state, writes, stamp, decision.committed)
-    return (_WRITTEN, decision.committed, stamp)
+            # An interrupted flush has written the keys whose rows have this timestamp, or a later one.
+            writes = [
+                command for command in writes if state.rows.row_timestamp(command.key) < timestamp + command.sequence
+            ]
+        write_commands(state, writes, timestamp, decision.committed)
+    return (_WRITTEN, decision.committed, timestamp)
 
 
-def apply_decision_query(state: PartitionState, query: DecisionQuery, stamp: int) -> Answer:
+def apply_decision_query(state: PartitionState, query: DecisionQuery, timestamp: int) -> Answer:
     """Return the decision. If there is none yet, the transaction is aborted."""
     transaction = TransactionId(query.client, query.sequence)
     decided = state.open.decided.get(transaction)
     if decided is not None:
         if fingerprints_differ(decided.fingerprint, query.fingerprint):
-            return (_REUSED, 0, stamp)
-        return (_WRITTEN, decided.committed, stamp)
+            return (_REUSED, 0, timestamp)
+        return (_WRITTEN, decided.committed, timestamp)
     if state.is_redoing:
-        return (_ABORTED, 0, stamp)  # no participant waits for it
-    answer = earlier_answer(state, query, stamp)
+        return (_ABORTED, 0, timestamp)  # no participant waits for it
+    answer = earlier_answer(state, query, timestamp)
     if answer is None:
-        answer = (_ABORTED, 0, stamp)
+        answer = (_ABORTED, 0, timestamp)
         state.client_table.window(transaction.client).record_answer(transaction.sequence, answer)
     return answer
 
 
-def apply_decision_forgotten(state: PartitionState, forgotten: DecisionForgotten, stamp: int) -> Answer:
+def apply_decision_forgotten(state: PartitionState, forgotten: DecisionForgotten, timestamp: int) -> Answer:
     """Delete decisions.
 
-    An entry that names none asks whether any are left. If so, it gets ABORTED with the commit stamp of the oldest.
+    An entry that names none asks whether any are left. If so, it gets ABORTED with the commit timestamp of the oldest.
     """
     if not forgotten.transactions and state.open.decided:
-        return (_ABORTED, min(each.committed for each in state.open.decided.values()), stamp)
+        return (_ABORTED, min(each.committed for each in state.open.decided.values()), timestamp)
     for transaction in forgotten.transactions:
         state.open.decided.pop(TransactionId(*transaction), None)
-    return (_WRITTEN, stamp)
+    return (_WRITTEN, timestamp)

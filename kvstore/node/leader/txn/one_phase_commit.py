@@ -24,7 +24,7 @@ from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
 from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.requests.messages import Acks, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.answers import DECIDED, STAMP, STATUS, Answer, Answers
+from kvstore.node.storage.answers import DECIDED, STATUS, TIMESTAMP, Answer, Answers
 from kvstore.txn.locks import TransactionId
 
 Partitions = Mapping[PartitionId, LeaderPartition]
@@ -55,7 +55,7 @@ class OnePhaseCommit:
         all_branches = [branch for branches in admitted for branch in branches.values()]
         self._encoded = list(map(encode, all_branches))
         self.size_bytes = sum(map(len, self._encoded))
-        self.stamps = sum(map(len, all_branches))
+        self.timestamps = sum(map(len, all_branches))
         rows = range_rows(all_branches)
         self.turn = Turn(all_branches[0].client, lambda: rows) if rows else None
         self._answers: list[Answer | None] = []
@@ -160,10 +160,10 @@ class OnePhaseCommit:
             # also replaces that of the others, which have only that it was aborted.
             status = answer[STATUS]
             if status == _WRITTEN:
-                result = result or Result(status, answer[STAMP])
+                result = result or Result(status, answer[TIMESTAMP])
             elif result is None or result.status == _WRITTEN or (result.status == _ABORTED and status != _ABORTED):
-                key = b"" if status == _ABORTED else branch.key_at(answer[STAMP])
-                result = Result(status, answer[STAMP], answer[DECIDED], key)
+                key = b"" if status == _ABORTED else branch.key_at(answer[TIMESTAMP])
+                result = Result(status, answer[TIMESTAMP], answer[DECIDED], key)
             is_first = False
         return result
 

@@ -43,7 +43,7 @@ from kvstore.core.errors import (
     UnknownKeyspace,
     reason_of,
 )
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery, PrepareRequest
@@ -406,11 +406,11 @@ class TransactionCoordinators:
             for transaction in (*partition.state.open.locks.prepared, *partition.state.open.decided):
                 self._first_seen[partition.id, transaction] = seen.get((partition.id, transaction), out.now.monotonic)
 
-    def _is_overdue(self, out: StepOutput, partition: PartitionId, transaction: TransactionId, stamp: int) -> bool:
-        """Return whether a transaction is overdue: by its stamp, which may be ahead of this clock, or since it was
+    def _is_overdue(self, out: StepOutput, partition: PartitionId, transaction: TransactionId, timestamp: int) -> bool:
+        """Return whether a transaction is overdue: by its timestamp, which may be ahead of this clock, or since it was
         first seen.
         """
-        is_old = wall_of(Stamp(stamp)) <= out.now.wall - DECISION_TIMEOUT_MS
+        is_old = wall_of(Timestamp(timestamp)) <= out.now.wall - DECISION_TIMEOUT_MS
         return is_old or self._first_seen[partition, transaction] <= out.now.monotonic - DECISION_TIMEOUT_MS
 
     def _finish_overdue(self, out: StepOutput, partition: LeaderPartition) -> None:
@@ -419,7 +419,9 @@ class TransactionCoordinators:
 
         # As a participant, it asks the primary for a decision that has not arrived.
         for prepared in list(partition.state.open.locks.prepared.values()):
-            if prepared.id not in self._queried and self._is_overdue(out, partition.id, prepared.id, prepared.stamp):
+            if prepared.id not in self._queried and self._is_overdue(
+                out, partition.id, prepared.id, prepared.timestamp
+            ):
                 self._query_primary(out, partition.id, prepared)
 
         # As the primary, it sends a decision again whose coordinator has not finished.
@@ -452,7 +454,7 @@ class TransactionCoordinators:
             self._send(out, InternalRequest(request, done, failed, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
         def on_result(out: StepOutput, result: Result, receipt: Receipt) -> None:
-            send_decision(out, result.stamp if result.status == Status.WRITTEN else 0)
+            send_decision(out, result.timestamp if result.status == Status.WRITTEN else 0)
 
         def on_error(out: StepOutput, error: KvError) -> None:
             if isinstance(error, UnknownKeyspace):

@@ -22,7 +22,7 @@ from typing import NamedTuple, Protocol, TypeVar
 import msgspec
 
 from kvstore.core.causality import decode
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.ranges import is_within
 from kvstore.replication.leaderless.messages import (
@@ -102,12 +102,12 @@ class ReplicaView(Protocol):
 def is_young(record: bytes, wall: Millis, settle_ms: Millis) -> bool:
     """Return whether a sibling was written less than `settle_ms` ago, by its coordinator's clock.
 
-    Its coordinator has then probably sent it to all replicas, and sending it again would repair nothing. A stamp that
-    is more than `settle_ms` in the future comes from a clock that is ahead and does not show the age of the write; such
-    a record is not young.
+    Its coordinator has then probably sent it to all replicas, and sending it again would repair nothing. A timestamp
+    that is more than `settle_ms` in the future comes from a clock that is ahead and does not show the age of the write;
+    such a record is not young.
     """
-    newest = max((sibling.stamp for sibling in decode(record).siblings), default=0)
-    return -settle_ms <= wall - wall_of(Stamp(newest)) < settle_ms
+    newest = max((sibling.timestamp for sibling in decode(record).siblings), default=0)
+    return -settle_ms <= wall - wall_of(Timestamp(newest)) < settle_ms
 
 
 NAMED_LEAVES_MAX = 4_096

@@ -21,7 +21,10 @@ CYCLES = {"G0": "G0", "G1c": "G1", "G-single": "G2", "G-nonadjacent": "G2", "G2-
 # Checks whose "valid" means that elle was configured not to look, or which give it facts that our histories lack.
 NOT_ASKED = {
     ("writes-follow-reads-inference", '{"wfr_keys": false}'): "without an inference that serializability allows",
-    ("g2-item-needs-version-order", '{"transaction_order": {"0": 1, "1": 4, "2": 2, "3": 3}}'): "needs commit stamps",
+    (
+        "g2-item-needs-version-order",
+        '{"transaction_order": {"0": 1, "1": 4, "2": 2, "3": 3}}',
+    ): "needs commit timestamps",
 }
 
 

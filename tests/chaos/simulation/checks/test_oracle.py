@@ -11,9 +11,9 @@ KEY = b"k"
 
 
 def put(
-    sequence: int, value: bytes, key: bytes = KEY, condition: Condition = Condition.NONE, stamp: int = 0
+    sequence: int, value: bytes, key: bytes = KEY, condition: Condition = Condition.NONE, timestamp: int = 0
 ) -> Command:
-    return Command(sequence, Kind.PUT, key, value, condition, stamp)
+    return Command(sequence, Kind.PUT, key, value, condition, timestamp)
 
 
 def delete(sequence: int) -> Command:
@@ -25,12 +25,12 @@ class Log:
 
     def __init__(self) -> None:
         self.oracle = LogOracle(PartitionId(1))
-        self.stamp = 100
+        self.timestamp = 100
 
     def take(self, *commands: Command, atomic: bool = False, client: int = 1, term: int = 1) -> list[tuple[int, int]]:
         batch = CommandBatch(client, 0, atomic, list(commands))
-        payload = encode(EntryPayload(self.stamp, [encode(batch)]))
-        self.stamp += len(commands)
+        payload = encode(EntryPayload(self.timestamp, [encode(batch)]))
+        self.timestamp += len(commands)
         self.oracle.add_entry("n1", Entry(Term(term), Index(self.oracle.length + 1), payload), term)
         return [self.oracle.answers[client, command.sequence] for command in commands]
 
@@ -50,8 +50,8 @@ def test_conditions_are_evaluated() -> None:
     log = Log()
     assert log.take(put(1, b"a", condition=Condition.ABSENT)) == [(Status.WRITTEN, 100)]
     assert log.take(put(2, b"b", condition=Condition.ABSENT)) == [(Status.FAILED_CONDITION, 100)]
-    assert log.take(put(3, b"c", condition=Condition.STAMP, stamp=100)) == [(Status.WRITTEN, 102)]
-    assert log.take(put(4, b"d", condition=Condition.STAMP, stamp=100)) == [(Status.FAILED_CONDITION, 102)]
+    assert log.take(put(3, b"c", condition=Condition.TIMESTAMP, timestamp=100)) == [(Status.WRITTEN, 102)]
+    assert log.take(put(4, b"d", condition=Condition.TIMESTAMP, timestamp=100)) == [(Status.FAILED_CONDITION, 102)]
     assert log.take(delete(5)) == [(Status.WRITTEN, 104)]
     assert log.take(delete(6)) == [(Status.NOT_FOUND, 0)]
 
@@ -87,9 +87,9 @@ def test_entries_must_be_applied_in_order() -> None:
         LogOracle(PartitionId(1)).add_entry("n1", Entry(Term(1), Index(2), b""), 1)
 
 
-def test_stamps_rise() -> None:
+def test_timestamps_rise() -> None:
     log = Log()
     log.take(put(1, b"a"))
-    log.stamp -= 1
-    with pytest.raises(Violation, match="stamps rise"):
+    log.timestamp -= 1
+    with pytest.raises(Violation, match="timestamps rise"):
         log.take(put(2, b"b"))

@@ -56,7 +56,7 @@ def test_updates_of_a_large_set_are_spread_over_entries_and_keep_their_order(mon
     sizes, propose = [], Proposals.propose_entry
 
     def measured(self, out, writes, *rest):
-        sizes.append(sum(write.stamps for write in writes))
+        sizes.append(sum(write.timestamps for write in writes))
         return propose(self, out, writes, *rest)
 
     async def main(db):

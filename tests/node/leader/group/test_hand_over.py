@@ -95,7 +95,7 @@ def test_the_rows_stay_where_they_are(cluster):
 
 
 @pytest.mark.detects("positions-continue")
-def test_positions_and_stamps_rise_and_a_retry_gets_its_first_answer(cluster):
+def test_positions_and_timestamps_rise_and_a_retry_gets_its_first_answer(cluster):
     for _ in range(30):  # the source's log is longer than the target's
         last = write(cluster, cluster.put(KEY, b"last")).receipt
     hand_over(cluster)
@@ -452,7 +452,7 @@ def test_a_cut_of_the_source_keeps_the_archive_that_the_target_got_with_a_snapsh
 
 
 @pytest.mark.detects("adoption-moves-the-clock")
-def test_stamps_rise_although_the_clock_of_the_target_is_behind(cluster):
+def test_timestamps_rise_although_the_clock_of_the_target_is_behind(cluster):
     cluster.wall_offset = 400
     last = write(cluster, cluster.put(KEY, b"last")).receipt
     cluster.wall_offset = -10_000

@@ -36,7 +36,7 @@ def test_gaps_change_no_result(seed, monkeypatch):
         first = rng.randrange(len(keys))
         value, ttl_ms = rng.choice(((b"v", 0), (b"v", rng.randint(1, 20)), (None, 0), (None, 0)))
         partition.write(keys[first : first + rng.choice((1, 2, 20))], value, ttl_ms)
-        moments.append((partition.model.stamp, partition.model.rows(b"", b"")))
+        moments.append((partition.model.timestamp, partition.model.rows(b"", b"")))
         for _ in range(rng.choice((0, 0, 5))):
             partition.replica.continue_flush(8)
         if rng.random() < 0.02:
@@ -56,14 +56,14 @@ def test_gaps_change_no_result(seed, monkeypatch):
 
 @pytest.mark.parametrize("age", [0, 3], ids=["present", "snapshot"])
 def test_the_head_of_a_queue_is_found_without_passing_the_items_taken(age, examined):
-    partition, stamps = Partition(), []
+    partition, timestamps = Partition(), []
     for number in range(2_000):
         partition.write([b"q%05d" % number])
-        stamps.append(partition.model.stamp)
+        timestamps.append(partition.model.timestamp)
         if number < 10:
             continue
         del examined[:]
-        (head, *_), _ = partition.state.rows.page(b"q", b"r", 10, 1 << 20, True, age and stamps[-age])
+        (head, *_), _ = partition.state.rows.page(b"q", b"r", 10, 1 << 20, True, age and timestamps[-age])
         assert head[0] == b"q%05d" % max(0, number - 10 - max(0, age - 1)) and len(examined) < 2 * gaps.GAP_KEYS_MIN
         partition.write([b"q%05d" % (number - 10)], None)
         if number % 500 == 0:
@@ -91,7 +91,7 @@ def test_a_page_of_keys_reads_a_limited_size_of_values():
 def test_a_page_of_the_past_passes_a_limited_number_of_newer_versions():
     partition, keys = Partition(), [b"%04d" % number for number in range(500)]
     partition.write(keys, b"old")
-    as_of = partition.model.stamp
+    as_of = partition.model.timestamp
     for _ in range(10):
         partition.write(keys, b"new")
     pages = list(partition.pages(as_of=as_of))

@@ -15,20 +15,20 @@ ROWS = st.lists(st.tuples(KEYS, st.none() | st.binary(max_size=3), st.sampled_fr
 def test_every_version_is_found_whichever_way_it_was_added(
     batches: list[list[tuple[bytes, bytes | None, int]]],
 ) -> None:
-    table, model, writes, stamp = MemoryTable(), dict[bytes, list[Version]](), 0, 100
+    table, model, writes, timestamp = MemoryTable(), dict[bytes, list[Version]](), 0, 100
     for rows in batches:
         values = [value for _, value, expires in rows if value is not None and not expires]
         if len(values) == len(rows):
-            table.put_all([key for key, _, _ in rows], values, range(stamp, stamp + len(rows)))
+            table.put_all([key for key, _, _ in rows], values, range(timestamp, timestamp + len(rows)))
         for key, value, expires in rows:
             if len(values) < len(rows):
-                table.put(key, stamp, value, expires)
-            model.setdefault(key, []).insert(0, (stamp, value, expires))
+                table.put(key, timestamp, value, expires)
+            model.setdefault(key, []).insert(0, (timestamp, value, expires))
             assert table.numbers[writes] == len(model[key])
-            writes, stamp = writes + 1, stamp + 1
-        stamp += 5
+            writes, timestamp = writes + 1, timestamp + 1
+        timestamp += 5
         assert table.sort_keys().first(b"", 100) == sorted(model)
-    assert len(table) == writes and list(table.stamps) == sorted(table.stamps)
+    assert len(table) == writes and list(table.timestamps) == sorted(table.timestamps)
     assert {key: list(table.versions(key)) for key in table.newest} == model
     assert all(table.get(key) == versions[0] for key, versions in model.items()) and table.get(b"none") is None
     sizes = [len(key) + len(value or b"") for key, versions in model.items() for _, value, _ in versions]

@@ -43,12 +43,12 @@ def put(
 
 def results(answer: Answer) -> list[tuple[int, int]]:
     assert isinstance(answer, Written), answer
-    return [(result.status, result.stamp) for result in decode_results(answer.results)]
+    return [(result.status, result.timestamp) for result in decode_results(answer.results)]
 
 
 @pytest.mark.parametrize("first", [Acks.LEADER, Acks.MAJORITY])
 @pytest.mark.parametrize("together", [True, False])
-def test_a_retry_that_meets_the_first_try_in_the_log_gets_its_stamp(
+def test_a_retry_that_meets_the_first_try_in_the_log_gets_its_timestamp(
     cluster: SteppedCluster, first: Acks, together: bool
 ) -> None:
     leader = cluster.leader_of(KEY)
@@ -63,7 +63,7 @@ def test_a_retry_that_meets_the_first_try_in_the_log_gets_its_stamp(
     cluster.run(FOUNDED_MS)
     assert results(cluster.answers[begun]) == results(cluster.answers[retried])
     outcome = cluster.answer(leader, put(cluster, [500], Acks.MAJORITY))
-    assert results(outcome) == results(cluster.answers[retried]), "the reported stamp is the final one"
+    assert results(outcome) == results(cluster.answers[retried]), "the reported timestamp is the final one"
 
 
 def test_a_retry_beside_new_operations_waits_for_its_answer_and_the_others_do_not(cluster: SteppedCluster) -> None:
@@ -114,7 +114,7 @@ def test_a_condition_waits_for_the_commit_whatever_the_keyspace_sets(cluster: St
     leader = cluster.leader_of(KEY, "quick")
     assert results(cluster.answer(leader, put(cluster, [500], acks, keyspace="quick")))[0][0] == Status.WRITTEN
     taken = Command(501, Kind.PUT.value, KEY, b"other", Condition.ABSENT.value)
-    gone = Command(502, Kind.DELETE.value, KEY, b"", Condition.STAMP.value, 7)
+    gone = Command(502, Kind.DELETE.value, KEY, b"", Condition.TIMESTAMP.value, 7)
     partition_id = cluster.partition_id_of(KEY, "quick")
     for command in (taken, gone):
         request = WriteRequest(partition_id, encode(CommandBatch(77, 0, False, [command])), acks)

@@ -5,7 +5,7 @@ import pytest
 
 from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, Condition, Kind, Status, batch_of, decode_results, encode
-from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.log_entries import decode_entry
 from kvstore.core.transaction_messages import (
@@ -68,7 +68,7 @@ def assert_refused(answer):
 def test_each_key_reaches_its_partition_on_every_replica(cluster, is_forwarded):
     name = next(name for name in cluster.names if (name != cluster.leader) == is_forwarded)
     results = decode_results(cluster.answer(name, spanning(cluster, puts(cluster, b"v"))).results)
-    assert [result.stamp - results[0].stamp for result in results] == list(range(len(KEYS)))
+    assert [result.timestamp - results[0].timestamp for result in results] == list(range(len(KEYS)))
     assert values(read_all(cluster, name)) == [b"v"] * len(KEYS)
     cluster.run(1_000)
     for each in cluster.names:
@@ -225,7 +225,7 @@ def covers_keyspace(cluster, **fields):
 
 @pytest.mark.parametrize("spans", [False, True])
 def test_only_a_new_snapshot_covers_the_keyspace(cluster, spans):
-    assert covers_keyspace(cluster, spans=spans), "although it waits for an entry that closes its stamp"
+    assert covers_keyspace(cluster, spans=spans), "although it waits for an entry that closes its timestamp"
     assert not covers_keyspace(cluster, spans=spans, as_of=cluster.nodes[cluster.leader].clock.latest)
 
 
@@ -379,7 +379,7 @@ def test_a_batch_of_commits_leaves_those_undecided_that_cannot_be_logged_at_once
         cluster,
         branches_for(cluster, 1, cluster.other_key, KEYS[0]),
         branches_for(cluster, 2, free),
-        branches_for(cluster, 3, cluster.other_key, snapshot=STAMP_MAX),
+        branches_for(cluster, 3, cluster.other_key, snapshot=TIMESTAMP_MAX),
         {12_345: PrepareRequest(77, 0, 4, 0, [], [], [])},
     )
     assert [each and each.status for each in decode_commit_results(answer.results)] == [

@@ -23,13 +23,13 @@ class History:
     """Random entries for partition 1, and its values after each of them."""
 
     def __init__(self, rng):
-        self.rng, self.stamp, self.revision = rng, 1000 * SECOND, 0
+        self.rng, self.timestamp, self.revision = rng, 1000 * SECOND, 0
         self.entries, self.values, self.past = [], {}, []
         self._add([], [OpenPartitions(1, 1, PartitionSettings(1, 3, 4, 1 << 20))])
 
     def append(self):
         rng = self.rng
-        self.stamp += rng.choice((1, SECOND, 3 * SECOND))
+        self.timestamp += rng.choice((1, SECOND, 3 * SECOND))
         if rng.random() < 0.2:
             self.revision += 1
             self._add([], [AlterPartition(1, self.revision, rng.choice((0, 2, 16, 16)), rng.choice((1, 4, 60)), 100)])
@@ -37,19 +37,19 @@ class History:
         key, value = rng.choice(KEYS), rng.choice((None, b"%d" % len(self.entries)))
         self.values = self.values | {key: value}
         command = Command(len(self.entries), Kind.DELETE if value is None else Kind.PUT, key, value or b"")
-        self._add([Subentry(1, self.stamp, [encode(batch_of(7, 0, [command]))])], [])
+        self._add([Subentry(1, self.timestamp, [encode(batch_of(7, 0, [command]))])], [])
 
     def _add(self, subentries, changes):
-        payload = encode_entry(GroupEntry(self.stamp, self.stamp + 1, 0, subentries, changes))
+        payload = encode_entry(GroupEntry(self.timestamp, self.timestamp + 1, 0, subentries, changes))
         self.entries.append(Entry(Term(1), Index(len(self.entries) + 1), payload))
-        self.past.append((self.stamp, self.values))
-        self.stamp += 1
+        self.past.append((self.timestamp, self.values))
+        self.timestamp += 1
 
 
 def decisions(replica, past):
     """What the validation of transactions would decide for recent snapshots."""
     state = replica.state.partition(1)
-    return state.revision, [state.rows.changed_after(key, stamp) for stamp, _ in past[-8:] for key in KEYS]
+    return state.revision, [state.rows.changed_after(key, timestamp) for timestamp, _ in past[-8:] for key in KEYS]
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -68,10 +68,10 @@ def test_replicas_agree_and_never_misread_the_past(seed):
             state = replica.state.partition(1)
             if state.rows.is_consistent and state.applied.index == entry.index:
                 assert decisions(replica, log.past[: entry.index]) == expected[entry.index - 1]
-        for stamp, values in log.past[-8:]:
+        for timestamp, values in log.past[-8:]:
             for key in KEYS:
                 try:
-                    row = replica.state.partition(1).rows.read_at(key, stamp)
+                    row = replica.state.partition(1).rows.read_at(key, timestamp)
                 except HistoryGone:
                     continue
                 assert (row and row[1]) == values.get(key)

@@ -42,7 +42,7 @@ from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.rows.reclaimer import COLLECTED_ROWS_MIN
 from kvstore.node.leader.state import group_reclaimer, put_buffer
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.node.storage.flush_scheduler import ROWS_PER_STEP_MAX
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, STATE_TABLES, table_range
@@ -62,20 +62,20 @@ class Log:
         self.opened = self.sequence = 0
         self.transactions: list[list[Subentry]] = []
         self.spanning: list[tuple[PutBatch, tuple[PartitionRun, ...]]] = []
-        self.stamp = 1000 * SECOND
+        self.timestamp = 1000 * SECOND
 
     def append(self) -> None:
         rng = self.rng
-        self.stamp += rng.choice((1, 1, SECOND, self.pause_max))
+        self.timestamp += rng.choice((1, 1, SECOND, self.pause_max))
         changes = self._changes()
         share = rng.choice((0.1, 0.6))
-        first, subentries, answers = self.stamp, list[Subentry](), list[list[tuple[int, int, int]]]()
+        first, subentries, answers = self.timestamp, list[Subentry](), list[list[tuple[int, int, int]]]()
         for partition in [each for each in self.models if rng.random() < share]:
             batches = [encode(batch_of(7, 0, self._commands(partition), atomic=rng.random() < 0.3)) for _ in range(2)]
             model = self.models[partition]
-            subentries.append(Subentry(partition, self.stamp, batches))
-            answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.stamp, batches))))
-            self.stamp = model.stamp
+            subentries.append(Subentry(partition, self.timestamp, batches))
+            answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.timestamp, batches))))
+            self.timestamp = model.timestamp
         for _ in range(rng.choice((0, 1, 3))):
             subentries.append(self._spanning_puts())
             answers.append(self._apply_runs(subentries[-1]))
@@ -85,8 +85,8 @@ class Log:
             answers += self._apply_together(transaction)
             self.transactions.append(transaction)
         for model in self.models.values():
-            model.stamp, model.time = self.stamp, self.stamp >> COUNTER_BITS
-        payload = encode_entry(GroupEntry(first, self.stamp, 0, subentries, changes))
+            model.timestamp, model.time = self.timestamp, self.timestamp >> COUNTER_BITS
+        payload = encode_entry(GroupEntry(first, self.timestamp, 0, subentries, changes))
         self.entries.append(Entry(Term(1), Index(len(self.entries) + 1), payload))
         self.answers.append(answers)
 
@@ -103,14 +103,14 @@ class Log:
             self.sequence += len(keys)
             batch = PutBatch(rng.choice((7, 8)), 0, first, keys, [b"%d" % rng.getrandbits(30) for _ in keys])
             self.spanning.append((batch, runs))
-        return Subentry(runs[0][0], self.stamp, [encode(batch)], 0, runs)
+        return Subentry(runs[0][0], self.timestamp, [encode(batch)], 0, runs)
 
     def _apply_runs(self, subentry: Subentry) -> list[tuple[int, int, int]]:
         answers = []
         for partition, part in parts_of(decode_batch(subentry.batches[0]), subentry.partition_runs):
             model = self.models[partition]
-            answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.stamp, [encode(part)]))))[0]
-            self.stamp = model.stamp
+            answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.timestamp, [encode(part)]))))[0]
+            self.timestamp = model.timestamp
         return answers
 
     def _transaction(self) -> list[Subentry]:
@@ -128,7 +128,9 @@ class Log:
                 checks = [Check(key, 0 if seen is None else seen[0])]
                 commands = [Command(0, Kind.PUT, rng.choice(KEYS), b"%d" % self.sequence)]
                 batches.append((partition, encode(PrepareRequest(7, 0, self.sequence, 0, checks, [], commands))))
-        return [Subentry(partition, self.stamp + place, [data], 1) for place, (partition, data) in enumerate(batches)]
+        return [
+            Subentry(partition, self.timestamp + place, [data], 1) for place, (partition, data) in enumerate(batches)
+        ]
 
     def _apply_together(self, subentries: list[Subentry]) -> list[list[tuple[int, int, int]]]:
         """All subentries hold and are written, or none is."""
@@ -136,21 +138,21 @@ class Log:
         for subentry in subentries:
             request, model = decode_logged(subentry.batches[0]), self.models[subentry.partition]
             assert isinstance(request, PrepareRequest)
-            model.time = subentry.first_stamp >> COUNTER_BITS
+            model.time = subentry.first_timestamp >> COUNTER_BITS
             current = model.read(request.checks[0].key)
-            parts.append((model, request, (0 if current is None else current[0]) == request.checks[0].stamp))
+            parts.append((model, request, (0 if current is None else current[0]) == request.checks[0].timestamp))
         operation = (7, parts[0][1].sequence)
-        self.stamp += len(subentries)
+        self.timestamp += len(subentries)
         if any(operation in model.outcomes for model, _, _ in parts):
             return [[model.outcomes[operation]] for model, _, _ in parts]
-        committed = subentries[0].first_stamp if all(holds for _, _, holds in parts) else 0
+        committed = subentries[0].first_timestamp if all(holds for _, _, holds in parts) else 0
         for subentry, (model, request, holds) in zip(subentries, parts, strict=True):
-            stamp = subentry.first_stamp
-            refusal = (Status.ABORTED.value if holds else Status.CONFLICT.value, 0, stamp)
-            model.outcomes[operation] = (Status.WRITTEN.value, committed, stamp) if committed else refusal
+            timestamp = subentry.first_timestamp
+            refusal = (Status.ABORTED.value if holds else Status.CONFLICT.value, 0, timestamp)
+            model.outcomes[operation] = (Status.WRITTEN.value, committed, timestamp) if committed else refusal
             if committed:
                 command = request.commands[0]
-                model.versions.setdefault(command.key, []).insert(0, (stamp, command.value, 0))
+                model.versions.setdefault(command.key, []).insert(0, (timestamp, command.value, 0))
         return [[model.outcomes[operation]] for model, _, _ in parts]
 
     def _changes(self) -> list[PartitionChange]:
@@ -172,11 +174,11 @@ class Log:
             self.sequence += 1
             sequence = self.sequence - rng.choice((0, 0, 0, 9))  # sometimes the number of another operation
             key, current = rng.choice(KEYS), model.read(rng.choice(KEYS))
-            condition = rng.choice((Condition.NONE, Condition.NONE, Condition.ABSENT, Condition.STAMP))
-            stamp = current[0] if current is not None and condition is Condition.STAMP else 0
+            condition = rng.choice((Condition.NONE, Condition.NONE, Condition.ABSENT, Condition.TIMESTAMP))
+            timestamp = current[0] if current is not None and condition is Condition.TIMESTAMP else 0
             kind, ttl_ms = rng.choice((Kind.PUT, Kind.PUT, Kind.DELETE)), rng.choice((0, 0, 5_000))
             value, ttl_ms = (b"%d" % self.sequence, ttl_ms) if kind is Kind.PUT else (b"", 0)
-            commands.append(Command(max(1, sequence), kind, key, value, condition, stamp, ttl_ms=ttl_ms))
+            commands.append(Command(max(1, sequence), kind, key, value, condition, timestamp, ttl_ms=ttl_ms))
         return sorted({command.sequence: command for command in commands}.values(), key=lambda each: each.sequence)
 
 
@@ -229,7 +231,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
 def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(seed: int) -> None:
     """No leader admits them. They are executed again, so an operation has two answers, and a replay needs both."""
     rng = Random(seed)
-    log, replica, steady = Log(rng, WINDOW_STAMPS * 2 // 3), Replica(), Replica()
+    log, replica, steady = Log(rng, WINDOW_TIMESTAMPS * 2 // 3), Replica(), Replica()
     answers = []
     for _ in range(60):
         log.append()
@@ -279,7 +281,7 @@ def test_the_row_of_a_group_has_the_time_of_its_index() -> None:
     while replica.state.is_flushing:
         replica.continue_flush(1)
     replica.open()
-    assert (replica.state.applied.index, replica.state.stamp) == (1, first + 1)
+    assert (replica.state.applied.index, replica.state.timestamp) == (1, first + 1)
 
 
 @pytest.mark.parametrize(("clients", "puts"), [(1, 60), (120, 1)])
@@ -288,9 +290,9 @@ def test_the_rows_stop_growing_under_a_steady_load_on_the_same_keys(clients: int
     replica, sizes = Replica(), []
     _apply(replica, changes=[OpenPartitions(1, 1, PartitionSettings(1, 16, 120, 1 << 20))])
     for minute in range(1, 61):
-        stamp, keys = minute * 60 * SECOND, [b"%d" % key for key in range(puts)]
+        timestamp, keys = minute * 60 * SECOND, [b"%d" % key for key in range(puts)]
         batches = [encode(PutBatch(client + 1, 0, minute * puts, keys, keys)) for client in range(clients)]
-        entry = GroupEntry(stamp, stamp + clients * puts, 0, [Subentry(1, stamp, batches)])
+        entry = GroupEntry(timestamp, timestamp + clients * puts, 0, [Subentry(1, timestamp, batches)])
         replica.apply(Entry(Term(1), Index(minute + 1), encode_entry(entry)))
         while replica.state.needs_flush or replica.state.is_flushing:
             replica.continue_flush(ROWS_PER_STEP_MAX)
@@ -306,7 +308,9 @@ def _two_partitions() -> Replica:
 
 def _apply(replica: Replica, *subentries: Subentry, changes: Sequence[PartitionChange] = ()) -> list[object]:
     index = replica.state.applied.index + 1
-    stamped = [replace(subentry, first_stamp=index * SECOND + 10 * place) for place, subentry in enumerate(subentries)]
+    stamped = [
+        replace(subentry, first_timestamp=index * SECOND + 10 * place) for place, subentry in enumerate(subentries)
+    ]
     entry = GroupEntry(index * SECOND, index * SECOND + 100, 0, stamped, list(changes))
     return replica.apply(Entry(Term(1), Index(index), encode_entry(entry)))
 
@@ -509,40 +513,42 @@ def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the
     assert [status for ((status, *_),) in answers] == [Status.WRITTEN] * 2
 
 
-def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -> tuple[list[Subentry], int]:
-    """Return conditional puts that span two partitions, or transactions in them; and the stamp after them."""
+def _random_writes(rng: Random, state: SharedState, sequence: int, timestamp: int) -> tuple[list[Subentry], int]:
+    """Return conditional puts that span two partitions, or transactions in them; and the timestamp after them."""
 
     def seen(partition: int, key: bytes) -> int:
         row = state.partition(PartitionId(partition)).rows.read(key)
         return row[0] if row and rng.random() < 0.9 else 0
 
-    def command(sequence: int, key: bytes, condition: int = 0, stamp: int = 0) -> Command:
+    def command(sequence: int, key: bytes, condition: int = 0, timestamp: int = 0) -> Command:
         kind, ttl_ms = rng.choices([(Kind.PUT, 0), (Kind.PUT, 1_500), (Kind.DELETE, 0)], (8, 2, 1))[0]
-        return Command(sequence, kind, key, b"" if kind else b"%d" % sequence, condition, stamp, ttl_ms=ttl_ms)
+        return Command(sequence, kind, key, b"" if kind else b"%d" % sequence, condition, timestamp, ttl_ms=ttl_ms)
 
     if rng.random() < 0.5:
         keys = enumerate(zip((1, 1, 2), rng.choices(KEYS, k=3), strict=True))
         commands = [command(sequence + i, key, rng.choice(list(Condition)), seen(each, key)) for i, (each, key) in keys]
-        return [Subentry(PartitionId(1), stamp, [encode(batch_of(7, 0, commands))], 0, ((1, 2), (2, 1)))], stamp + 3
+        return [
+            Subentry(PartitionId(1), timestamp, [encode(batch_of(7, 0, commands))], 0, ((1, 2), (2, 1)))
+        ], timestamp + 3
     subentries = []
     for place, (transaction_number, each) in enumerate([(1, 1), (1, 2), (2, 2), (2, 1)]):
         checks = [Check(key, seen(each, key)) for key in rng.sample(KEYS, rng.randint(0, 1))]
         request = PrepareRequest(7, 0, sequence + transaction_number, 0, checks, [], [command(0, rng.choice(KEYS))])
-        subentries.append(Subentry(PartitionId(each), stamp + place, [encode(request)], transaction_number))
-    return subentries, stamp + 4
+        subentries.append(Subentry(PartitionId(each), timestamp + place, [encode(request)], transaction_number))
+    return subentries, timestamp + 4
 
 
 @pytest.mark.detects("checks-at-the-entrys-time")
 def test_the_short_paths_for_conditions_and_checks_have_the_results_of_the_general_ones(monkeypatch):
-    rng, short, general, stamp = Random(1), Replica(), Replica(), SECOND
-    opening = GroupEntry(stamp, stamp, 0, [], [OpenPartitions(1, 2, PartitionSettings(1, 3, 600, 1 << 20))])
+    rng, short, general, timestamp = Random(1), Replica(), Replica(), SECOND
+    opening = GroupEntry(timestamp, timestamp, 0, [], [OpenPartitions(1, 2, PartitionSettings(1, 3, 600, 1 << 20))])
     general.state.partitions.switch_off_fast_paths()
     for replica in (short, general):
         replica.apply(Entry(Term(1), Index(1), encode_entry(opening)))
     for index in range(2, 600):
-        first = stamp + rng.choice((1, SECOND))
-        subentries, stamp = _random_writes(rng, short.state, 3 * index - rng.choice((0, 0, 0, 0, 4)), first)
-        entry = Entry(Term(1), Index(index), encode_entry(GroupEntry(first, stamp, 0, subentries)))
+        first = timestamp + rng.choice((1, SECOND))
+        subentries, timestamp = _random_writes(rng, short.state, 3 * index - rng.choice((0, 0, 0, 0, 4)), first)
+        entry = Entry(Term(1), Index(index), encode_entry(GroupEntry(first, timestamp, 0, subentries)))
         expected = general.apply(entry)
         assert short.apply(entry) == expected
         for partition, key in product(map(PartitionId, (1, 2)), KEYS):

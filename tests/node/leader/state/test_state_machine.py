@@ -17,7 +17,7 @@ from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.history import History
 from kvstore.node.leader.rows.mvcc_store import Row
 from kvstore.node.storage import client_table
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import EXPIRY, HISTORY, VALUE, expiry_key, table_range
 from tests.support.node.crashing_state import DATA, Replica
@@ -75,19 +75,19 @@ class PartitionMachine(RuleBasedStateMachine):
         self.results_so_far: list[list[list[tuple[int, int, int]]]] = []
         self.batches: list[bytes] = []
         self.sequences = dict.fromkeys(CLIENTS, 0)
-        self.next_stamp = 20 * WINDOW_STAMPS
+        self.next_timestamp = 20 * WINDOW_TIMESTAMPS
         self.moments: list[tuple[int, dict[bytes, Row | None]]] = []
-        """What a reader would have found after each entry, and the stamp of that."""
+        """What a reader would have found after each entry, and the timestamp of that."""
 
     # ── entries ──
 
     def _append(self, batches: list[bytes], commands: int) -> None:
         index = Index(len(self.log) + 1)
-        entry = Entry(Term(1), index, encode(EntryPayload(self.next_stamp, batches)) if batches else b"")
-        self.next_stamp += commands + 1
+        entry = Entry(Term(1), index, encode(EntryPayload(self.next_timestamp, batches)) if batches else b"")
+        self.next_timestamp += commands + 1
         self.log.append(entry)
         self.results_so_far.append(self.model.apply(entry) if batches else [])
-        self.moments.append((max(1, self.model.stamp), {key: self.model.read(key) for key in KEYS}))
+        self.moments.append((max(1, self.model.timestamp), {key: self.model.read(key) for key in KEYS}))
         for replica in self.replicas:
             self._catch_up(replica)
 
@@ -100,12 +100,12 @@ class PartitionMachine(RuleBasedStateMachine):
     def _command(self, client: int, drawn: RandomLog, skip: int) -> Command:
         kind, key, value, condition, which, ttl_ms = drawn
         current = self.model.read(key)
-        stamp = current[0] if current is not None and which == "current" else self.next_stamp - 5
+        timestamp = current[0] if current is not None and which == "current" else self.next_timestamp - 5
         self.sequences[client] += 1 + skip
         if kind == Kind.UPDATE:
             value = UPDATES[len(value)]
         ttl_ms = ttl_ms if kind == Kind.PUT else 0
-        return Command(self.sequences[client], kind.value, key, value, condition.value, stamp, ttl_ms=ttl_ms)
+        return Command(self.sequences[client], kind.value, key, value, condition.value, timestamp, ttl_ms=ttl_ms)
 
     @rule(client=st.sampled_from(CLIENTS), entries=st.lists(DRAWN_BATCHES, min_size=1, max_size=3),
           skip=st.sampled_from([0, 0, 0, 200]))  # fmt: skip
@@ -145,9 +145,9 @@ class PartitionMachine(RuleBasedStateMachine):
         batches = [self.batches[-1 - place % len(self.batches)] for place in places]
         self._append(batches, 6 * len(batches))
 
-    @rule(jump=st.sampled_from([SECOND, 10 * SECOND, WINDOW_STAMPS // 3, 2 * WINDOW_STAMPS]))
+    @rule(jump=st.sampled_from([SECOND, 10 * SECOND, WINDOW_TIMESTAMPS // 3, 2 * WINDOW_TIMESTAMPS]))
     def let_time_pass(self, jump: int) -> None:
-        self.next_stamp += jump
+        self.next_timestamp += jump
 
     # ── disks ──
 
@@ -199,7 +199,8 @@ class PartitionMachine(RuleBasedStateMachine):
           bytes_max=st.sampled_from([1, 40, 1000]), keys_only=st.booleans())  # fmt: skip
     def pages_are_as_in_the_model(self, start: bytes, end: bytes, limit: int, bytes_max: int, keys_only: bool) -> None:
         rows = [
-            (key, stamp, b"" if keys_only else value, *more) for key, stamp, value, *more in self.model.rows(start, end)
+            (key, timestamp, b"" if keys_only else value, *more)
+            for key, timestamp, value, *more in self.model.rows(start, end)
         ]
         for replica in self.replicas:
             page, upto = replica.state.rows.page(start, end, limit, bytes_max, keys_only)
@@ -225,8 +226,8 @@ class PartitionMachine(RuleBasedStateMachine):
 
     def _may_be_gone(self, replica: Replica, key: bytes, as_of: int) -> bool:
         history = History(*self.history)
-        newer = sum(stamp > as_of for stamp, _, _ in self.model.versions.get(key, []))
-        is_late = as_of < history.horizon(replica.state.stamp)
+        newer = sum(timestamp > as_of for timestamp, _, _ in self.model.versions.get(key, []))
+        is_late = as_of < history.horizon(replica.state.timestamp)
         return self.purged or not history.is_kept or is_late or newer >= history.versions
 
     @invariant()
@@ -234,7 +235,7 @@ class PartitionMachine(RuleBasedStateMachine):
         for replica in self.replicas:
             for client, sequence in self.model.outcomes:
                 reported = replica.state.outcome(client, sequence)
-                expected = self.model.outcome(client, sequence, self.model.stamp)
+                expected = self.model.outcome(client, sequence, self.model.timestamp)
                 assert (whole(reported) if reported is not None else None) == expected
 
     @invariant()
@@ -250,7 +251,7 @@ class PartitionMachine(RuleBasedStateMachine):
     def the_past_is_kept_by_count_and_time(self) -> None:
         count, seconds = self.history
         for replica in self.replicas:
-            horizon = History(count, seconds).horizon(replica.state.stamp)
+            horizon = History(count, seconds).horizon(replica.state.timestamp)
             for key in KEYS:
                 reported = replica.state.rows.versions_of(key)
                 ever = self.model.versions.get(key, [])
@@ -276,7 +277,7 @@ class PartitionMachine(RuleBasedStateMachine):
             self.patch.undo()
 
     def _end(self) -> None:
-        self.next_stamp += (self.history[1] + 1) * SECOND + 2 * WINDOW_STAMPS
+        self.next_timestamp += (self.history[1] + 1) * SECOND + 2 * WINDOW_TIMESTAMPS
         self.sequences[1] += 1
         last = Command(self.sequences[1], Kind.PUT.value, b"last", b"v")
         self._append([encode(batch_of(1, 0, [last]))], 1)
@@ -357,7 +358,7 @@ def test_a_damaged_old_version_does_not_stop_the_removal_of_others(row: bytes) -
 def test_a_clock_jump_during_a_flush_removes_no_answers_that_are_needed_to_redo_it() -> None:
     """Old answers are swept while others are flushed. A machine that slept makes those of the flush look old, too."""
     replica, log = Replica((1, 0)), []
-    for index, first in ((1, 20 * WINDOW_STAMPS), (2, 22 * WINDOW_STAMPS)):
+    for index, first in ((1, 20 * WINDOW_TIMESTAMPS), (2, 22 * WINDOW_TIMESTAMPS)):
         commands = [Command(100 * index + i, Kind.PUT.value, b"%d" % i, b"%d" % index) for i in range(10)]
         payload = encode(EntryPayload(first, [encode(CommandBatch(index, 0, False, commands))]))
         log.append(Entry(Term(1), Index(index), payload))
@@ -370,7 +371,7 @@ def test_a_clock_jump_during_a_flush_removes_no_answers_that_are_needed_to_redo_
     for entry in log:
         answers = replica.apply(entry)
         assert [answer[0] for answer in answers[0]] == [0] * 10
-    assert all(replica.state.rows.read(b"%d" % i) == (22 * WINDOW_STAMPS + i, b"2") for i in range(10))
+    assert all(replica.state.rows.read(b"%d" % i) == (22 * WINDOW_TIMESTAMPS + i, b"2") for i in range(10))
 
 
 @pytest.mark.parametrize("crash_after", [None, 12, 24, 36, 48])

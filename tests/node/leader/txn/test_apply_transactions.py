@@ -22,7 +22,7 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.leader.state import partition_flusher
 from kvstore.node.storage.answers import Answers
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, table_range, value_prefix
 from kvstore.txn import validation
@@ -50,16 +50,16 @@ class RandomLog:
         self.first = Replica(self.history)
         self.log: list[Entry] = []
         self.results_so_far: list[list[object]] = []
-        self.stamp = 20 * WINDOW_STAMPS
+        self.timestamp = 20 * WINDOW_TIMESTAMPS
         self.sequences = dict.fromkeys(CLIENTS, 0)
         self.batches: list[LogBatch] = []
         self.asked: set[tuple[int, int]] = set()
         """The transactions whose decision was requested from this partition, their primary."""
 
     def append(self, batches: list[LogBatch]) -> None:
-        payload = encode(EntryPayload(self.stamp, [encode(batch) for batch in batches]))
+        payload = encode(EntryPayload(self.timestamp, [encode(batch) for batch in batches]))
         entry = Entry(Term(1), Index(len(self.log) + 1), payload)
-        self.stamp += sum(map(len, batches)) + self.rng.choice([1, 1 << COUNTER_BITS, SECOND, 3 * SECOND])
+        self.timestamp += sum(map(len, batches)) + self.rng.choice([1, 1 << COUNTER_BITS, SECOND, 3 * SECOND])
         self.batches += batches
         self.log.append(entry)
         self.results_so_far.append(plain(self.first.apply(entry)))
@@ -71,7 +71,7 @@ class RandomLog:
     def _command(self, key: bytes, sequence: int = 0) -> Command:
         match self.rng.choice([Kind.PUT, Kind.PUT, Kind.DELETE, Kind.UPDATE]):
             case Kind.PUT:
-                return Command(sequence, Kind.PUT, key, b"%d" % self.stamp, ttl_ms=self.rng.choice([0, 0, 1, 900]))
+                return Command(sequence, Kind.PUT, key, b"%d" % self.timestamp, ttl_ms=self.rng.choice([0, 0, 1, 900]))
             case Kind.DELETE:
                 return Command(sequence, Kind.DELETE, key)
             case _:
@@ -84,7 +84,7 @@ class RandomLog:
             return rng.choice(self.batches)  # once more
         if what < 0.4 and opened.locks:
             held = rng.choice(list(opened.locks.prepared.values()))
-            committed = rng.choice([0, rng.randint(held.stamp + 1, max(held.stamp + 1, self.stamp - 1))])
+            committed = rng.choice([0, rng.randint(held.timestamp + 1, max(held.timestamp + 1, self.timestamp - 1))])
             writes = [Command(place, each.kind, each.key, each.value) for place, each in enumerate(held.writes)]
             return Decision(*held.id, committed, writes if committed else [])
         if what < 0.45 and opened.decided:
@@ -98,10 +98,10 @@ class RandomLog:
 
     def _branch(self, client: int) -> PrepareRequest:
         rng, state = self.rng, self.first.state
-        checks = [Check(key, state.rows.stamp_of(key)) for key in rng.sample(KEYS, rng.randint(0, 2))]
+        checks = [Check(key, state.rows.timestamp_of(key)) for key in rng.sample(KEYS, rng.randint(0, 2))]
         ranges = [RangeCheck(b"a", b"c", state.rows.digest(b"a", b"c"))] if rng.random() < 0.2 else []
         commands = [self._command(key) for key in rng.sample(KEYS, rng.randint(0, 2))]
-        snapshot = rng.choice([0, 0, self.stamp - rng.randint(1, 3 * SECOND)])
+        snapshot = rng.choice([0, 0, self.timestamp - rng.randint(1, 3 * SECOND)])
         primary, participants = rng.choice([(0, []), (PRIMARY, []), (PRIMARY, []), (0, [98])])
         return PrepareRequest(
             client, 0, self._number(client), snapshot, checks, ranges, commands, primary, participants
@@ -135,7 +135,7 @@ def seen(replica: Replica) -> list[object]:
     """Return all state that affects later entries."""
     state, holds = replica.state, replica.state.open.locks
     free = [holds.blocks_write(key) for key in KEYS]
-    return [[state.rows.read(key) for key in KEYS], holds.prepared, free, state.open.decided, state.stamp]
+    return [[state.rows.read(key) for key in KEYS], holds.prepared, free, state.open.decided, state.timestamp]
 
 
 @pytest.mark.parametrize("seeds", heavy_after(3, [range(start, start + 25) for start in range(0, 150, 25)]), ids=str)
@@ -154,8 +154,8 @@ def test_all_replicas_have_the_same_results_and_state(seeds: range, monkeypatch:
 
 def entry(index: int, *batches: LogBatch, wall: int = 0) -> Entry:
     """At that time, in milliseconds; 0: as many as its index."""
-    stamp = (wall or index) << COUNTER_BITS
-    return Entry(Term(1), Index(index), encode(EntryPayload(stamp, [encode(each) for each in batches])))
+    timestamp = (wall or index) << COUNTER_BITS
+    return Entry(Term(1), Index(index), encode(EntryPayload(timestamp, [encode(each) for each in batches])))
 
 
 def test_an_update_is_redone_whose_value_was_deleted_since() -> None:
@@ -211,4 +211,4 @@ def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     replica.flush()
     replica.state.reclaimer.collect(batch := DiskBatch())
     replica.engine.commit(batch)
-    assert replica.state.rows.row_stamp(key) == 0, "it is no longer needed"
+    assert replica.state.rows.row_timestamp(key) == 0, "it is no longer needed"

@@ -24,9 +24,9 @@ from kvstore.core.transaction_messages import (
     RangeCheck,
     decode_logged,
     digest_of,
-    latest_earlier_stamp,
+    latest_earlier_timestamp,
 )
-from kvstore.node.storage.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import TransactionId
 from tests.support.node.crashing_state import Replica
@@ -45,7 +45,7 @@ class Partition:
     """A log, and a replica that has applied all of it."""
 
     def __init__(self, group: int) -> None:
-        self.stamp = 20 * WINDOW_STAMPS + group  # so clocks are apart
+        self.timestamp = 20 * WINDOW_TIMESTAMPS + group  # so clocks are apart
         self.log: list[Entry] = []
         self.replica = Replica(HISTORY, level=1 + group % 2)
 
@@ -55,8 +55,8 @@ class Partition:
         if isinstance(batch, Decision) and (prepared := state.open.locks.prepared.get(_id(batch))) is not None:
             writes = [replace(command, sequence=place) for place, command in enumerate(prepared.writes)]
             batch = replace(batch, commands=writes if batch.committed else [])
-        first = max(self.stamp, latest_earlier_stamp(batch)) + 1
-        self.stamp = first + len(batch)
+        first = max(self.timestamp, latest_earlier_timestamp(batch)) + 1
+        self.timestamp = first + len(batch)
         self.log.append(Entry(Term(1), Index(len(self.log) + 1), encode(EntryPayload(first, [encode(batch)]))))
         (answers,) = self.replica.apply(self.log[-1])
         return None if answers is None else Result(*next(iter(answers)))
@@ -103,7 +103,7 @@ class TransactionMachine(RuleBasedStateMachine):
         self.partitions = {group: Partition(group) for group in (1, 2, 3)}
         self.wanted: dict[TransactionId, ClientTransaction] = {}
         self.happened: dict[TransactionId, int] = {}
-        """At which stamp."""
+        """At which timestamp."""
         self.refused: set[TransactionId] = set()
         self.messages: list[Message] = []
         self.asked: list[tuple[int, CommitRequest]] = []
@@ -123,7 +123,9 @@ class TransactionMachine(RuleBasedStateMachine):
         }
         self.wanted[me] = ClientTransaction({place: value for place, (_, value) in reads.items()}, range_of, writes)
         groups = sorted({group for group, _ in places} | ({range_of} if range_of else set()))
-        branches = {group: self._branch(me, group, {p: stamp for p, (stamp, _) in reads.items()}) for group in groups}
+        branches = {
+            group: self._branch(me, group, {p: timestamp for p, (timestamp, _) in reads.items()}) for group in groups
+        }
         if len(branches) == 1:
             self.messages.append(Message(LogRequest(groups[0], encode(branches[groups[0]])), None, None))
             return
@@ -138,7 +140,7 @@ class TransactionMachine(RuleBasedStateMachine):
             coordinator = Coordinator.of(*self.asked[which % len(self.asked)])
             self._send(coordinator, coordinator.begin())
 
-    def _branch(self, me: TransactionId, partition_id: int, stamps: dict[Place, int]) -> PrepareRequest:
+    def _branch(self, me: TransactionId, partition_id: int, timestamps: dict[Place, int]) -> PrepareRequest:
         wanted, ranges = self.wanted[me], []
         if wanted.range_of == partition_id:
             rows = [
@@ -151,7 +153,7 @@ class TransactionMachine(RuleBasedStateMachine):
             for (of, key), value in wanted.writes.items()
             if of == partition_id
         ]
-        checks = [Check(key, stamp) for (of, key), stamp in stamps.items() if of == partition_id]
+        checks = [Check(key, timestamp) for (of, key), timestamp in timestamps.items() if of == partition_id]
         return PrepareRequest(me.client, 0, me.sequence, 0, checks, ranges, commands)
 
     def read(self, place: Place) -> tuple[int, bytes | None]:
@@ -165,7 +167,7 @@ class TransactionMachine(RuleBasedStateMachine):
         result = self.partitions[group].put(PutBatch(OTHER, 0, me.sequence, [key], [b"plain %d" % me.sequence]))
         if result is not None:
             self.wanted[me] = ClientTransaction({}, None, {(group, key): b"plain %d" % me.sequence})
-            self.happened[me] = result.stamp
+            self.happened[me] = result.timestamp
 
     # ── messages ──
 
@@ -196,7 +198,7 @@ class TransactionMachine(RuleBasedStateMachine):
 
     def _on_result(self, me: TransactionId, result: Result) -> None:
         if result.status == Status.WRITTEN:
-            assert self.happened.setdefault(me, result.stamp) == result.stamp, "it happened twice"
+            assert self.happened.setdefault(me, result.timestamp) == result.timestamp, "it happened twice"
             assert me not in self.refused, "it was reported as aborted"
         else:
             self.refused.add(me)
@@ -233,7 +235,7 @@ class TransactionMachine(RuleBasedStateMachine):
         for prepared in list(open_here.locks.prepared.values()):
             ended = self.partitions[prepared.primary].put(DecisionQuery(*prepared.id))
             assert ended is not None
-            committed = ended.stamp if ended.status == Status.WRITTEN else 0
+            committed = ended.timestamp if ended.status == Status.WRITTEN else 0
             self._on_result(prepared.id, ended)
             self.partitions[group].put(Decision(*prepared.id, committed))
         for decided in list(open_here.decided.values()):
@@ -244,7 +246,7 @@ class TransactionMachine(RuleBasedStateMachine):
     # ── what must hold ──
 
     def teardown(self) -> None:
-        """Everything ends, and is as if each transaction had happened alone, at its stamp."""
+        """Everything ends, and is as if each transaction had happened alone, at its timestamp."""
         if not hasattr(self, "partitions"):
             return
         for _ in range(3):
@@ -257,15 +259,15 @@ class TransactionMachine(RuleBasedStateMachine):
             partition.restart(survives=True)
             assert not partition.replica.state.open
         there: dict[Place, bytes | None] = {(partition, key): None for partition in self.partitions for key in KEYS}
-        stamps = sorted((stamp, me) for me, stamp in self.happened.items())
-        for place, (stamp, me) in enumerate(stamps, 1):
+        timestamps = sorted((timestamp, me) for me, timestamp in self.happened.items())
+        for place, (timestamp, me) in enumerate(timestamps, 1):
             wanted = self.wanted[me]
             assert {place: there[place] for place in wanted.reads} == wanted.reads, f"{me} has read what was not there"
             there.update(wanted.writes)
-            if place < len(stamps) and stamps[place][0] == stamp:
+            if place < len(timestamps) and timestamps[place][0] == timestamp:
                 continue  # the clock of another partition was the same: they have no key in common
             for (group, key), value in there.items():
-                row = self.partitions[group].replica.state.rows.read_at(key, stamp)
+                row = self.partitions[group].replica.state.rows.read_at(key, timestamp)
                 assert (row[1] if row else None) == value, f"{key!r} in {group} right after {me}"
         assert {place: self.read(place)[1] for place in there} == there
 

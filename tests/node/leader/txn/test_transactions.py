@@ -66,7 +66,7 @@ class Bank:
         return first, next(key for key in keys if self.cluster.leader_of(key) != self.cluster.leader_of(first))
 
     def read(self, key: bytes, as_of: int = 0) -> tuple[int, bytes | None, int]:
-        """Stamp, value, and when that was so."""
+        """Timestamp, value, and when that was so."""
         partition_id = self.cluster.partition_id_of(key)
         answer = self.cluster.answer(self.cluster.names[0], ReadRequest(partition_id, [key], SNAPSHOT, as_of=as_of))
         assert isinstance(answer, Found), answer
@@ -147,12 +147,16 @@ def test_a_transfer_happens_in_both_partitions_or_in_none(bank: Bank) -> None:
 def test_a_snapshot_shows_all_of_a_transaction_or_nothing_of_it(bank: Bank) -> None:
     before = bank.read(bank.a)[2]
     result = bank.commit(bank.branch({}, {bank.a: b"1"}), bank.branch({}, {bank.b: b"2"}))
-    for as_of, seen in ((before, (b"100", b"100")), (result.stamp - 1, (b"100", b"100")), (result.stamp, (b"1", b"2"))):
+    for as_of, seen in (
+        (before, (b"100", b"100")),
+        (result.timestamp - 1, (b"100", b"100")),
+        (result.timestamp, (b"1", b"2")),
+    ):
         assert (bank.read(bank.a, as_of)[1], bank.read(bank.b, as_of)[1]) == seen
 
 
 @pytest.mark.parametrize("first", ["the same", "another"])
-def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_of_the_clock(
+def test_a_transaction_begun_after_a_commit_sees_it_although_its_timestamp_is_ahead_of_the_clock(
     bank: Bank, first: str
 ) -> None:
     """Whichever key of the partition is read first: the next one is read as of the same instant."""
@@ -165,7 +169,7 @@ def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_
     while reported not in cluster.answers:
         to, event = cluster.inbox.popleft()
         cluster.step(to, [event])
-    assert bank.result(cluster.answers[reported]).stamp > ahead and bank.open()
+    assert bank.result(cluster.answers[reported]).timestamp > ahead and bank.open()
     keys = [bank.b if first == "the same" else near]
     read = cluster.request(other, ReadRequest(PartitionId(partition_id), keys, SNAPSHOT))
     assert read not in cluster.answers, "the participant has not received it"
@@ -179,13 +183,13 @@ def test_a_transaction_is_later_than_the_writes_of_a_participant_whose_clock_is_
     ahead = bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
     earlier = bank.commit(bank.branch({}, {bank.b: b"1"}, snapshot=ahead))
     later = bank.commit(bank.branch({}, {bank.a: b"2"}), bank.branch({}, {bank.b: b"2"}))
-    assert later.status == Status.WRITTEN and later.stamp > earlier.stamp
+    assert later.status == Status.WRITTEN and later.timestamp > earlier.timestamp
 
 
 def test_a_new_leader_shows_what_one_whose_clock_was_ahead_has_written(bank: Bank) -> None:
     cluster, before = bank.cluster, bank.cluster.leader_of(bank.a)
     ahead = bank.read(bank.a)[2] + (8_000 << COUNTER_BITS)
-    assert bank.commit(bank.branch({}, {bank.a: b"1"}, snapshot=ahead)).stamp > ahead
+    assert bank.commit(bank.branch({}, {bank.a: b"1"}, snapshot=ahead)).timestamp > ahead
     cluster.answer(before, TransferRequest(cluster.partition_id_of(bank.a), ""))
     cluster.run(3_000)
     assert cluster.leader_of(bank.a) != before
@@ -205,7 +209,7 @@ def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
     assert outcomes[0] is None and outcomes[1][0] == Status.ABORTED, "its primary never received it"
 
 
-def test_stamps_ahead_of_the_clock_cause_no_longer_waits(bank: Bank) -> None:
+def test_timestamps_ahead_of_the_clock_cause_no_longer_waits(bank: Bank) -> None:
     cluster, ahead = bank.cluster, bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
     bank.send_branch(replace(bank.branch({}, {bank.b: b"2"}, ahead), primary=cluster.partition_id_of(bank.a)))
     assert bank.open()
@@ -245,7 +249,7 @@ def test_a_range_that_changed_is_a_conflict(bank: Bank) -> None:
     partition_id = PartitionId(bank.cluster.partition_id_of(bank.a))
     page = bank.cluster.answer(bank.cluster.names[0], PageRequest(partition_id, b"", level=SNAPSHOT))
     assert isinstance(page, PageFound)
-    rows = [(key, stamp) for key, stamp, _ in msgspec.msgpack.decode(page.rows)]
+    rows = [(key, timestamp) for key, timestamp, _ in msgspec.msgpack.decode(page.rows)]
     seen = RangeCheck(b"", b"", digest_of(rows))
     first, second = bank.branch({}, {bank.a: b"1"}), bank.branch({}, {bank.a: b"2"})
     assert bank.commit(msgspec.structs.replace(first, ranges=[seen])).status == Status.WRITTEN

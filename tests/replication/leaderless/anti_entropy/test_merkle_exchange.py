@@ -126,12 +126,12 @@ def test_any_two_maps_become_their_union(
 
 def test_what_arrives_within_a_moment_is_not_repaired() -> None:
     cluster = filled(100)
-    cluster.fill([N1], {b"under way": versions_of(2, 1, stamp_ms=START)})
+    cluster.fill([N1], {b"under way": versions_of(2, 1, timestamp_ms=START)})
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
     while cluster.now < 100:
         cluster.one()
         cluster.now += 1
-    cluster.fill([N2], {b"under way": versions_of(2, 1, stamp_ms=START)})
+    cluster.fill([N2], {b"under way": versions_of(2, 1, timestamp_ms=START)})
     cluster.run(2_000)
     assert [(o.leaves, o.differing, o.pushed) for _, o in cluster.outcomes] == [(0, 0, 0)]
 
@@ -139,10 +139,10 @@ def test_what_arrives_within_a_moment_is_not_repaired() -> None:
 def test_a_young_record_is_left_to_its_coordinator() -> None:
     """Its leaf is listed because of an old difference; or because it is always different, and the exchange thorough."""
     cluster = filled(100)
-    cluster.fill([N1], {b"young": versions_of(2, 1, stamp_ms=START + 500), b"old": versions_of(2, 2)})
-    cluster.fill([N2], {b"young, too": versions_of(3, 1, stamp_ms=START + 500), key(5): versions_of(3, 2)})
-    cluster.fill([N2], {b"young, too": versions_of(3, 3, stamp_ms=START + 500)})
-    cluster.fill([N1], {b"young, too": versions_of(2, 9, stamp_ms=0)})
+    cluster.fill([N1], {b"young": versions_of(2, 1, timestamp_ms=START + 500), b"old": versions_of(2, 2)})
+    cluster.fill([N2], {b"young, too": versions_of(3, 1, timestamp_ms=START + 500), key(5): versions_of(3, 2)})
+    cluster.fill([N2], {b"young, too": versions_of(3, 3, timestamp_ms=START + 500)})
+    cluster.fill([N1], {b"young, too": versions_of(2, 9, timestamp_ms=0)})
     (outcome,) = cluster.request_exchanges()
     assert (outcome.differing, outcome.pulled, outcome.pushed, outcome.skipped) == (4, 1, 2, 2)
     assert not outcome.complete
@@ -158,7 +158,7 @@ def test_steady_writes_cause_no_false_repairs() -> None:
         while next_write <= cluster.now:
             counter += 1
             name = key(rng.randrange(1_000)) if counter != 1_000 else b"lost"
-            versions = versions_of(7, counter, stamp_ms=START + next_write)
+            versions = versions_of(7, counter, timestamp_ms=START + next_write)
             cluster.maps[N1].merge([(name, encode(versions))])
             if counter != 1_000:
                 late.append((next_write + 20, name, versions))
@@ -278,7 +278,7 @@ def test_a_recovering_replica_does_not_wait() -> None:
     cluster = filled(100)
     cluster.maps[N1].recovering = True
     write = hot(cluster)
-    cluster.fill([N2], {b"young": versions_of(3, 1, stamp_ms=START)})
+    cluster.fill([N2], {b"young": versions_of(3, 1, timestamp_ms=START)})
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
     while not cluster.outcomes:
         write()

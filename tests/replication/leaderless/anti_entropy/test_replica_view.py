@@ -12,14 +12,15 @@ WALL, SETTLE = Millis(10_000), Millis(500)
 
 
 @pytest.mark.parametrize(
-    ("stamp_ms", "young"), [(0, False), (9_500, False), (9_501, True), (10_000, True), (10_500, True), (10_501, False)]
+    ("timestamp_ms", "young"),
+    [(0, False), (9_500, False), (9_501, True), (10_000, True), (10_500, True), (10_501, False)],
 )
-def test_a_record_is_young_within_a_moment_before_and_after_its_stamp(stamp_ms: int, young: bool) -> None:
-    assert is_young(encode(versions_of(1, 1, stamp_ms=stamp_ms)), WALL, SETTLE) is young
+def test_a_record_is_young_within_a_moment_before_and_after_its_timestamp(timestamp_ms: int, young: bool) -> None:
+    assert is_young(encode(versions_of(1, 1, timestamp_ms=timestamp_ms)), WALL, SETTLE) is young
 
 
 def test_the_newest_sibling_decides() -> None:
-    both = merged(versions_of(1, 1, stamp_ms=0), versions_of(2, 1, stamp_ms=9_900))
+    both = merged(versions_of(1, 1, timestamp_ms=0), versions_of(2, 1, timestamp_ms=9_900))
     assert is_young(encode(both), WALL, SETTLE)
 
 

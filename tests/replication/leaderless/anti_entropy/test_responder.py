@@ -43,10 +43,10 @@ def answer(known: Map, question: Question, **changed: int) -> Answer:
     return respond_to(question, known, ExchangeSettings(**changed), Millis(START))  # type: ignore[arg-type]
 
 
-def known(keys: int, stamp_ms: int = 0) -> Map:
+def known(keys: int, timestamp_ms: int = 0) -> Map:
     found = Map()
     for i in range(keys):
-        found.put(key(i), versions_of(1, i + 1, b"x" * 100, stamp_ms))
+        found.put(key(i), versions_of(1, i + 1, b"x" * 100, timestamp_ms))
     return found
 
 
@@ -88,7 +88,7 @@ def test_a_pull_returns_as_many_missing_records_as_fit() -> None:
 
 
 def test_young_records_are_pulled_only_by_a_recovering_replica() -> None:
-    ours = known(1, stamp_ms=START)
+    ours = known(1, timestamp_ms=START)
     assert answer(ours, Pull(1, [key(0)], [0])) == Pulled(1, [b""])
     assert answer(ours, Pull(1, [key(0)], [0], young=True)) == Pulled(1, [ours.record(key(0))])
 

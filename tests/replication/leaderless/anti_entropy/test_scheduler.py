@@ -68,7 +68,7 @@ def test_without_loss_nothing_is_repaired_twice() -> None:
 
 def test_a_wiped_replica_detects_when_it_is_complete() -> None:
     cluster = filled(300, count=3, interval_ms=10_000_000)
-    cluster.fill([N1], {b"young": versions_of(2, 1, stamp_ms=START + 10_000)})
+    cluster.fill([N1], {b"young": versions_of(2, 1, timestamp_ms=START + 10_000)})
     wiped = Map()
     wiped.recovering = True
     cluster.maps[N3] = wiped

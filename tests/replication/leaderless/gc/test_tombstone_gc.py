@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication import table_scans
 from kvstore.replication.events import Received, TimePassed
@@ -84,7 +84,7 @@ def test_steady_expiry_does_not_keep_the_scan_from_the_last_keys(monkeypatch):
     for wall in range(WALL, WALL + 2_000):
         key = rng.randbytes(8)
         expiries[key] = wall + 300
-        versions = Versions({1: 1}, (Sibling(1, 1, stamp_at(wall), b"v", expires=expiries[key]),))
+        versions = Versions({1: 1}, (Sibling(1, 1, timestamp_at(wall), b"v", expires=expiries[key]),))
         table.put(key, encode(versions))
         found.record(key, versions)
         found.scan_some()
@@ -100,7 +100,7 @@ def test_the_scan_and_the_rounds_grow_with_the_writes(monkeypatch):
     rng, table = Random(1), DictTable()
     found, stored = table_scans.Tombstones(table, Millis(0)), 0
     for wall in range(WALL, WALL + 200):
-        versions = Versions({1: 1}, (Sibling(1, 1, stamp_at(wall), b"v", expires=wall + 20),))
+        versions = Versions({1: 1}, (Sibling(1, 1, timestamp_at(wall), b"v", expires=wall + 20),))
         for key in [rng.randbytes(8) for _ in range(10)]:
             table.put(key, encode(versions))
             found.record(key, versions)
@@ -120,7 +120,7 @@ def test_many_values_that_expire_late_do_not_keep_tombstones(monkeypatch: pytest
     for number in range(50):
         expires = late + number if number < 40 else 0
         value = b"v" if expires else None
-        versions = Versions({1: 1}, (Sibling(1, 1, stamp_at(Millis(WALL)), value, expires=expires),))
+        versions = Versions({1: 1}, (Sibling(1, 1, timestamp_at(Millis(WALL)), value, expires=expires),))
         table.put(b"%02d" % number, encode(versions))
         found.record(b"%02d" % number, versions)
 
@@ -147,7 +147,7 @@ def test_a_key_that_is_often_written_with_a_ttl_is_collected_at_its_last_expiry(
     found = table_scans.Tombstones(table, Millis(0))
     for number in range(1, 501):
         expires = WALL + 1_000 + step * number
-        versions = Versions({1: number}, (Sibling(1, number, stamp_at(Millis(WALL)), b"v", expires=expires),))
+        versions = Versions({1: number}, (Sibling(1, number, timestamp_at(Millis(WALL)), b"v", expires=expires),))
         table.put(b"session", encode(versions))
         found.record(b"session", versions)
     assert step < 0 or len(found) == 1

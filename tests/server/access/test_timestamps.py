@@ -6,7 +6,7 @@ import pytest
 from kvstore.core.causality import Sibling, encode_single
 from kvstore.core.commands import Command, Kind, encode
 from kvstore.core.errors import ClockTooFarAhead, NotReady
-from kvstore.core.hybrid_clock import stamp_at, wall_of
+from kvstore.core.hybrid_clock import timestamp_at, wall_of
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest
 from kvstore.faults import ClockJump
 from kvstore.node.requests.messages import PageRequest, ReadLevel, ReadRequest, WriteRequest
@@ -28,17 +28,17 @@ def partition_ids_of(cluster, keyspace="default"):
     return [partition.id for partition in cluster["n1"].node.ring.keyspace(keyspace).partitions]
 
 
-def read_at(cluster, node, stamp):
+def read_at(cluster, node, timestamp):
     partition_id = cluster[node].node.ring.partition_of("default", b"k").id
-    return cluster.run(cluster[node].submit("app", ReadRequest(partition_id, [b"k"], SNAPSHOT, as_of=stamp)))
+    return cluster.run(cluster[node].submit("app", ReadRequest(partition_id, [b"k"], SNAPSHOT, as_of=timestamp)))
 
 
 @pytest.mark.detects("users-do-not-advance-clocks")
-def test_no_request_with_a_future_stamp_shortens_a_ttl(cluster):
+def test_no_request_with_a_future_timestamp_shortens_a_ttl(cluster):
     node, db = cluster["n1"], cluster.client()
     db.create_keyspace("causal", mode="multileader", partitions=1)
     db.put("lock", b"held", ttl=5)
-    future, partition_id = stamp_at(node.now().wall + 9_000), node.node.ring.partition_of("default", b"k").id
+    future, partition_id = timestamp_at(node.now().wall + 9_000), node.node.ring.partition_of("default", b"k").id
     (other,), (causal,) = set(partition_ids_of(cluster)) - {partition_id}, partition_ids_of(cluster, "causal")
     branch = PrepareRequest(7, 0, 1, future, [], [], [Command(1, Kind.PUT, b"k", b"")])
     prepared = msgspec.structs.replace(branch, snapshot=0, prepared_at=future)
@@ -64,18 +64,18 @@ def test_no_request_with_a_future_stamp_shortens_a_ttl(cluster):
     assert db.get("lock") == b"held"
     assert all(wall_of(cluster[name].node.clock.latest) < wall_of(future) - 7_000 for name in cluster.nodes)
     with pytest.raises(ClockTooFarAhead):
-        read_at(cluster, "n1", stamp_at(node.now().wall + 60_000))
+        read_at(cluster, "n1", timestamp_at(node.now().wall + 60_000))
 
 
-def test_the_stamps_of_a_fast_clock_are_valid_at_all_nodes_unless_it_is_far_ahead(cluster):
+def test_the_timestamps_of_a_fast_clock_are_valid_at_all_nodes_unless_it_is_far_ahead(cluster):
     cluster.inject(ClockJump("n2", 4_000))
     cluster.sleep(0.3)
     for name in cluster.nodes:
-        stamp = stamp_at(cluster["n2"].now().wall - 50)
-        assert read_at(cluster, name, stamp).receipt.stamp == stamp
+        timestamp = timestamp_at(cluster["n2"].now().wall - 50)
+        assert read_at(cluster, name, timestamp).receipt.stamp == timestamp
         with pytest.raises(NotReady):
-            read_at(cluster, name, stamp_at(cluster["n2"].now().wall + 1_000))
+            read_at(cluster, name, timestamp_at(cluster["n2"].now().wall + 1_000))
     cluster.inject(ClockJump("n2", 3_600_000))
     cluster.sleep(0.3)
     with pytest.raises(NotReady):
-        read_at(cluster, "n1", stamp_at(cluster["n1"].now().wall + 9_000))
+        read_at(cluster, "n1", timestamp_at(cluster["n1"].now().wall + 9_000))
