@@ -26,7 +26,7 @@ def start_cluster(settings: SimSettings, keyspace: Settings) -> tuple[Simulator,
         raise SimulationFailed("the simulated cluster did not start")
     answers: list[Answer | None] = []
     cluster.machines[cluster.names[0]].request(
-        cluster.new_handle(), CreateKeyspaceRequest(keyspace), REQUEST_TIMEOUT_MS, answers.append
+        cluster.new_request_id(), CreateKeyspaceRequest(keyspace), REQUEST_TIMEOUT_MS, answers.append
     )
     cluster.run_for(SETTLING_TIME)
     ring = cluster.ring

@@ -84,7 +84,7 @@ class Readers:
                 self.failed.append(answer)
 
         request = ReadRequest(self._partition_id, [b"key"])
-        self._cluster.machines[name].request(self._cluster.new_handle(), request, REQUEST_TIMEOUT_MS, done)
+        self._cluster.machines[name].request(self._cluster.new_request_id(), request, REQUEST_TIMEOUT_MS, done)
 
 
 def measure(scenario: str, budget: int, *, reads: int, seed: int) -> HedgingResult:

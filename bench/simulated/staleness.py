@@ -137,10 +137,10 @@ class SimulatedStore:
             else:
                 self._failure = self._failure or f"a write ended with {answer}"
 
-        handle = cluster.new_handle()
-        batch = CommandBatch(handle, 0, False, [Command(1, Kind.PUT.value, key, b"v")])
+        request_id = cluster.new_request_id()
+        batch = CommandBatch(request_id, 0, False, [Command(1, Kind.PUT.value, key, b"v")])
         cluster.machines[self._random_node()].request(
-            handle, WriteRequest(self._partition_id, encode(batch)), REQUEST_TIMEOUT_MS, done
+            request_id, WriteRequest(self._partition_id, encode(batch)), REQUEST_TIMEOUT_MS, done
         )
 
     def _get(self, key: bytes, after_ms: float) -> None:
@@ -153,7 +153,7 @@ class SimulatedStore:
 
         request = ReadRequest(self._partition_id, [key])
         self._cluster.machines[self._random_node()].request(
-            self._cluster.new_handle(), request, REQUEST_TIMEOUT_MS, done
+            self._cluster.new_request_id(), request, REQUEST_TIMEOUT_MS, done
         )
 
 

@@ -97,7 +97,9 @@ class OtherNode:
             theirs = self._node.step(package.convert(now), translated)
             sent = {peer: frames.encode_frame(messages) for peer, messages in theirs.send.items()}
             reply = package.effects.ForwardReply
-            answers = [(handle, frames.encode_frame([(NODE_LEVEL, reply(1, one))])) for handle, one in theirs.replies]
+            answers = [
+                (request_id, frames.encode_frame([(NODE_LEVEL, reply(1, one))])) for request_id, one in theirs.replies
+            ]
         effects = Effects()
         for name in _COPIED_FIELDS:
             setattr(effects, name, attribute(theirs, name))
@@ -108,7 +110,7 @@ class OtherNode:
         effects.send = {peer: _decode(data) for peer, data in sent.items()}
         effects.batch = _copy_batch(theirs.batch)
         effects.rows = _copy_batch(theirs.rows)
-        effects.replies = [(handle, _decode_answer(data)) for handle, data in answers]
+        effects.replies = [(request_id, _decode_answer(data)) for request_id, data in answers]
         return effects
 
     def _translate_event(self, event: Event, data: bytes) -> Iterator[object]:
@@ -123,8 +125,8 @@ class OtherNode:
             case FrameArrived():
                 empty = package.convert(msgspec.structs.replace(event, messages=[]))
                 yield msgspec.structs.replace(empty, messages=messages)
-            case ClientRequest(handle, _, deadline):
-                yield package.find("kvstore.node.effects.ClientRequest")(handle, messages[0][1].request, deadline)
+            case ClientRequest(request_id, _, deadline):
+                yield package.find("kvstore.node.effects.ClientRequest")(request_id, messages[0][1].request, deadline)
             case _:
                 try:
                     yield package.convert(event)

@@ -69,7 +69,7 @@ def _commit_while_installing(follow_leader_commit: Function) -> Function:
 
 
 def _confirm_without_age(serve: Function) -> Function:
-    return lambda self, out, handle, request, age_ms: serve(self, out, handle, request, 0)
+    return lambda self, out, request_id, request, age_ms: serve(self, out, request_id, request, 0)
 
 
 def _open_with_old_rows(open_store: Function) -> Function:
@@ -95,10 +95,10 @@ def _read_damaged_rows(check: Function) -> Function:
 
 
 def _lock_without_clock(serve: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: Any, out: StepOutput, handle: int, state: Any, request: Any, **options: Any) -> None:
+    def broken(self: Any, out: StepOutput, request_id: int, state: Any, request: Any, **options: Any) -> None:
         if getattr(request, "lock", b""):
             del options["wall"]
-        serve(self, out, handle, state, request, **options)
+        serve(self, out, request_id, state, request, **options)
 
     return broken
 

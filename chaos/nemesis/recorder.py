@@ -95,7 +95,9 @@ class FaultRecorder:
                 self._traffic.rush()
             case "read" | "snapshot read" | "write" if not self._traffic.config.is_causal:
                 machine = self._cluster.machines[request.node]
-                machine.request(self._cluster.new_handle(), _request(request), REQUEST_TIMEOUT_MS, lambda answer: None)
+                machine.request(
+                    self._cluster.new_request_id(), _request(request), REQUEST_TIMEOUT_MS, lambda answer: None
+                )
             case what:
                 self._traffic.perform(what, request.node, request.key, request.number)
 

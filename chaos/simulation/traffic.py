@@ -357,7 +357,7 @@ class Traffic:
             request = HandOverRequest(rng.choice(self.partition_ids + partition_ids[-2:]), rng.choice(cluster.names))
             machine = cluster.machines[rng.choice(cluster.names)]
             if machine.node is not None:
-                machine.request(cluster.new_handle(), request, 1_000, lambda answer: None)
+                machine.request(cluster.new_request_id(), request, 1_000, lambda answer: None)
 
     def churn(self) -> None:
         """Create another keyspace, or drop the one created last."""

@@ -1,8 +1,7 @@
 """The interface of `Node.step`: the events that go in, the messages between nodes, and the `Effects` that come out.
 
 The server and the simulator create the events and carry out the effects. An *incarnation* is the random id of a data
-directory, whose *manifest* is a small file that says to which cluster it belongs. A *ticket* numbers a disk write, and
-a *handle* a request.
+directory, whose *manifest* is a small file that says to which cluster it belongs. A *ticket* numbers a disk write.
 
 `batch` is given to the disk, and `send` may leave at once. Messages that depend on a batch stay inside the node until
 the disk has reported `Persisted`, and leave as `send` of a later step. `replies` are final. `rows` are in the log
@@ -215,9 +214,9 @@ Sender = int | NodeId
 
 
 class ClientRequest(msgspec.Struct, frozen=True, gc=False):
-    """A client's request. The answer goes to `handle`; the client waits until `deadline` (monotonic clock)."""
+    """A client's request. The answer goes to `request_id`; the client waits until `deadline` (monotonic clock)."""
 
-    handle: int
+    request_id: int
     request: Request
     deadline: Millis
     sender: Sender = 0
@@ -243,7 +242,7 @@ class Stopping(msgspec.Struct, frozen=True, gc=False):
 class RequestsAbandoned(msgspec.Struct, frozen=True, gc=False):
     """The connection of these waiting requests has closed."""
 
-    handles: tuple[int, ...]
+    request_ids: tuple[int, ...]
 
 
 class CpuMeasured(msgspec.Struct, frozen=True, gc=False):

@@ -48,7 +48,7 @@ class Environment(Protocol):
         """
         ...
 
-    def reply(self, handle: int, answer: Answer) -> None: ...
+    def reply(self, request_id: int, answer: Answer) -> None: ...
 
     def publish_ring(self) -> None:
         """Notify watchers that the ring or a leader changed."""
@@ -96,14 +96,14 @@ def execute_effects(effects: Effects, environment: Environment) -> None:
         environment.set_aside(keys)
 
     if effects.batch is None:
-        for handle, answer in effects.replies:
-            environment.reply(handle, answer)
+        for request_id, answer in effects.replies:
+            environment.reply(request_id, answer)
     for peer, messages in effects.send.items():
         environment.send(peer, messages)
     if effects.batch is not None:
         environment.persist(effects.batch, effects.ticket)
-        for handle, answer in effects.replies:
-            environment.reply(handle, answer)
+        for request_id, answer in effects.replies:
+            environment.reply(request_id, answer)
     if effects.rows is not None:
         environment.write_rows(effects.rows, effects.rows_ticket)
 

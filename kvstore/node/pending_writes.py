@@ -124,14 +124,14 @@ class PendingWrites:
             replica_set_ids += done.flushing
         return replica_set_ids
 
-    def reply_when_persisted(self, out: StepOutput, handle: int, answer: Answer) -> None:
+    def reply_when_persisted(self, out: StepOutput, request_id: int, answer: Answer) -> None:
         """Answer a request when everything that has been written so far is on disk."""
         if out.batch.operations:
-            out.reply_after_fsync(handle, answer)
+            out.reply_after_fsync(request_id, answer)
         elif self.batches:
-            self.batches[-1].replies.append((handle, answer))
+            self.batches[-1].replies.append((request_id, answer))
         else:
-            out.reply(handle, answer)
+            out.reply(request_id, answer)
 
     def unfinished(self) -> list[list[Operation]]:
         """Return the writes that were not completed yet. Readers of the engine may see them already."""

@@ -2,7 +2,7 @@
 
 `Node.step` passes one `StepOutput`, always called `out`, to all of them. So the replicas share one batch, with one
 fsync, and one frame for each peer. What is added with `..._after_fsync` is held back until the batch is on disk
-(`pending_writes.py`). A *handle* is the number of an open request.
+(`pending_writes.py`).
 """
 
 from collections.abc import Callable, Iterable
@@ -91,12 +91,12 @@ class StepOutput(msgspec.Struct, eq=False):
             self.messages_after_fsync[peer] = outbox = []
         outbox.append((replica_set_id, message))
 
-    def reply(self, handle: int, answer: Answer) -> None:
-        self.effects.replies.append((handle, answer))
+    def reply(self, request_id: int, answer: Answer) -> None:
+        self.effects.replies.append((request_id, answer))
 
-    def reply_after_fsync(self, handle: int, answer: Answer) -> None:
+    def reply_after_fsync(self, request_id: int, answer: Answer) -> None:
         """Answer a request when this step's batch is on disk."""
-        self.replies_after_fsync.append((handle, answer))
+        self.replies_after_fsync.append((request_id, answer))
 
 
 OnWritten = Callable[[list[Operation]], None]

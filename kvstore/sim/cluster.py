@@ -124,7 +124,7 @@ class Simulator:
         self.machines = {name: self._machine(number, name) for number, name in enumerate(self.names)}
         self.offline_leaders: dict[NodeId, OfflineMachine] = {}
         """Offline leaders by name."""
-        self._handles = 0
+        self._request_ids = 0
 
     def _machine(self, number: int, name: NodeId, config: NodeConfig | None = None) -> Machine:
         settings = self.settings
@@ -207,10 +207,10 @@ class Simulator:
         else:
             self.machines[to].receive(what)
 
-    def new_handle(self) -> int:
-        """Return a new handle for a client's request."""
-        self._handles += 1
-        return self._handles
+    def new_request_id(self) -> int:
+        """Return a new id for a client's request."""
+        self._request_ids += 1
+        return self._request_ids
 
     # --- inspection ---------------------------------------------------------------------------------------------------
 
@@ -354,7 +354,7 @@ class Simulator:
         """Send a request to the leader of a group, if it has one."""
         leader = self.leader_of(replica_set_id)
         if leader is not None:
-            self.machines[leader].request(self.new_handle(), request, 1_000, on_answer)
+            self.machines[leader].request(self.new_request_id(), request, 1_000, on_answer)
 
     def _heal(self) -> None:
         self.network.heal_all()

@@ -33,7 +33,7 @@ def keep_joining(sim: "Simulator", machine: Machine) -> None:
         others = [each for each in sim.up() if each is not machine and not sim.network.is_cut(machine.name, each.name)]
         if others and (request := node.member_tracker.join_request()) is not None:
             member = others[next(turns) % len(others)]
-            member.request(sim.new_handle(), request, DEADLINE_MS, partial(on_answer, machine.starts))
+            member.request(sim.new_request_id(), request, DEADLINE_MS, partial(on_answer, machine.starts))
 
     def on_answer(start_number: int, answer: Answer | None) -> None:
         if start_number != machine.starts or not machine.is_up:

@@ -40,8 +40,8 @@ class RecordedEnvironment:
     def write_rows(self, rows: DiskBatch, ticket: int) -> None:
         self.effects.append(("write_rows", (rows, ticket)))
 
-    def reply(self, handle: int, answer: Answer) -> None:
-        self.effects.append(("reply", (handle, answer)))
+    def reply(self, request_id: int, answer: Answer) -> None:
+        self.effects.append(("reply", (request_id, answer)))
 
     def publish_ring(self) -> None:
         self.effects.append(("publish_ring", ()))

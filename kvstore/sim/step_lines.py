@@ -20,5 +20,5 @@ def describe_step(events: list[Event], effects: Effects) -> Iterator[str]:
         yield f"=> disk #{effects.ticket}, {len(effects.batch.operations)} writes"
     if effects.rows is not None:
         yield f"=> rows #{effects.rows_ticket}, {len(effects.rows.operations)} writes"
-    for handle, answer in effects.replies:
-        yield f"=> client #{handle} {answer}"
+    for request_id, answer in effects.replies:
+        yield f"=> client #{request_id} {answer}"

@@ -187,7 +187,7 @@ class LockTable:
         """
 
         self._reservations: dict[int, tuple[int, list[bytes]]] = {}
-        """The age and the keys of each waiting write, by its handle."""
+        """The age and the keys of each waiting write, by its request id."""
         self._reserved: dict[bytes, int] = {}
         """For each of these keys, the age of the oldest write."""
 
@@ -259,28 +259,30 @@ class LockTable:
             if request.exclusive:
                 self._exclusive_ranges.add(requester, request.range)
 
-    def reserve(self, handle: int, keys: list[bytes]) -> None:
+    def reserve(self, request_id: int, keys: list[bytes]) -> None:
         """Let later transactions wait for a write, if it waits for the lock of a running one."""
-        if self.owners and handle not in self._reservations:
+        if self.owners and request_id not in self._reservations:
             holders = {holder for key in set(keys) for holder in self._conflicting_owners(key, exclusive=True)}
             if holders:
-                self._add_reservation(handle, max(self.owners[holder].started for holder in holders), keys)
+                self._add_reservation(request_id, max(self.owners[holder].started for holder in holders), keys)
 
-    def _add_reservation(self, handle: int, age: int, keys: list[bytes]) -> None:
-        self._reservations[handle] = (age, keys)
+    def _add_reservation(self, request_id: int, age: int, keys: list[bytes]) -> None:
+        self._reservations[request_id] = (age, keys)
         for key in keys:
             self._reserved[key] = min(age, self._reserved.get(key, age))
 
-    def keep_reservations(self, handles: Iterable[int]) -> bool:
+    def keep_reservations(self, request_ids: Iterable[int]) -> bool:
         """End the reservations of all other writes. Return whether there were any."""
-        kept = {handle: self._reservations[handle] for handle in handles if handle in self._reservations}
+        kept = {
+            request_id: self._reservations[request_id] for request_id in request_ids if request_id in self._reservations
+        }
         if len(kept) == len(self._reservations):
             return False
 
         self._reservations = {}
         self._reserved = {}
-        for handle, (age, keys) in kept.items():
-            self._add_reservation(handle, age, keys)
+        for request_id, (age, keys) in kept.items():
+            self._add_reservation(request_id, age, keys)
         return True
 
     def age_of(self, request: LockRequest) -> int:

@@ -39,9 +39,9 @@ def test_replicas_whose_disks_stall_do_not_count_for_a_write(mode):
     name = cluster.leader_of(KEY, "one") if mode == "leader" else "n1"
     assert isinstance(cluster.answer(name, put(cluster, partition_id, b"1", acks=Acks.MAJORITY)), Written)
     cluster.stalled_disks = set(cluster.names) - {name}
-    handle = cluster.request(name, put(cluster, partition_id, b"2", acks=Acks.MAJORITY))
+    request_id = cluster.request(name, put(cluster, partition_id, b"2", acks=Acks.MAJORITY))
     cluster.run(300)
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
 
 
 @pytest.mark.detects("ballot-on-disk")

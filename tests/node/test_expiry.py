@@ -63,7 +63,7 @@ def states(cluster: SteppedCluster) -> list[PartitionState]:
 
 
 def request(cluster: SteppedCluster, level: ReadLevel = ReadLevel.DEFAULT) -> int:
-    """Request the key from the leader; return the handle."""
+    """Request the key from the leader; return the request id."""
     partition_id = cluster.partition_id_of(KEY, "brief")
     return cluster.request(cluster.leader_of(KEY, "brief"), ReadRequest(partition_id, [KEY], level))  # type: ignore[arg-type]
 
@@ -119,12 +119,12 @@ def test_a_linearizable_read_never_returns_a_value_that_expired_by_the_clock_of_
     leader = cluster.leader_of(KEY, "brief")
     cluster.run(900)
     cluster.now += 200  # the leader has slept
-    handle, loose = request(cluster), request(cluster, ReadLevel.LEADER)
-    assert handle not in cluster.answers, "its entry is in flight"
+    request_id, loose = request(cluster), request(cluster, ReadLevel.LEADER)
+    assert request_id not in cluster.answers, "its entry is in flight"
     assert found(cluster.answers[loose])[0] is not None
     assert cluster.leader_of(KEY, "brief") == leader
     cluster.settle()
-    assert found(cluster.answers[handle]) == [None]
+    assert found(cluster.answers[request_id]) == [None]
 
 
 def test_an_isolated_leader_does_not_return_an_expired_value_either(cluster: SteppedCluster) -> None:

@@ -177,9 +177,9 @@ def test_a_cut_off_leader_serves_no_linearizable_read_and_its_write_is_unknown_o
     leader = cluster.leader_of(b"key")
     cluster.answer(leader, cluster.put(b"key", b"1"))
     cluster.cut.add(leader)
-    handle = cluster.request(leader, cluster.put(b"key", b"2"))
+    request_id = cluster.request(leader, cluster.put(b"key", b"2"))
     cluster.run(3_000)
-    answer = cluster.answers[handle]
+    answer = cluster.answers[request_id]
     assert isinstance(answer, Failure) and not answer.definite
     request = ReadRequest(cluster.partition_id_of(b"key"), [b"key"])  # type: ignore[arg-type]
     assert isinstance(cluster.answer(leader, request), Failure)
@@ -228,14 +228,14 @@ def test_acks_all_waits_for_a_replica_that_is_down(cluster: SteppedCluster) -> N
     leader = cluster.leader_of(b"key")
     follower = next(name for name in cluster.names if name != leader)
     cluster.crash(follower)
-    handle = cluster.request(
+    request_id = cluster.request(
         leader, cluster.batch([Command(901, Kind.PUT.value, b"key", b"1")], acks=3), deadline_ms=60_000
     )
     cluster.run(1_500)
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
     cluster.start(follower)
     cluster.run(3_000)
-    answer = cluster.answers[handle]
+    answer = cluster.answers[request_id]
     assert isinstance(answer, Written) and answer.receipt.on_disk == 3
 
 
@@ -406,8 +406,8 @@ def test_a_full_queue_answers_overloaded_with_a_retry_time() -> None:
     cluster.run(FOUNDED_MS)
     leader = cluster.leader_of(b"key")
     cluster.cut.add(leader)
-    handles = [cluster.request(leader, cluster.put(b"key", b"%d" % i)) for i in range(5)]
-    refused = [cluster.answers[handle] for handle in handles if handle in cluster.answers]
+    request_ids = [cluster.request(leader, cluster.put(b"key", b"%d" % i)) for i in range(5)]
+    refused = [cluster.answers[request_id] for request_id in request_ids if request_id in cluster.answers]
     assert [code(answer) for answer in refused] == ["Overloaded", "Overloaded"]
     assert all(isinstance(answer, Failure) and b"retry_after_ms" in answer.facts for answer in refused)
 
@@ -437,8 +437,8 @@ def test_a_node_whose_clock_is_far_ahead_takes_no_writes(cluster: SteppedCluster
     for peer in node.liveness.peers.values():
         peer.clock_ahead_ms = -60_000
     node.clock_guard.update(node.liveness.clock_ahead_ms())
-    handle = cluster.request(leader, cluster.put(b"key", b"v"))
-    assert code(cluster.answers[handle]) == "ClockTooFarAhead"
+    request_id = cluster.request(leader, cluster.put(b"key", b"v"))
+    assert code(cluster.answers[request_id]) == "ClockTooFarAhead"
 
 
 def test_leadership_moves_on_request(cluster: SteppedCluster) -> None:
@@ -480,9 +480,9 @@ def test_a_node_reports_on_itself_and_on_others(cluster: SteppedCluster) -> None
 def test_a_request_whose_deadline_passes_is_answered_as_such(cluster: SteppedCluster) -> None:
     leader = cluster.leader_of(b"key")
     cluster.cut.add(leader)
-    handle = cluster.request(leader, cluster.put(b"key", b"v"), deadline_ms=100)
+    request_id = cluster.request(leader, cluster.put(b"key", b"v"), deadline_ms=100)
     cluster.run(400)
-    assert code(cluster.answers[handle]) == "DeadlineExceeded"
+    assert code(cluster.answers[request_id]) == "DeadlineExceeded"
 
 
 def test_a_stopping_node_hands_over_and_refuses(cluster: SteppedCluster) -> None:
@@ -492,8 +492,8 @@ def test_a_stopping_node_hands_over_and_refuses(cluster: SteppedCluster) -> None
     cluster.step(name, [Stopping()])
     cluster.run(1_000)
     assert cluster.nodes[name].leads_nothing
-    handle = cluster.request(name, cluster.put(b"key", b"v"))
-    assert code(cluster.answers[handle]) == "NotReady"
+    request_id = cluster.request(name, cluster.put(b"key", b"v"))
+    assert code(cluster.answers[request_id]) == "NotReady"
     assert cluster.now > Millis(0)
 
 
@@ -530,11 +530,11 @@ def test_a_forwarded_request_fails_if_its_node_restarts_before_it_counts_as_down
     """The long poll of a watch would wait for a minute."""
     leader = cluster.leader_of(b"key")
     follower = next(name for name in cluster.names if name != leader)
-    handle = cluster.request(follower, cluster.put(b"key", b"value"), deadline_ms=60_000)
+    request_id = cluster.request(follower, cluster.put(b"key", b"value"), deadline_ms=60_000)
     cluster.crash(leader)
     cluster.start(leader)
     cluster.run(1_000)
-    assert cluster.answers[handle].code == "OutcomeUnknown"
+    assert cluster.answers[request_id].code == "OutcomeUnknown"
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
@@ -542,11 +542,11 @@ def test_a_forwarded_long_poll_ends_within_twelve_seconds(cluster: SteppedCluste
     leader, partition_id = cluster.leader_of(b"key"), cluster.partition_id_of(b"key")
     follower = next(name for name in cluster.names if name != leader)
     position = cluster.answer(leader, FeedRequest(partition_id)).position
-    handle = cluster.request(follower, FeedRequest(partition_id, position, wait_ms=60_000), deadline_ms=65_000)
+    request_id = cluster.request(follower, FeedRequest(partition_id, position, wait_ms=60_000), deadline_ms=65_000)
     if is_lost:
         cluster.inbox.clear()
     cluster.run(12_000)
-    answer = cluster.answers[handle]
+    answer = cluster.answers[request_id]
     assert answer.retryable if is_lost else answer.position == position
 
 
@@ -554,10 +554,10 @@ def test_a_forwarded_write_whose_frame_is_repeated_is_answered_once(cluster: Ste
     """The node could refuse one copy and execute the other."""
     leader = cluster.leader_of(b"key")
     follower = next(name for name in cluster.names if name != leader)
-    handle = cluster.request(follower, cluster.put(b"key", b"value"))
+    request_id = cluster.request(follower, cluster.put(b"key", b"value"))
     [(_, frame)] = [(to, event) for to, event in cluster.inbox if to == leader]
     cluster.inbox.clear()
     cluster.step(leader, [frame, frame])
     assert cluster.nodes[leader].open_requests.requests_open == 1
     cluster.run(100)
-    assert isinstance(cluster.answers[handle], Written)
+    assert isinstance(cluster.answers[request_id], Written)

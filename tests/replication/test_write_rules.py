@@ -42,9 +42,11 @@ def test_one_of_two_concurrent_batches_wins_at_both_keys(mode):
 def send_batch(cluster, at, client, *, first_sent_at=None, context=b""):
     value = str(client).encode()
     commands = [Command(1, int(Kind.PUT), b"a", value, context=context), Command(2, int(Kind.PUT), b"b", value)]
-    cluster.handles += 1
+    cluster.last_request_id += 1
     attempt = Attempt(first_sent_at=first_sent_at)
-    request = WriteRequested(cluster.handles, client, commands, 2, cluster.now + 5_000, atomic=True, attempt=attempt)
+    request = WriteRequested(
+        cluster.last_request_id, client, commands, 2, cluster.now + 5_000, atomic=True, attempt=attempt
+    )
     cluster.handle_event(at, request)
 
 
@@ -84,14 +86,14 @@ def test_a_replica_still_writes_after_a_context_has_covered_its_next_dots(counte
     cluster.write("n1", b"k", b"old", {cluster.replicas["n2"].actor: counter})
     cluster.settle()
     cluster.misses = "n3"  # it merges the record later, which drops a write whose dot is covered
-    handle = cluster.write("n2", b"k", value, cluster.settled_read("n2", b"k").context if has_read else None)
+    request_id = cluster.write("n2", b"k", value, cluster.settled_read("n2", b"k").context if has_read else None)
     cluster.settle()
-    assert cluster.wrote(handle).on_disk == 2
+    assert cluster.wrote(request_id).on_disk == 2
     assert set(cluster.settled_read("n3", b"k").values) == left
 
 
 def test_the_delete_of_a_crdt_with_an_impossible_counter_is_refused():
     cluster = LeaderlessCluster(merges=True)
-    handle = cluster.write("n1", b"k", None, {5: 1 << 63})
-    assert isinstance(cluster.answers[handle].error, InvalidRequest)
+    request_id = cluster.write("n1", b"k", None, {5: 1 << 63})
+    assert isinstance(cluster.answers[request_id].error, InvalidRequest)
     assert not cluster.tables["n1"].rows

@@ -129,7 +129,7 @@ def test_full_disks_refuse_puts_and_the_nodes_keep_running(lab: Lab) -> None:
         lab.inject(FullDisk(name))
     lab.cluster.run_for(SECOND)
     answers: list[Answer | None] = []
-    leader.request(lab.cluster.new_handle(), lab.request(), 1_000, answers.append)
+    leader.request(lab.cluster.new_request_id(), lab.request(), 1_000, answers.append)
     lab.cluster.run_for(SECOND)
     (answer,) = answers
     assert isinstance(answer, Failure) and answer.code == "StorageFull"

@@ -56,7 +56,7 @@ def ask(sim, request, at="n1"):
     answers = []
     while not answers or (isinstance(answers[-1], Failure) and answers[-1].retryable and len(answers) < 20):
         count = len(answers)
-        sim.machines[at].request(sim.new_handle(), request, 1_000, answers.append)
+        sim.machines[at].request(sim.new_request_id(), request, 1_000, answers.append)
         wait(sim, lambda count=count: len(answers) > count)
     return answers[-1]
 

@@ -167,13 +167,13 @@ def test_a_request_is_answered_once_refused_or_cut_off() -> None:
     cluster = formed()
     machine = cluster.machines[cluster.names[0]]
     answers: list[Answer | None] = []
-    machine.request(cluster.new_handle(), StatusRequest("n1"), 1_000, answers.append)
+    machine.request(cluster.new_request_id(), StatusRequest("n1"), 1_000, answers.append)
     cluster.run_for(SECOND)
     assert len(answers) == 1 and isinstance(answers[0], AdminResult)
-    machine.request(cluster.new_handle(), StatusRequest("n1"), 1_000, answers.append)
+    machine.request(cluster.new_request_id(), StatusRequest("n1"), 1_000, answers.append)
     cluster.inject(Crash((machine.name,)))
     assert answers[1:] == [None], "the connection broke"
-    machine.request(cluster.new_handle(), StatusRequest("n1"), 1_000, answers.append)
+    machine.request(cluster.new_request_id(), StatusRequest("n1"), 1_000, answers.append)
     assert isinstance(answers[2], Failure) and answers[2].code == "NotConnected"
 
 

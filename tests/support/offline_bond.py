@@ -35,7 +35,9 @@ class Bond:
         self.until(lambda: all(machine.node is not None and machine.node.is_ready for machine in self.machines))
         create = CreateKeyspaceRequest(Settings("notes", "multileader", partitions=PARTITIONS), if_absent=True)
         while not self.has_notes:
-            self.cluster.machines[NodeId("n1")].request(self.cluster.new_handle(), create, 1_000, lambda answer: None)
+            self.cluster.machines[NodeId("n1")].request(
+                self.cluster.new_request_id(), create, 1_000, lambda answer: None
+            )
             self.cluster.run_for(SECOND, lambda: self.has_notes)
         self.away.join("notes", prefix)
         self.until(lambda: self.away.has_joined)
@@ -64,7 +66,7 @@ class Bond:
         self.sequence += 1
         command = Command(self.sequence, (Kind.DELETE if value is None else Kind.PUT).value, key, value or b"")
         request = WriteRequest(machine.node.ring.partition_of("notes", key).id, encode(batch_of(7, 0, [command])))
-        machine.request(self.cluster.new_handle(), request, 1_000, lambda answer: None)
+        machine.request(self.cluster.new_request_id(), request, 1_000, lambda answer: None)
 
     def records(self, machine: Machine) -> list[dict[bytes, bytes]]:
         """By partition."""

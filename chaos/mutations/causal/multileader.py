@@ -134,8 +134,8 @@ def _send_before_fsync(end_step: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _reply_before_fsync(self: LocalReads, handle: int, answer: Answer, keys: list[bytes], out: Effects) -> None:
-    out.replies.append((handle, answer))
+def _reply_before_fsync(self: LocalReads, request_id: int, answer: Answer, keys: list[bytes], out: Effects) -> None:
+    out.replies.append((request_id, answer))
 
 
 def _only_damaged_rows(self: RowRepair, start: bytes, end: bytes) -> list[bytes]:

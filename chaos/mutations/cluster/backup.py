@@ -137,7 +137,7 @@ RULES = (
         "backup-reads-what-is-on-disk",
         "A node answers a backup or a restore when its disk has all that the answer covers.",
         replace_with(
-            PendingWrites, "reply_when_persisted", lambda self, out, handle, answer: out.reply(handle, answer)
+            PendingWrites, "reply_when_persisted", lambda self, out, request_id, answer: out.reply(request_id, answer)
         ),
     ),
     Rule(

@@ -128,8 +128,8 @@ def _move_timestamp_early(apply: Callable[..., Any]) -> Callable[..., Any]:
     return broken
 
 
-def _refuse_from_memory(self: LeaderPartition, out: Any, handle: int, *_: Any) -> None:
-    self.fail(out, [handle], TransactionConflict(KEY_IS_LOCKED))
+def _refuse_from_memory(self: LeaderPartition, out: Any, request_id: int, *_: Any) -> None:
+    self.fail(out, [request_id], TransactionConflict(KEY_IS_LOCKED))
 
 
 def _validate_at_every_level(read: Callable[..., Any]) -> Callable[..., Any]:

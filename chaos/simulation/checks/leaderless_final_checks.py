@@ -74,7 +74,7 @@ class LeaderlessConvergence(FinalChecks):
 
             responses: list[Answer | None] = []
             request = ScrubRequest(machine.name)
-            machine.request(cluster.new_handle(), request, self.timeout // MILLI, responses.append)
+            machine.request(cluster.new_request_id(), request, self.timeout // MILLI, responses.append)
             self._run_for(self.timeout, lambda responses=responses: bool(responses))  # type: ignore[misc]
 
             report = responses[0] if responses else None

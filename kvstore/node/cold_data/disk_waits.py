@@ -43,7 +43,7 @@ _OVERLOADED: Final = Failure.of(
 
 
 class HeldRequest(NamedTuple):
-    handle: int
+    request_id: int
     request: Request
     forwarded: bool
 
@@ -126,7 +126,7 @@ class DiskWaits:
         """Whether more work is loaded than the last step has resumed."""
         return self._requests.needs_step or self._frames.needs_step
 
-    def holds_request(self, now: Millis, handle: int, request: Request, forwarded: bool) -> bool:
+    def holds_request(self, now: Millis, request_id: int, request: Request, forwarded: bool) -> bool:
         """Begin to load the rows of a request. Return whether it has to wait for them, or behind its lane."""
         size = request_size(request)
         if not (size and (self.waiting or self._prefetcher.is_worth_checking(size))):
@@ -140,7 +140,7 @@ class DiskWaits:
             if type(request) is WriteRequest and (load is not None or self.waiting):
                 lanes = _lanes_of(request)
 
-        is_held = self._requests.holds(now, HeldRequest(handle, request, forwarded), size, load, lanes)
+        is_held = self._requests.holds(now, HeldRequest(request_id, request, forwarded), size, load, lanes)
         self.waiting += is_held
         return is_held
 
@@ -171,8 +171,8 @@ class DiskWaits:
         for waiter, can_run in self._requests.pop_ended(now):
             self.waiting -= 1
             held = waiter.work
-            if not can_run or self._open_requests.remaining_ms(held.handle, now) <= 0:
-                out.reply(held.handle, _OVERLOADED)
+            if not can_run or self._open_requests.remaining_ms(held.request_id, now) <= 0:
+                out.reply(held.request_id, _OVERLOADED)
             elif type(held.request) is WriteRequest and held.request.age_ms:
                 age_ms = held.request.age_ms + now - waiter.since
                 yield held._replace(request=msgspec.structs.replace(held.request, age_ms=age_ms))

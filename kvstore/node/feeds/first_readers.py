@@ -61,15 +61,15 @@ class FirstReaders:
             for peer in partition.replica.up:
                 self._forwards.notify(out, FeedRequest(partition.id), peer)
 
-    def wait(self, out: StepOutput, handle: int, request: FeedRequest, partition: LeaderPartition) -> None:
+    def wait(self, out: StepOutput, request_id: int, request: FeedRequest, partition: LeaderPartition) -> None:
         self.start_retention(out, partition)
-        self.waiting[handle] = request
+        self.waiting[request_id] = request
 
     def pop_ready(self) -> list[tuple[int, FeedRequest]]:
         """Remove and return the requests that have nothing to wait for any more."""
-        ready = [handle for handle, request in self.waiting.items() if not self._must_wait(handle, request)]
-        return [(handle, self.waiting.pop(handle)) for handle in ready]
+        ready = [request_id for request_id, request in self.waiting.items() if not self._must_wait(request_id, request)]
+        return [(request_id, self.waiting.pop(request_id)) for request_id in ready]
 
-    def _must_wait(self, handle: int, request: FeedRequest) -> bool:
+    def _must_wait(self, request_id: int, request: FeedRequest) -> bool:
         partition = self._replicas.partition(request.group)
-        return lacks_retention(partition) and partition.raft.is_leader and self._open_requests.is_open(handle)
+        return lacks_retention(partition) and partition.raft.is_leader and self._open_requests.is_open(request_id)

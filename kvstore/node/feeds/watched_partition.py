@@ -52,7 +52,7 @@ class WatchedPartition:
         self.search = ExpirySearch(feed) if isinstance(feed, ExpiryFeed) else ChangeSearch(feed)
 
         self.waiting: dict[KeyFilter, set[int]] = {}
-        """The handles of the waiting requests."""
+        """The ids of the waiting requests."""
         self._filters: dict[tuple[bytes, bool], KeyFilter] = {}
         """Their filters, which a write finds by a plain tuple. Building a `KeyFilter` for each would be slower."""
         self._prefix_lengths: Counter[int] = Counter()
@@ -73,17 +73,17 @@ class WatchedPartition:
             self.end = examined
             self.position = self.position | log_position(examined)
 
-    def add(self, handle: int, key_filter: KeyFilter) -> None:
+    def add(self, request_id: int, key_filter: KeyFilter) -> None:
         if key_filter not in self.waiting:
             self.waiting[key_filter] = set()
             self._filters[key_filter] = key_filter
             if not key_filter.is_key:
                 self._prefix_lengths[len(key_filter.prefix)] += 1
-        self.waiting[key_filter].add(handle)
+        self.waiting[key_filter].add(request_id)
 
-    def remove(self, handle: int, key_filter: KeyFilter) -> None:
+    def remove(self, request_id: int, key_filter: KeyFilter) -> None:
         """Remove one waiting request."""
-        self.waiting[key_filter].discard(handle)
+        self.waiting[key_filter].discard(request_id)
         if not self.waiting[key_filter]:
             del self.waiting[key_filter]
             del self._filters[key_filter]

@@ -107,7 +107,7 @@ class Feeds:
         """Watched partitions by the replica set whose log has their changes."""
         self.polls: dict[int, WaitingPoll] = {}
         self.backlog: Backlog[tuple[int, FeedRequest, Millis]] = Backlog()
-        """Handles and requests, with the time of their arrival."""
+        """Request ids and requests, with the time of their arrival."""
         self.examined = 0
         """Writes that this step has examined for requests."""
         self._due: dict[int, set[int]] = {}
@@ -120,7 +120,7 @@ class Feeds:
         return len(self.polls)
 
     def on_request(
-        self, out: StepOutput, handle: int, request: FeedRequest, partition: AnyPartition, place: Place
+        self, out: StepOutput, request_id: int, request: FeedRequest, partition: AnyPartition, place: Place
     ) -> None:
         """Answer a request at once, or when there are changes. Raises KvError."""
         now = out.now.monotonic
@@ -147,12 +147,14 @@ class Feeds:
         watched.add_cursor(now, position.get(LOG, 0))
         if not request.after:
             reply = out.reply_after_fsync if is_first_reader else out.reply  # the position must outlast a crash
-            reply(handle, self._empty_answer(watched))
+            reply(request_id, self._empty_answer(watched))
             return
 
         # A request at the end of the feed has nothing to search, so it never goes to the backlog.
         is_cheap = position == watched.position and not request.expirations
-        if not is_cheap and self.backlog.defers((handle, request, now), is_step_full=self.examined >= STEP_WRITES_MAX):
+        if not is_cheap and self.backlog.defers(
+            (request_id, request, now), is_step_full=self.examined >= STEP_WRITES_MAX
+        ):
             return
 
         with before_any_change:
@@ -162,19 +164,19 @@ class Feeds:
         if found.behind_ms:
             watched.behind_at = now
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
-            out.reply(handle, found)
+            out.reply(request_id, found)
             return
 
         # Nothing matches yet, so the request becomes a poll.
         until = Millis(now + min(request.wait_ms, EXPIRY_WAIT_MS_MAX if request.expirations else WAIT_MS_MAX))
-        self.polls[handle] = WaitingPoll(feed_id, key_filter, until, position.get(LOG, 0))
-        self._due.setdefault(until // 1_000, set()).add(handle)
-        watched.add(handle, key_filter)
+        self.polls[request_id] = WaitingPoll(feed_id, key_filter, until, position.get(LOG, 0))
+        self._due.setdefault(until // 1_000, set()).add(request_id)
+        watched.add(request_id, key_filter)
 
     def resume(self, now: Millis) -> Iterator[tuple[int, FeedRequest]]:
         """At the end of a step: yield the deferred requests that still fit into it. Their delay counts as waiting."""
-        for handle, request, since in self.backlog.resume(lambda: self.examined < STEP_WRITES_MAX):
-            yield handle, replace(request, wait_ms=max(0, request.wait_ms - (now - since)))
+        for request_id, request, since in self.backlog.resume(lambda: self.examined < STEP_WRITES_MAX):
+            yield request_id, replace(request, wait_ms=max(0, request.wait_ms - (now - since)))
         self.examined = 0
 
     def oldest_cursors(self, log: ReplicaSetId) -> dict[PartitionId, int]:
@@ -184,7 +186,9 @@ class Feeds:
             return oldest
         for feed_id in self._watched_by_log[log].feeds:
             watched = self._watched[feed_id]
-            waiting = [self.polls[handle].cursor for handles in watched.waiting.values() for handle in handles]
+            waiting = [
+                self.polls[request_id].cursor for request_ids in watched.waiting.values() for request_id in request_ids
+            ]
             recent = [cursor.entry for cursor in watched.cursors]
             oldest[feed_id.partition] = min([oldest.get(feed_id.partition, watched.end), *waiting, *recent])
         return oldest
@@ -214,18 +218,18 @@ class Feeds:
         split = metadata.split
         if split is None or split.stage is SplitStage.COPYING:
             return
-        for handle, poll in list(self.polls.items()):
+        for request_id, poll in list(self.polls.items()):
             feed = self._watched[poll.feed_id].feed
             is_fenced = isinstance(feed, CausalFeed) and feed.partition.keyspace.id == split.keyspace
             if is_fenced and poll.cursor != feed.end:
-                self._end_wait(out, handle)
+                self._end_wait(out, request_id)
 
     def on_heartbeat(self, out: StepOutput, partition_of: Callable[[PartitionId], AnyPartition | None]) -> None:
         """At every heartbeat: answer requests that have waited long enough, or whose partition is gone."""
         now = out.now.monotonic
         for second in [second for second in self._due if second < now // 1_000]:
-            for handle in list(self._due.get(second, ())):
-                self._end_wait(out, handle)
+            for request_id in list(self._due.get(second, ())):
+                self._end_wait(out, request_id)
         for log in self._watched_by_log.values():
             log.reader.on_heartbeat(now)
         self._check_some_partitions(out, partition_of)
@@ -278,14 +282,14 @@ class Feeds:
             behind_ms = min(now - watched.majority_at, BEHIND_MS_MAX)
             self._answer_all(out, watched, self._empty_answer(watched, behind_ms))
 
-    def _end_wait(self, out: StepOutput, handle: int) -> None:
+    def _end_wait(self, out: StepOutput, request_id: int) -> None:
         """Answer a request whose wait is over, with changes if there are any by now."""
-        if handle in self.polls:
-            watched = self._watched[self.polls[handle].feed_id]
+        if request_id in self.polls:
+            watched = self._watched[self.polls[request_id].feed_id]
             self._send_changes(out, watched)
-        if handle in self.polls:
-            out.reply(handle, self._empty_answer(watched))
-            self._remove_waiting(handle)
+        if request_id in self.polls:
+            out.reply(request_id, self._empty_answer(watched))
+            self._remove_waiting(request_id)
 
     # ── answers ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -314,9 +318,9 @@ class Feeds:
 
             for key_filter, found in watched.changes_by_filter(since).items():
                 answer = self._answer_with(watched, found, key_filter)
-                for handle in list(watched.waiting[key_filter]):
-                    self._remove_waiting(handle)
-                    out.reply(handle, answer)
+                for request_id in list(watched.waiting[key_filter]):
+                    self._remove_waiting(request_id)
+                    out.reply(request_id, answer)
         except KvError as error:
             watched.search.examined_keys.spans.clear()  # a recovery may replace the log
             self._fail(out, watched, error)
@@ -331,11 +335,11 @@ class Feeds:
 
     # ── waiting requests ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _remove_waiting(self, handle: int) -> None:
-        poll = self.polls.pop(handle)
-        self._watched[poll.feed_id].remove(handle, poll.key_filter)
+    def _remove_waiting(self, request_id: int) -> None:
+        poll = self.polls.pop(request_id)
+        self._watched[poll.feed_id].remove(request_id, poll.key_filter)
         due = self._due[poll.until // 1_000]
-        due.discard(handle)
+        due.discard(request_id)
         if not due:
             del self._due[poll.until // 1_000]
 
@@ -343,6 +347,6 @@ class Feeds:
         self._answer_all(out, watched, Failure.of(error))
 
     def _answer_all(self, out: StepOutput, watched: WatchedPartition, answer: FeedFound | Failure) -> None:
-        for handle in [handle for handles in watched.waiting.values() for handle in handles]:
-            self._remove_waiting(handle)
-            out.reply(handle, answer)
+        for request_id in [request_id for request_ids in watched.waiting.values() for request_id in request_ids]:
+            self._remove_waiting(request_id)
+            out.reply(request_id, answer)

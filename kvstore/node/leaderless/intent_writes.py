@@ -40,10 +40,10 @@ class IntentWrites:
         self._publisher = publisher
         self._write_admission = write_admission
 
-    def commit(self, out: StepOutput, handle: int, request: WriteRequest) -> bool:
+    def commit(self, out: StepOutput, request_id: int, request: WriteRequest) -> bool:
         """Pass a commit to the publisher, which submits it again. Return False if the request commits no intents."""
-        timeout_ms = self._open_requests.remaining_ms(handle, out.now.monotonic)
-        return self._publisher.commit(out, handle, request, timeout_ms)
+        timeout_ms = self._open_requests.remaining_ms(request_id, out.now.monotonic)
+        return self._publisher.commit(out, request_id, request, timeout_ms)
 
     def check(self, request: WriteRequest, batch: AnyBatch, place: Place, *, is_own: bool) -> None:
         """Check a batch against the limits of the leaderless keyspace. Raises the errors of `check_intents`."""
@@ -55,7 +55,7 @@ class IntentWrites:
     def publish(
         self,
         out: StepOutput,
-        handle: int,
+        request_id: int,
         request: WriteRequest,
         place: Place,
         partition: LeaderlessPartition,
@@ -64,7 +64,7 @@ class IntentWrites:
     ) -> None:
         """Store the records of committed intents in their leaderless partition."""
         check_in_time(request, out.now, self._replicas.metadata.level)
-        if not forwarded and self._redirects.forward_if_recovering(out, handle, request, partition):
+        if not forwarded and self._redirects.forward_if_recovering(out, request_id, request, partition):
             return
 
         # The quota was checked before the commit, and must not refuse what is committed.
@@ -72,4 +72,4 @@ class IntentWrites:
         self._write_admission.check_write(len(request.commands), publication.frees_space, place, exempt)
 
         self._replicas.touch(partition.id)
-        partition.publish(out, handle, publication.records, self._open_requests.deadline_of(handle))
+        partition.publish(out, request_id, publication.records, self._open_requests.deadline_of(request_id))

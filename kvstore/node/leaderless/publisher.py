@@ -89,7 +89,7 @@ class Publisher:
         self._sequence = 1
         self._sweeps: dict[LeaderPartition, _Sweep] = {}
 
-    def commit(self, out: StepOutput, handle: int, request: WriteRequest, timeout_ms: int) -> bool:
+    def commit(self, out: StepOutput, request_id: int, request: WriteRequest, timeout_ms: int) -> bool:
         """Execute a request with commits, and publish them before the answer. Return False for other requests.
 
         Raises MalformedFrame or InvalidRequest.
@@ -102,7 +102,7 @@ class Publisher:
 
         def on_committed(out: StepOutput, answer: Answer) -> None:
             if not isinstance(answer, Written):
-                out.reply(handle, answer)
+                out.reply(request_id, answer)
                 return
             results = decode_commit_results(answer.results)
             committed = [keys for keys, result in zip(transactions, results, strict=True) if _is_committed(result)]
@@ -115,7 +115,7 @@ class Publisher:
             if _first_failure(reads) is None:
                 marked = [replace(each, context=PUBLISHED) if _is_committed(each) else each for each in results]
                 answer = Written(encode(marked), _with_latest_timestamp(answer.receipt, reads))
-            out.reply(handle, answer)
+            out.reply(request_id, answer)
 
         self._requests.ask(out, request, on_committed, timeout_ms)
         return True
@@ -132,18 +132,18 @@ class Publisher:
             (partition_id, command.key) for partition_id in partition_ids for command in branches[partition_id].commands
         ]
 
-    def read(self, out: StepOutput, handle: int, request: ReadRequest, intents: Keyspace) -> None:
+    def read(self, out: StepOutput, request_id: int, request: ReadRequest, intents: Keyspace) -> None:
         """Publish the intents of these keys, and answer that there are none."""
 
         def on_end(out: StepOutput, answers: Sequence[Answer]) -> None:
             found, *others = answers
             if not isinstance(found, Found):
-                out.reply(handle, found)
+                out.reply(request_id, found)
             elif (failure := _first_failure(others)) is not None:
-                out.reply(handle, Failure.of(NotReady(f"a commit is not published yet: {failure.message}")))
+                out.reply(request_id, Failure.of(NotReady(f"a commit is not published yet: {failure.message}")))
             else:
                 out.reply(
-                    handle, Found(encode([None] * len(request.keys)), _with_latest_timestamp(found.receipt, others))
+                    request_id, Found(encode([None] * len(request.keys)), _with_latest_timestamp(found.receipt, others))
                 )
 
         self._read_and_publish(out, intents, replace(request, level=ReadLevel.DEFAULT), on_end)

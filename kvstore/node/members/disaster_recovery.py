@@ -53,7 +53,7 @@ def _state_of(replica: AnyReplica) -> ReplicaState:
     return ReplicaState(joined, is_complete, replica.state is not None, raft.term, raft.last, raft.commit, majorities)
 
 
-def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, request: RecoverRequest) -> None:
+def on_recover_request(out: StepOutput, request_id: int, group: MetadataGroup, request: RecoverRequest) -> None:
     """Leader of group 0: plan from the present metadata, and propose the result. The answer is the plan.
 
     Raises InvalidRequest, NotYetAvailable or Unavailable.
@@ -71,7 +71,7 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
     if not (plan.groups or plan.lost_nodes):
         if plan.is_partial:
             raise Unavailable(f"a hand-over has to end first ({metadata.hand_over}): try again")
-        out.reply(handle, AdminResult(msgspec.json.encode(plan)))
+        out.reply(request_id, AdminResult(msgspec.json.encode(plan)))
         return
 
     command = Recover(
@@ -82,7 +82,7 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
     )
     with before_any_change:
         plan = msgspec.structs.replace(plan, change=recovered(metadata, command).next_change - 1)
-    group.propose(out, handle, command, msgspec.json.encode(plan))
+    group.propose(out, request_id, command, msgspec.json.encode(plan))
 
 
 def _without_source(
@@ -113,13 +113,13 @@ class ReplicaRecovery:
         self._lifecycle = lifecycle
         self._pending_writes = pending_writes
 
-    def on_force_request(self, out: StepOutput, handle: int, request: ForceVoterRequest) -> None:
+    def on_force_request(self, out: StepOutput, request_id: int, request: ForceVoterRequest) -> None:
         """Make this node's replica the only voter of its group. The answer waits until that is on disk.
 
         Raises NotReady if the node has not seen the recovery yet, or Unavailable if the request is outdated.
         """
         if self._is_superseded(request):
-            out.reply(handle, AdminResult())
+            out.reply(request_id, AdminResult())
             return
         replica = self._replicas.touch(request.target)
         if replica is None:
@@ -143,7 +143,7 @@ class ReplicaRecovery:
             replica.step_replica(out, VoterForced(Term(request.term), version))
 
         # A repetition writes nothing, but waits for the first one.
-        self._pending_writes.reply_when_persisted(out, handle, AdminResult())
+        self._pending_writes.reply_when_persisted(out, request_id, AdminResult())
 
     def _is_superseded(self, request: ForceVoterRequest) -> bool:
         """Return whether a group was removed since the recovery, or has already got further replicas."""

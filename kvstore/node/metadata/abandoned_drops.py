@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from kvstore.core.ids import KeyspaceId, Millis
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.requests.handles import NO_HANDLE
+from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
 
 DROP_MS_MAX: Final = 30_000
@@ -37,6 +37,6 @@ class AbandonedDrops:
         for flag, keyspace in marked.items():
             if now - self._first_seen[flag] >= DROP_MS_MAX:
                 unmarked = replace(keyspace.settings, is_dropping=False)
-                group.propose(out, NO_HANDLE, AlterKeyspace(keyspace.id, keyspace.revision, unmarked))
+                group.propose(out, NO_REQUEST_ID, AlterKeyspace(keyspace.id, keyspace.revision, unmarked))
                 return True
         return False

@@ -35,8 +35,8 @@ from kvstore.node.metadata.state import DEFAULT_KEYSPACE, Metadata, is_being_fou
 from kvstore.node.metadata.state_machine import MetadataState, level_of_row
 from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.replicas.raft_group import RaftGroup
-from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult, Answer, ChangeRequest, CreateKeyspaceRequest, Failure
+from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.snapshots.chunks import decode_chunk
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
@@ -68,7 +68,7 @@ class _Proposal(NamedTuple):
     """A command that this leader has appended to the log, and the request that waits for it."""
 
     term: Term
-    handle: int
+    request_id: int
     change: Change
     result: bytes
 
@@ -172,9 +172,9 @@ class MetadataGroup(RaftGroup):
         has_first_keyspace = is_being_founded(old) and not is_being_founded(new)
         return old.timeline != new.timeline or old.level != new.level or has_first_keyspace
 
-    def read_epoch(self, out: StepOutput, handle: int) -> None:
+    def read_epoch(self, out: StepOutput, request_id: int) -> None:
         """Answer with the latest epoch. This is a linearizable read: a leader that was replaced does not answer."""
-        self.step_replica(out, ReadRequested(handle))
+        self.step_replica(out, ReadRequested(request_id))
 
     def _open_state(self) -> None:
         self._state = MetadataState(self._engine, self.replica_metadata.storage_id)
@@ -225,13 +225,13 @@ class MetadataGroup(RaftGroup):
 
     # ── changes ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def change(self, out: StepOutput, handle: int, request: ChangeRequest) -> None:
+    def change(self, out: StepOutput, request_id: int, request: ChangeRequest) -> None:
         """Propose a requested change. The request is answered when it is applied."""
         try:
             self.check_idle()
-            self.propose(out, handle, self._plan(request))
+            self.propose(out, request_id, self._plan(request))
         except KvError as error:
-            out.reply(handle, Failure.of(error))
+            out.reply(request_id, Failure.of(error))
 
     def check_idle(self) -> None:
         """Raise the reason why no change can be proposed now."""
@@ -269,16 +269,16 @@ class MetadataGroup(RaftGroup):
     def raise_level(self, out: StepOutput, level: int) -> None:
         """Propose a newer format level. Does nothing while another change is in progress."""
         if self.can_propose:
-            self._propose(out, NO_HANDLE, RaiseLevel(level))
+            self._propose(out, NO_REQUEST_ID, RaiseLevel(level))
 
-    def propose(self, out: StepOutput, handle: int, change: Change, result: bytes = b"") -> None:
-        """Propose a change that was planned from the present metadata, and answer `handle` with `result` when
+    def propose(self, out: StepOutput, request_id: int, change: Change, result: bytes = b"") -> None:
+        """Propose a change that was planned from the present metadata, and answer `request_id` with `result` when
         it is applied. Raises NotLeader, NoLeader, Unavailable or RequestFailed.
         """
         self.check_idle()
-        if handle != NO_HANDLE:
+        if request_id != NO_REQUEST_ID:
             self._try_out(change)
-        self._propose(out, handle, change, result)
+        self._propose(out, request_id, change, result)
 
     def _try_out(self, change: Change) -> None:
         """Raise RequestFailed for a change that would end every node that applies it, also after a restart."""
@@ -287,13 +287,13 @@ class MetadataGroup(RaftGroup):
             with suppress(KvError):  # only the log can refuse it, because another node may lead by now
                 apply_change(self._latest, logged)
 
-    def _propose(self, out: StepOutput, handle: int, change: Change, result: bytes = b"") -> None:
+    def _propose(self, out: StepOutput, request_id: int, change: Change, result: bytes = b"") -> None:
         effects = self.step_replica(out, ProposalRequested((encode_change(change),)))
         if effects.accepted is not None:
             term, index = effects.accepted
-            self._proposed[index] = _Proposal(term, handle, change, result)
-        elif handle != NO_HANDLE:
-            out.reply(handle, Failure.of(self._not_leader()))
+            self._proposed[index] = _Proposal(term, request_id, change, result)
+        elif request_id != NO_REQUEST_ID:
+            out.reply(request_id, Failure.of(self._not_leader()))
 
     def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
         for entry in entries:
@@ -308,8 +308,8 @@ class MetadataGroup(RaftGroup):
                 self.dirty_since = out.now.monotonic
 
             proposal = self._proposed.pop(entry.index, None)
-            if proposal is not None and proposal.handle != NO_HANDLE:
-                out.reply(proposal.handle, self._answer_to(proposal, entry, error))
+            if proposal is not None and proposal.request_id != NO_REQUEST_ID:
+                out.reply(proposal.request_id, self._answer_to(proposal, entry, error))
 
         self._notify_if_changed(out)
 
@@ -336,9 +336,9 @@ class MetadataGroup(RaftGroup):
 
         if self._latest.epoch == 0:
             timeline = TimelineId(self._rng.randrange(1, 1 << 32))
-            self._propose(out, NO_HANDLE, FormCluster(self._cluster, timeline, self._founders))
+            self._propose(out, NO_REQUEST_ID, FormCluster(self._cluster, timeline, self._founders))
         elif is_being_founded(self._latest) and self._has_settled_level:
-            self.change(out, NO_HANDLE, CreateKeyspaceRequest(self._default_keyspace(), if_absent=True))
+            self.change(out, NO_REQUEST_ID, CreateKeyspaceRequest(self._default_keyspace(), if_absent=True))
         elif self._latest.voters or raft.configurations.latest.payload:
             # The members have changed since the founding, or a recovery has made this node the only voter.
             self.members.keep_learners(out, (node.id for node in self._latest.nodes if node.is_member))
@@ -358,17 +358,19 @@ class MetadataGroup(RaftGroup):
             self.dirty_since = out.now.monotonic
 
     def _on_reads(self, out: StepOutput, effects: Effects) -> None:
-        for handle, index in effects.reads_ready:
+        for request_id, index in effects.reads_ready:
             is_applied = self._state is not None and self._state.applied.index >= index
-            out.reply(handle, AdminResult(b"%d" % self._latest.epoch) if is_applied else Failure.of(self._not_leader()))
-        for handle in effects.reads_failed:
-            out.reply(handle, Failure.of(self._not_leader()))
+            out.reply(
+                request_id, AdminResult(b"%d" % self._latest.epoch) if is_applied else Failure.of(self._not_leader())
+            )
+        for request_id in effects.reads_failed:
+            out.reply(request_id, Failure.of(self._not_leader()))
 
     def _on_role_changed(self, out: StepOutput) -> None:
         if self.raft.is_leader:
             return
         lost = Failure.of(OutcomeUnknown("leadership of the metadata group moved while the change was in progress"))
         for proposal in self._proposed.values():
-            if proposal.handle != NO_HANDLE:
-                out.reply(proposal.handle, lost)
+            if proposal.request_id != NO_REQUEST_ID:
+                out.reply(proposal.request_id, lost)
         self._proposed.clear()

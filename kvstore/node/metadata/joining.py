@@ -31,21 +31,21 @@ from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import AddressReport, JoinRequest
-from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult
+from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.nodes import MembershipState, NodeInfo, check_node
 
 
 def on_join_request(
-    out: StepOutput, handle: int, group: MetadataGroup, request: JoinRequest, liveness: Liveness
+    out: StepOutput, request_id: int, group: MetadataGroup, request: JoinRequest, liveness: Liveness
 ) -> None:
     """Record a node as JOINING, or answer with the member list if the metadata has it. Raises KvError."""
     metadata = group.metadata
     node = request.node
     _check_cluster(metadata, request)
     if request.timeline:
-        out.reply(handle, AdminResult())
+        out.reply(request_id, AdminResult())
         return
 
     _check_level(group, request)
@@ -54,15 +54,15 @@ def on_join_request(
         with before_any_change:
             _check_new(metadata, request)
         joining = replace(node, standing=MembershipState.JOINING)
-        group.propose(out, handle, SetNode(joining, request.incarnation))
+        group.propose(out, request_id, SetNode(joining, request.incarnation))
         return
 
     with before_any_change:
         _check_known(metadata, known, request, liveness)
     if metadata.member_list is None:  # a founder has lost its disk, and needs a list to find its peers
-        group.propose(out, handle, SetNode(known, request.incarnation))
+        group.propose(out, request_id, SetNode(known, request.incarnation))
     else:
-        out.reply(handle, AdminResult(msgspec.json.encode(metadata.member_list)))
+        out.reply(request_id, AdminResult(msgspec.json.encode(metadata.member_list)))
 
 
 def on_address_report(out: StepOutput, group: MetadataGroup, report: AddressReport) -> None:
@@ -72,7 +72,7 @@ def on_address_report(out: StepOutput, group: MetadataGroup, report: AddressRepo
         return
     moved = with_location(known, report.node)
     if moved != known:
-        group.propose(out, NO_HANDLE, SetNode(moved))
+        group.propose(out, NO_REQUEST_ID, SetNode(moved))
 
 
 def with_location(known: NodeInfo, configured: NodeInfo) -> NodeInfo:

@@ -54,26 +54,26 @@ class MetadataLeader:
         self.plans = PlanCoordinator(liveness, self.changes, self.splits, config)
         self._drops = AbandonedDrops()
 
-    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: LeaderRequest) -> None:
+    def on_request(self, out: StepOutput, request_id: int, group: MetadataGroup, request: LeaderRequest) -> None:
         """Answer a request, or propose its change. If that raises KvError, nothing was done."""
         match request:
             case HandOverRequest():
-                self.hand_overs.on_request(out, handle, group, request)
+                self.hand_overs.on_request(out, request_id, group, request)
             case ChangeReplicasRequest():
-                self.changes.on_request(out, handle, group, request)
+                self.changes.on_request(out, request_id, group, request)
             case PlanRequest():
-                self.plans.on_request(out, handle, group, request)
+                self.plans.on_request(out, request_id, group, request)
             case JoinRequest():
-                on_join_request(out, handle, group, request, self._liveness)
+                on_join_request(out, request_id, group, request, self._liveness)
             case RecoverRequest():
-                on_recover_request(out, handle, group, request)
+                on_recover_request(out, request_id, group, request)
             case _ if isinstance(request, SplitAction):
-                self.splits.on_request(out, handle, group, request)
+                self.splits.on_request(out, request_id, group, request)
             case _ if isinstance(request, Report):
                 self.on_report(out, group, request)
-                out.reply(handle, AdminResult())
+                out.reply(request_id, AdminResult())
             case _:
-                group.change(out, handle, request)
+                group.change(out, request_id, request)
 
     def on_report(self, out: StepOutput, group: MetadataGroup, report: Report) -> None:
         match report:

@@ -69,7 +69,7 @@ class LevelRaise:
         liveness.holds_level |= config.cluster.hold_level
         self._is_starting = True
 
-    def hold(self, out: StepOutput, handle: int, *, held: bool) -> None:
+    def hold(self, out: StepOutput, request_id: int, *, held: bool) -> None:
         """Hold the level back at this node, or release it. The request is answered when this is on disk."""
         self._liveness.holds_level = held
         self._is_starting = False
@@ -79,7 +79,7 @@ class LevelRaise:
             out.batch.put(LEVEL_HOLD, _released_row())
         else:
             out.batch.delete(LEVEL_HOLD)
-        out.reply_after_fsync(handle, AdminResult())
+        out.reply_after_fsync(request_id, AdminResult())
 
     def on_heartbeat(self, out: StepOutput) -> None:
         """Propose a newer level if this node leads group 0 and nothing prevents it."""

@@ -26,8 +26,8 @@ from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.metadata.splits.coordinator import SplitCoordinator
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport, PlanRequest
-from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult
+from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.cluster_plan import ShowPlan
 from kvstore.placement.move_plan import ChangeMembers
@@ -86,7 +86,7 @@ class PlanCoordinator:
         self._leadership.executor.leader_zone = self._liveness.agreed_leader_zone()
         return self._leadership
 
-    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: PlanRequest) -> None:
+    def on_request(self, out: StepOutput, request_id: int, group: MetadataGroup, request: PlanRequest) -> None:
         """Answer a request. Raises InvalidRequest, NotYetAvailable or Unavailable."""
         metadata = group.metadata
         now = out.now.monotonic
@@ -98,7 +98,7 @@ class PlanCoordinator:
             group.check_idle()
             with before_any_change:
                 command = command_for(metadata, request.action, down, executor.goal)
-            group.propose(out, handle, command)
+            group.propose(out, request_id, command)
             return
 
         self._follow_changes(now, metadata)
@@ -111,7 +111,7 @@ class PlanCoordinator:
 
         split = self._splits.view(now, group).running
         plan = replace(plan, split=split, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
-        out.reply(handle, AdminResult(msgspec.json.encode(plan)))
+        out.reply(request_id, AdminResult(msgspec.json.encode(plan)))
 
     def on_report(self, out: StepOutput, group: MetadataGroup, report: NodeReport) -> None:
         leadership = self._leadership_of(out.now.monotonic, group)
@@ -141,7 +141,7 @@ class PlanCoordinator:
         # The replacement of a lost node goes before the next move.
         command = removal or leadership.executor.step(now, metadata, down)
         if command is not None:
-            group.propose(out, NO_HANDLE, command)
+            group.propose(out, NO_REQUEST_ID, command)
         return command is not None
 
     def _follow_changes(self, now: Millis, metadata: Metadata) -> None:

@@ -19,7 +19,7 @@ from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange, 
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, ChangeReport
-from kvstore.node.requests.handles import NO_HANDLE
+from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Confirmers, Kind, Progress, ReplicaChange, change_of
 
@@ -32,11 +32,13 @@ class ChangeCoordinator:
         self._reports: dict[tuple[int, int], dict[NodeId, Progress]] = {}
         """The last report of each node, by the number of the change and its step."""
 
-    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: ChangeReplicasRequest) -> None:
+    def on_request(
+        self, out: StepOutput, request_id: int, group: MetadataGroup, request: ChangeReplicasRequest
+    ) -> None:
         """Begin or cancel a change. The answer does not wait for its end. Raises InvalidRequest or Unavailable."""
         with before_any_change:
             command = self._plan(group.metadata, request)
-        group.propose(out, handle, command)
+        group.propose(out, request_id, command)
 
     def _plan(self, metadata: Metadata, request: ChangeReplicasRequest) -> Change:
         require_level(Feature.REPLICA_CHANGES, metadata.level)
@@ -101,12 +103,12 @@ class ChangeCoordinator:
     def _advance(self, out: StepOutput, group: MetadataGroup, change: ReplicaChange) -> bool:
         """Propose the next step of a change, or its cancellation, if one is due. Return whether that was done."""
         if group.can_propose and must_cancel(change, group.metadata.nodes):
-            group.propose(out, NO_HANDLE, CancelChange(change.number))
+            group.propose(out, NO_REQUEST_ID, CancelChange(change.number))
             return True
         if not group.can_propose or self.waits_for(group.metadata, change):
             return False
         values = {node: each.value for node, each in self.reports_of(change).items() if each.is_done and each.value}
-        group.propose(out, NO_HANDLE, AdvanceChange(change.number, change.step, values))
+        group.propose(out, NO_REQUEST_ID, AdvanceChange(change.number, change.step, values))
         return True
 
     def _is_up(self, node: NodeId) -> bool:

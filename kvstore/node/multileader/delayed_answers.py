@@ -17,7 +17,7 @@ TIMEOUT_DIVISOR: Final = 4
 
 
 class DelayedAnswers:
-    """The bulk writes of one partition that arrived while writers were slowed, by their handles."""
+    """The bulk writes of one partition that arrived while writers were slowed, by their request ids."""
 
     def __init__(self) -> None:
         self.due_at: dict[int, Millis] = {}
@@ -27,21 +27,21 @@ class DelayedAnswers:
     def wake_at(self) -> Millis:
         return min(self.due_at.values(), default=NEVER)
 
-    def add_write(self, handle: int, size_bytes: int, now: Millis, deadline: Millis) -> None:
+    def add_write(self, request_id: int, size_bytes: int, now: Millis, deadline: Millis) -> None:
         if size_bytes >= BULK_BYTES_MIN:
             delay_ms = min(DELAY_MS_MAX, (deadline - now) // TIMEOUT_DIVISOR)
-            self.due_at[handle] = Millis(now + delay_ms)
+            self.due_at[request_id] = Millis(now + delay_ms)
 
     def hold(self, replies: list[tuple[int, Answer]]) -> None:
         """Take the answers that have to wait out of this list. Errors do not wait."""
-        for handle, answer in replies:
-            if handle in self.due_at and isinstance(answer, WriteDone):
-                self._answers[handle] = answer
-        replies[:] = [(handle, answer) for handle, answer in replies if handle not in self._answers]
+        for request_id, answer in replies:
+            if request_id in self.due_at and isinstance(answer, WriteDone):
+                self._answers[request_id] = answer
+        replies[:] = [(request_id, answer) for request_id, answer in replies if request_id not in self._answers]
 
     def release(self, until: Millis) -> list[tuple[int, Answer]]:
         """End the delays that last at most until this time, and return their answers."""
-        ended = [handle for handle, due_at in self.due_at.items() if due_at <= until]
-        for handle in ended:
-            del self.due_at[handle]
-        return [(handle, self._answers.pop(handle)) for handle in ended if handle in self._answers]
+        ended = [request_id for request_id, due_at in self.due_at.items() if due_at <= until]
+        for request_id in ended:
+            del self.due_at[request_id]
+        return [(request_id, self._answers.pop(request_id)) for request_id in ended if request_id in self._answers]

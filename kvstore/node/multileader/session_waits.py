@@ -27,7 +27,7 @@ BRIEF_WAIT_MS: Final = 50
 class DeferredRequest(NamedTuple):
     """A request, what has to be applied before it, and how to serve it then (raises KvError)."""
 
-    handle: int
+    request_id: int
     after: Context
     until: Millis
     serve: Callable[[StepOutput], None]
@@ -47,8 +47,8 @@ class SessionWaits:
         """When the first request times out."""
         return min((each.until for each in self._requests), default=None)
 
-    def add(self, handle: int, after: Context, until: Millis, serve: Callable[[StepOutput], None]) -> None:
-        self._requests.append(DeferredRequest(handle, after, until, serve))
+    def add(self, request_id: int, after: Context, until: Millis, serve: Callable[[StepOutput], None]) -> None:
+        self._requests.append(DeferredRequest(request_id, after, until, serve))
 
     def on_applied(self, out: StepOutput, vector: Context) -> None:
         """Serve the requests that waited for this vector."""
@@ -60,20 +60,20 @@ class SessionWaits:
             try:
                 each.serve(out)
             except KvError as error:
-                out.reply(each.handle, Failure.of(error))
+                out.reply(each.request_id, Failure.of(error))
 
     def fail_timed_out(self, out: StepOutput, now: Millis, why: str) -> None:
         """Answer the requests that have timed out."""
         late = [each for each in self._requests if each.until <= now]
         self._requests = [each for each in self._requests if each.until > now]
         for each in late:
-            out.reply(each.handle, Failure.of(NotReady(why, lagging=True)))
+            out.reply(each.request_id, Failure.of(NotReady(why, lagging=True)))
 
-    def pop_handles(self) -> list[int]:
-        """Remove all requests. Return their handles."""
-        handles = [each.handle for each in self._requests]
+    def pop_request_ids(self) -> list[int]:
+        """Remove all requests. Return their request ids."""
+        request_ids = [each.request_id for each in self._requests]
         self._requests = []
-        return handles
+        return request_ids
 
 
 def brief_wait_ms(round_trip_ms: int, left_ms: int) -> int:

@@ -24,16 +24,16 @@ class AdminRouter:
         self._handlers: dict[type, Callable[[StepOutput, int, Any], None]] = {}
 
     def register(self, kind: type[R], handler: Callable[[StepOutput, int, R], None]) -> None:
-        """The handler answers the request by its handle, in this step or a later one."""
+        """The handler answers the request by its id, in this step or a later one."""
         assert kind not in self._handlers, f"{kind.__name__} has a handler already"
         self._handlers[kind] = handler
 
     def register_notice(self, kind: type[R], receive: Callable[[StepOutput, R], None]) -> None:
         """The request has no result, and is acknowledged at once."""
 
-        def handler(out: StepOutput, handle: int, request: R) -> None:
+        def handler(out: StepOutput, request_id: int, request: R) -> None:
             receive(out, request)
-            out.reply(handle, AdminResult())
+            out.reply(request_id, AdminResult())
 
         self.register(kind, handler)
 
@@ -45,17 +45,17 @@ class AdminRouter:
     ) -> None:
         """The request changes nothing, so that an exception in `read` fails the request and not the node."""
 
-        def handler(out: StepOutput, handle: int, request: R) -> None:
+        def handler(out: StepOutput, request_id: int, request: R) -> None:
             with before_any_change:
                 result = encode(read(out, request))
-            out.reply(handle, AdminResult(result))
+            out.reply(request_id, AdminResult(result))
 
         self.register(kind, handler)
 
-    def route(self, out: StepOutput, handle: int, request: AdminRequest, forwarded: bool) -> None:
+    def route(self, out: StepOutput, request_id: int, request: AdminRequest, forwarded: bool) -> None:
         """Route a request; `forwarded`: it came from a peer. If that raises KvError, nothing was done."""
         handler = self._handlers.get(type(request))
         if handler is None:
-            self._to_leader(out, handle, request, forwarded)
+            self._to_leader(out, request_id, request, forwarded)
         else:
-            handler(out, handle, request)
+            handler(out, request_id, request)

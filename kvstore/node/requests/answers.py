@@ -1,15 +1,15 @@
 """Delivers each answer to the sender of its request: a client, a peer, or a transaction coordinator of this node.
 
-During a step, components add answers to `out.effects.replies`, each with the *handle* (the number) of its request. At
-its end the node calls `deliver`, which leaves only the answers for clients there. A request may be answered twice, as
-by its deadline and by its result; only the first answer counts.
+During a step, components add answers to `out.effects.replies`, each with the id of its request. At its end the node
+calls `deliver`, which leaves only the answers for clients there. A request may be answered twice, as by its deadline
+and by its result; only the first answer counts.
 """
 
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.requests.forwards import Forwards
-from kvstore.node.requests.handles import is_client_handle
 from kvstore.node.requests.messages import Answer, Failure
 from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.request_ids import is_client_request
 from kvstore.node.requests.request_queue import RequestQueue
 from kvstore.node.step_output import StepOutput
 
@@ -32,26 +32,26 @@ class Answers:
     def deliver(self, out: StepOutput) -> None:
         """Pass the answers for coordinators and peers on, and leave those for clients in `out`."""
         for_clients: list[tuple[int, Answer]] = []
-        for handle, answer in out.effects.replies:
-            if not self._open_requests.close(handle):
+        for request_id, answer in out.effects.replies:
+            if not self._open_requests.close(request_id):
                 continue  # it was answered before
             if self._queue.long_waits:
-                answer = self._queue.with_wait(handle, answer)
+                answer = self._queue.with_wait(request_id, answer)
 
-            # Any other handle belongs to a coordinator of this node or, if none accepts the answer, to a peer.
-            if is_client_handle(handle):
-                for_clients.append((handle, answer))
-            elif not self._transaction_coordinators.accept_answer(handle, answer):
-                self._forwards.answer_peer(out, handle, answer)
+            # Any other request id belongs to a coordinator of this node or, if none accepts the answer, to a peer.
+            if is_client_request(request_id):
+                for_clients.append((request_id, answer))
+            elif not self._transaction_coordinators.accept_answer(request_id, answer):
+                self._forwards.answer_peer(out, request_id, answer)
 
         out.effects.replies = for_clients + out.refusals
 
-    def refuse(self, out: StepOutput, handle: int, failure: Failure) -> None:
+    def refuse(self, out: StepOutput, request_id: int, failure: Failure) -> None:
         """Answer a request that was not admitted, and so was never open."""
-        if is_client_handle(handle):
-            out.refusals.append((handle, failure))
+        if is_client_request(request_id):
+            out.refusals.append((request_id, failure))
         else:
-            self._forwards.answer_peer(out, handle, failure)
+            self._forwards.answer_peer(out, request_id, failure)
 
     def deliver_to_coordinators(self, out: StepOutput) -> None:
         """Give the coordinators their answers early, so that their next writes share the log entries of this step.
@@ -61,11 +61,11 @@ class Answers:
         while True:
             replies = out.effects.replies
             out.effects.replies = []
-            for handle, answer in replies:
-                if self._transaction_coordinators.accept_answer(handle, answer):
-                    self._open_requests.close(handle)
+            for request_id, answer in replies:
+                if self._transaction_coordinators.accept_answer(request_id, answer):
+                    self._open_requests.close(request_id)
                 else:
-                    out.effects.replies.append((handle, answer))
+                    out.effects.replies.append((request_id, answer))
 
             self._transaction_coordinators.step(out)
             if len(out.effects.replies) == len(replies):

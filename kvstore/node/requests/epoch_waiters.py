@@ -15,7 +15,7 @@ from kvstore.node.step_output import StepOutput
 
 
 class EpochWaiters:
-    """Open requests (`RingRequest`), by their handles."""
+    """Open requests (`RingRequest`), by their request ids."""
 
     def __init__(self, identity: Identity, replicas: Replicas, open_requests: OpenRequests) -> None:
         self._identity = identity
@@ -23,21 +23,21 @@ class EpochWaiters:
         self._open_requests = open_requests
         self.waiting: dict[int, RingRequest] = {}
 
-    def on_request(self, out: StepOutput, handle: int, request: RingRequest) -> None:
+    def on_request(self, out: StepOutput, request_id: int, request: RingRequest) -> None:
         """A request is answered at the end of the step if the node has its epoch already."""
         if request.epoch != LEADERS_EPOCH:
-            self.waiting[handle] = request
+            self.waiting[request_id] = request
             return
         if not self._identity.founded:
             raise NotReady("the node has not been founded yet")
         self._replicas.touch(METADATA_GROUP)
-        self._replicas.metadata_group.read_epoch(out, handle)
+        self._replicas.metadata_group.read_epoch(out, request_id)
 
     def answer_ready(self, out: StepOutput) -> None:
         """Answer the requests whose epoch has come, and drop those that were closed."""
-        for handle, request in list(self.waiting.items()):
+        for request_id, request in list(self.waiting.items()):
             known = self._replicas.stored_epoch if request.is_stored else self._replicas.metadata.epoch
             if request.epoch <= known:
-                out.reply(handle, AdminResult())
-            if request.epoch <= known or not self._open_requests.is_open(handle):
-                del self.waiting[handle]
+                out.reply(request_id, AdminResult())
+            if request.epoch <= known or not self._open_requests.is_open(request_id):
+                del self.waiting[request_id]

@@ -1,6 +1,6 @@
 """Tracks the requests that this node has forwarded to peers, and those that peers have forwarded to it.
 
-The routers decide where a request goes. Inside a node it is known by its *handle*, and on the link by a *number* that
+The routers decide where a request goes. Inside a node it is known by its request id, and on the link by a *number* that
 the sender draws and the answer repeats. A forwarded request is never sent again: if its peer fails, the client learns
 that the outcome is unknown.
 
@@ -28,9 +28,9 @@ from kvstore.core.ids import Millis, NodeId, ReplicaSetId
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.requests.cluster_requests import StopNotice
-from kvstore.node.requests.handles import is_client_handle
 from kvstore.node.requests.messages import Answer, DataRequest, Failure, FeedRequest, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.request_ids import is_client_request
 from kvstore.node.step_output import StepOutput
 
 DEADLINE_MS_MIN = 1
@@ -60,7 +60,7 @@ AVOID_MS = 5_000
 class Forwarded(NamedTuple):
     """An open request of this node that was forwarded to a peer."""
 
-    handle: int
+    request_id: int
     to: NodeId
     request: Request
     hops: int
@@ -101,14 +101,14 @@ class Forwards:
         """The numbers of the polls that wait for each sent one."""
 
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
-        """The sender and number of each open request of a peer, by its handle."""
+        """The sender and number of each open request of a peer, by its request id."""
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
         """The numbers of each peer's latest requests, to recognize a repeated frame."""
 
         self._number = first_number
         self._avoided_until: dict[NodeId, Millis] = {}
         self._stop_notices: set[int] = set()
-        """The handles of this node's own notices."""
+        """The request ids of this node's own notices."""
 
         self.named_leaders: dict[ReplicaSetId, NodeId] = {}
         """For each partition, the leader that a peer named when it last refused a request."""
@@ -119,37 +119,37 @@ class Forwards:
 
     # ── from this node to peers ──
 
-    def forward(self, out: StepOutput, handle: int, request: Request, to: NodeId, *, hops: int = 1) -> None:
+    def forward(self, out: StepOutput, request_id: int, request: Request, to: NodeId, *, hops: int = 1) -> None:
         """Forward an open request to the node that should answer it."""
         if self.refuses_writes and isinstance(request, WriteRequest):
-            out.reply(handle, Failure.of(NotReady("the node is leaving the cluster; nothing was written")))
+            out.reply(request_id, Failure.of(NotReady("the node is leaving the cluster; nothing was written")))
             return
         if isinstance(request, WriteRequest) and request.only_node:
             refusal = NotReady(f"{request.only_node} cannot write now; nothing was written", must_forward=True)
-            out.reply(handle, Failure.of(refusal))
+            out.reply(request_id, Failure.of(refusal))
             return
         if to not in self._liveness.peers:
-            out.reply(handle, Failure.of(NoLeader(f"{to} is not a node of this cluster")))
+            out.reply(request_id, Failure.of(NoLeader(f"{to} is not a node of this cluster")))
             return
         if not self._liveness.peers[to].up:
             error = NoLeader(f"{to}, which should answer this request, is down; nothing was written")
-            out.reply(handle, Failure.of(error))
+            out.reply(request_id, Failure.of(error))
             return
 
         self._number += 1
         if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
             request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
-        self._open[self._number] = Forwarded(handle, to, request, hops, out.now.monotonic)
+        self._open[self._number] = Forwarded(request_id, to, request, hops, out.now.monotonic)
         if isinstance(request, FeedRequest) and self._join_equal_poll(self._number, request, to):
             return
 
         # The expiry is a time on this node's monotonic clock, which the peer does not share.
         if isinstance(request, WriteRequest) and request.expires_at:
-            expires_at = min(request.expires_at, self._open_requests.deadline_of(handle))
+            expires_at = min(request.expires_at, self._open_requests.deadline_of(request_id))
             on_peers_clock = self._liveness.peers[to].monotonic_clock.at(expires_at)
             request = msgspec.structs.replace(request, expires_at=on_peers_clock)
 
-        left = self._open_requests.remaining_ms(handle, out.now.monotonic)
+        left = self._open_requests.remaining_ms(request_id, out.now.monotonic)
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
 
     def _join_equal_poll(self, number: int, request: FeedRequest, to: NodeId) -> bool:
@@ -184,10 +184,10 @@ class Forwards:
         notice = StopNotice(self._liveness.identity.me)
         deadline = Millis(out.now.monotonic + NOTIFY_DEADLINE_MS)  # older releases do not answer
         for peer in filter(self._liveness.is_up, self._liveness.peers):
-            handle = self.new_handle()
-            self._stop_notices.add(handle)
-            self._open_requests.admit_internal(handle, deadline)
-            self.forward(out, handle, notice, peer)
+            request_id = self.new_request_id()
+            self._stop_notices.add(request_id)
+            self._open_requests.admit_internal(request_id, deadline)
+            self.forward(out, request_id, notice, peer)
 
     def on_stop_notice(self, out: StepOutput, notice: StopNotice) -> None:
         self._avoided_until[NodeId(notice.sender)] = Millis(out.now.monotonic + AVOID_MS)
@@ -223,7 +223,7 @@ class Forwards:
     def _fail(self, out: StepOutput, number: int) -> None:
         forwarded = self._open.pop(number)
         error = OutcomeUnknown(f"the connection to {forwarded.to} was lost before it answered")
-        out.reply(forwarded.handle, Failure.of(error))
+        out.reply(forwarded.request_id, Failure.of(error))
 
     def expire(self, out: StepOutput) -> None:
         """Drop requests that have been answered in another way, as by their deadline. Fail lost long polls,
@@ -234,17 +234,17 @@ class Forwards:
 
         lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
         for number, forwarded in list(self._open.items()):
-            if not self._open_requests.is_open(forwarded.handle):
+            if not self._open_requests.is_open(forwarded.request_id):
                 del self._open[number]
             elif 0 < forwarded.expires_at <= out.now.monotonic and not self._liveness.is_up(forwarded.to):
                 self._fail(out, number)
             elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
                 del self._open[number]
-                out.reply(forwarded.handle, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
+                out.reply(forwarded.request_id, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
             elif self._must_make_room(out.now.monotonic, forwarded):
                 del self._open[number]
                 error = OutcomeUnknown(f"{forwarded.to} has not answered yet, and too many requests are waiting")
-                out.reply(forwarded.handle, Failure.of(error))
+                out.reply(forwarded.request_id, Failure.of(error))
 
         self._polls = {poll: first for poll, first in self._polls.items() if first in self._open}
         self._sharing = {first: rest for first, rest in self._sharing.items() if any(map(self._open.get, rest))}
@@ -255,11 +255,11 @@ class Forwards:
             return False
 
         # Clients retry these requests. A write that expires must not be retried before then.
-        takes_room = is_client_handle(forwarded.handle) and not isinstance(forwarded.request, FeedRequest)
+        takes_room = is_client_request(forwarded.request_id) and not isinstance(forwarded.request, FeedRequest)
         return takes_room and isinstance(forwarded.request, DataRequest) and forwarded.expires_at <= now
 
-    def new_handle(self) -> int:
-        """Return a handle for an internal request. It is negative, and differs from those for requests of peers."""
+    def new_request_id(self) -> int:
+        """Return an id for an internal request. It is negative, and differs from those for requests of peers."""
         self._number += 1
         return -self._number
 
@@ -301,14 +301,14 @@ class Forwards:
         self.fail_requests_to(out, peer)
 
     def add_peer_request(self, peer: NodeId, number: int) -> int:
-        """Return a handle for a peer's request. It is negative, so that it differs from the handles of clients."""
+        """Return an id for a peer's request. It is negative, so that it differs from the request ids of clients."""
         self._number += 1
         self._for_peers[-self._number] = (peer, number)
         return -self._number
 
-    def answer_peer(self, out: StepOutput, handle: int, answer: Answer) -> None:
+    def answer_peer(self, out: StepOutput, request_id: int, answer: Answer) -> None:
         """Send the answer to a peer's request, under the number that the peer gave it."""
-        if handle in self._stop_notices:
+        if request_id in self._stop_notices:
             return
-        peer, number = self._for_peers.pop(handle)
+        peer, number = self._for_peers.pop(request_id)
         out.send(NODE_LEVEL, peer, ForwardReply(number, answer))

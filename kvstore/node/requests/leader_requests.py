@@ -37,7 +37,7 @@ class LeaderRequests:
         self._metadata_leader = metadata_leader
         self._functions = functions
 
-    def route(self, out: StepOutput, handle: int, request: AdminRequest, forwarded: bool) -> None:
+    def route(self, out: StepOutput, request_id: int, request: AdminRequest, forwarded: bool) -> None:
         assert isinstance(request, TransferRequest | LeaderRequest), "all other requests have a handler"
         if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
             with before_any_change:
@@ -48,7 +48,9 @@ class LeaderRequests:
         replica = self._replicas.touch_partition(PartitionId(request.group))
         if replica is None and request.group != METADATA_GROUP:
             replicas = self._replicas.place_of(PartitionId(request.group)).partition.replicas
-            self._redirects.to_leader(out, handle, request, self._redirects.preferred_replica(out, replicas), forwarded)
+            self._redirects.to_leader(
+                out, request_id, request, self._redirects.preferred_replica(out, replicas), forwarded
+            )
             return
         if replica is None:
             raise NotReady("the node has not been founded yet")
@@ -56,10 +58,10 @@ class LeaderRequests:
             raise WrongMode("every replica of this partition accepts writes: there is no leadership to transfer")
 
         if not replica.raft.is_leader:
-            self._redirects.to_leader(out, handle, request, replica.raft.leader, forwarded)
+            self._redirects.to_leader(out, request_id, request, replica.raft.leader, forwarded)
         elif isinstance(request, TransferRequest):
             replica.step_replica(out, raft.TransferLeadership(NodeId(request.to) if request.to else None))
-            out.reply(handle, AdminResult())
+            out.reply(request_id, AdminResult())
         else:
             assert isinstance(replica, MetadataGroup), "changes of the cluster go to group 0"
-            self._metadata_leader.on_request(out, handle, replica, request)
+            self._metadata_leader.on_request(out, request_id, replica, request)

@@ -12,8 +12,8 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leaderless.intent_writes import IntentWrites
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.requests.handles import is_client_handle
 from kvstore.node.requests.messages import WriteRequest
+from kvstore.node.requests.request_ids import is_client_request
 from kvstore.node.requests.transaction_writes import TransactionWrites
 from kvstore.node.requests.write_intake import WriteIntake
 from kvstore.node.step_output import StepOutput
@@ -34,7 +34,7 @@ class LeaderWrites:
     def write(
         self,
         out: StepOutput,
-        handle: int,
+        request_id: int,
         request: WriteRequest,
         place: Place,
         partition: LeaderPartition,
@@ -42,16 +42,16 @@ class LeaderWrites:
     ) -> None:
         """Accept a write. If that raises KvError, nothing was done."""
         if is_intents(place.keyspace.settings.name):
-            self._write_intents(out, handle, request, place, partition, forwarded)
+            self._write_intents(out, request_id, request, place, partition, forwarded)
             return
 
         request, batch = self._intake.decode(request, place)
-        self._submit(out, handle, request, place, partition, batch)
+        self._submit(out, request_id, request, place, partition, batch)
 
     def _submit(
         self,
         out: StepOutput,
-        handle: int,
+        request_id: int,
         request: WriteRequest,
         place: Place,
         partition: LeaderPartition,
@@ -61,21 +61,21 @@ class LeaderWrites:
     ) -> None:
         assert not isinstance(batch, Publication), "only leaderless keyspaces have intents"
         if isinstance(batch, CommitRequest):
-            self._transactions.commit(out, handle, request, partition, batch)
+            self._transactions.commit(out, request_id, request, partition, batch)
         elif isinstance(batch, CommitBatch):
-            self._transactions.commit_all(out, handle, request, partition, batch)
+            self._transactions.commit_all(out, request_id, request, partition, batch)
         elif isinstance(batch, Release):
-            self._transactions.release(out, handle, partition, batch)
+            self._transactions.release(out, request_id, partition, batch)
         else:
             self._intake.check_clock(out, place, batch)
-            partition.write(out, handle, request, batch)
+            partition.write(out, request_id, request, batch)
             self._replicas.touch(partition.raft_group.id)
             self._intake.count(request, place, batch, is_own=is_own)
 
     def _write_intents(
         self,
         out: StepOutput,
-        handle: int,
+        request_id: int,
         request: WriteRequest,
         place: Place,
         partition: LeaderPartition,
@@ -83,11 +83,11 @@ class LeaderWrites:
     ) -> None:
         """Accept a write to the hidden keyspace in which leaderless transactions commit."""
         # The publisher takes a commit over, and submits it again. That second request is this node's own.
-        is_own = not (forwarded or is_client_handle(handle))
-        if not is_own and self._intents.commit(out, handle, request):
+        is_own = not (forwarded or is_client_request(request_id))
+        if not is_own and self._intents.commit(out, request_id, request):
             return
 
         request, batch = self._intake.decode(request, place)
         with before_any_change:
             self._intents.check(request, batch, place, is_own=is_own)
-        self._submit(out, handle, request, place, partition, batch, is_own=is_own)
+        self._submit(out, request_id, request, place, partition, batch, is_own=is_own)

@@ -1,8 +1,8 @@
 """The requests that a node has admitted and not answered yet: limits their number and size, and tracks deadlines.
 
-A request is known by its *handle*, a number. `RequestRouter` admits it, and `Answers` closes it with the first answer;
-later answers to the same handle are dropped. So any component may give up on a request, as `expire` does at every
-heartbeat, without telling the one that works on it.
+`RequestRouter` admits a request, and `Answers` closes it with the first answer; later answers to the same request id
+are dropped. So any component may give up on a request, as `expire` does at every heartbeat, without telling the one
+that works on it.
 
 Requests that wait must not keep out those that would end their wait. So only half of the limits is for requests that
 wait for locks, the messages that free locks may exceed the limits, and a full node gives up on requests that its peers
@@ -70,7 +70,9 @@ class OpenRequests:
         if self.is_over_half_full:
             raise Overloaded("the key is locked, and too many requests wait; nothing was done", retry_after_ms=50)
 
-    def admit(self, handle: int, request: Request, deadline: Millis, now: Millis, *, forwarded: bool = False) -> None:
+    def admit(
+        self, request_id: int, request: Request, deadline: Millis, now: Millis, *, forwarded: bool = False
+    ) -> None:
         """Accept a request, or raise why not: NotReady, Overloaded, DeadlineExceeded, RequestTooLarge, MalformedFrame
         or InvalidRequest. `forwarded`: it comes from a peer, which may send more than a client.
         """
@@ -90,7 +92,7 @@ class OpenRequests:
         if isinstance(request, FeedRequest):
             if len(self._feeds) >= FEEDS_MAX:
                 raise Overloaded(f"{len(self._feeds)} change feed requests are waiting", retry_after_ms=1_000)
-            self._feeds[handle] = deadline
+            self._feeds[request_id] = deadline
             return
 
         if isinstance(request, OutcomeRequest) and request.client > CLIENT_ID_MAX:
@@ -110,7 +112,7 @@ class OpenRequests:
             if request.quota_exemptions:
                 raise InvalidRequest("only nodes may exempt a write from a quota; nothing was written")
 
-        self._open[handle] = _OpenRequest(deadline, size)
+        self._open[request_id] = _OpenRequest(deadline, size)
         self.bytes_open += size
 
     def _is_full(self, size: int, factor: int = 1) -> bool:
@@ -126,42 +128,42 @@ class OpenRequests:
         """Return the number of requests that the limit applies to."""
         return len(self._open) - len(self._internal)
 
-    def admit_internal(self, handle: int, deadline: Millis) -> None:
+    def admit_internal(self, request_id: int, deadline: Millis) -> None:
         """Accept an internal request of this node. It is never refused, because other requests wait for it."""
-        self._open[handle] = _OpenRequest(deadline, 0)
-        self._internal.add(handle)
+        self._open[request_id] = _OpenRequest(deadline, 0)
+        self._internal.add(request_id)
 
-    def close(self, handle: int) -> bool:
+    def close(self, request_id: int) -> bool:
         """Remove a request that is answered. Return False if it was answered before."""
-        opened = self._open.pop(handle, None)
+        opened = self._open.pop(request_id, None)
         if opened is None:
-            return self._feeds.pop(handle, None) is not None
+            return self._feeds.pop(request_id, None) is not None
         self.bytes_open -= opened.size_bytes
         if self._internal:
-            self._internal.discard(handle)
+            self._internal.discard(request_id)
         return True
 
-    def is_open(self, handle: int) -> bool:
-        return handle in self._open or handle in self._feeds
+    def is_open(self, request_id: int) -> bool:
+        return request_id in self._open or request_id in self._feeds
 
-    def deadline_of(self, handle: int) -> Millis:
+    def deadline_of(self, request_id: int) -> Millis:
         """Return the deadline of an open request, on the monotonic clock."""
-        return self._open[handle].deadline
+        return self._open[request_id].deadline
 
-    def remaining_ms(self, handle: int, now: Millis) -> int:
+    def remaining_ms(self, request_id: int, now: Millis) -> int:
         """Return the milliseconds until the deadline of an open request."""
-        opened = self._open.get(handle)
+        opened = self._open.get(request_id)
         if opened is not None:
             return opened.deadline - now
-        return self._feeds.get(handle, now) - now
+        return self._feeds.get(request_id, now) - now
 
     def expire(self, out: StepOutput) -> None:
         """Answer requests whose deadline has passed."""
         now = out.now.monotonic
-        for handle in [handle for handle, opened in self._open.items() if opened.deadline <= now]:
-            out.reply(handle, _EXPIRED)
+        for request_id in [request_id for request_id, opened in self._open.items() if opened.deadline <= now]:
+            out.reply(request_id, _EXPIRED)
 
         if now - self._feeds_checked_at >= FEEDS_CHECK_INTERVAL_MS:
             self._feeds_checked_at = now
-            for handle in [handle for handle, deadline in self._feeds.items() if deadline <= now]:
-                out.reply(handle, _FEED_EXPIRED)
+            for request_id in [request_id for request_id, deadline in self._feeds.items() if deadline <= now]:
+                out.reply(request_id, _FEED_EXPIRED)

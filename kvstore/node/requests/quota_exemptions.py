@@ -44,13 +44,13 @@ class QuotaExemptions:
         self._replicas = replicas
         self._requests = requests
 
-    def on_refused(self, out: StepOutput, handle: int, request: WriteRequest, refusal: StorageFull) -> None:
+    def on_refused(self, out: StepOutput, request_id: int, request: WriteRequest, refusal: StorageFull) -> None:
         """Answer a write that a quota has refused, or send it again. Raises KvError."""
         with before_any_change:
             parts = self._parts_of(request, refusal.quota_of)
 
         def relay(out: StepOutput, answer: Answer) -> None:
-            out.reply(handle, answer)
+            out.reply(request_id, answer)
 
         def on_verdict(out: StepOutput, error: KvError | None) -> None:
             if error is None:

@@ -25,7 +25,6 @@ from kvstore.node.leaderless.publisher import Publisher
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.backlog import Backlog
-from kvstore.node.requests.handles import is_client_handle
 from kvstore.node.requests.messages import (
     FeedRequest,
     HistoryRequest,
@@ -37,6 +36,7 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.redirects import Redirects
+from kvstore.node.requests.request_ids import is_client_request
 from kvstore.node.requests.validation import check_bound, check_read
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.spreading import UsageCounter
@@ -68,9 +68,9 @@ class ReadRouter:
         self._usage = usage
         self._operations = operations
         self.page_backlog = Backlog[tuple[int, Request]]()
-        """Pages that wait for a later step, each with its handle."""
+        """Pages that wait for a later step, each with its request id."""
 
-    def read(self, out: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:
+    def read(self, out: StepOutput, request_id: int, request: AnyRead, forwarded: bool) -> None:
         """Send a read to another node, let it wait, or pass it to the replica here. Raises KvError."""
         place = self._replicas.place_of(request.group)
         with before_any_change:
@@ -79,36 +79,36 @@ class ReadRouter:
         # Another node serves the read if the client asks for the first leader, if there is no replica here, or if
         # this one is recovering.
         seeks_first_leader = type(request) is ReadRequest and request.to_first_leader and not forwarded
-        if seeks_first_leader and self._redirects.forward_to_first_leader(out, handle, request, place):
+        if seeks_first_leader and self._redirects.forward_to_first_leader(out, request_id, request, place):
             return
         partition = self._replicas.partition(request.group)
         if partition is None:
             is_for_any_replica = not isinstance(request, OutcomeRequest) and request.level == ReadLevel.FOLLOWER
             find = self._redirects.find_replica if is_for_any_replica else self._redirects.find_leader
-            self._redirects.to_leader(out, handle, request, find(out, place), forwarded)
+            self._redirects.to_leader(out, request_id, request, find(out, place), forwarded)
             return
         if not forwarded and not isinstance(partition, LeaderPartition):
-            is_redirected = self._redirects.forward_if_recovering(out, handle, request, partition)
+            is_redirected = self._redirects.forward_if_recovering(out, request_id, request, partition)
             if is_redirected:
                 return
 
         # A Raft leader has a queue of its own for the pages that exceed the budget of a step.
         if type(request) is PageRequest and not (isinstance(partition, LeaderPartition) and partition.raft.is_leader):
             is_step_full = out.read_effort >= STEP_EFFORT_MAX
-            if self.page_backlog.defers((handle, request), is_step_full=is_step_full):
+            if self.page_backlog.defers((request_id, request), is_step_full=is_step_full):
                 return
 
         if is_intents(place.keyspace.settings.name) and type(request) is ReadRequest and _awaits_publication(request):
             assert isinstance(partition, LeaderPartition), "intents are in leader mode"
             if partition.raft.is_leader:
-                self._publisher.read(out, handle, request, place.keyspace)
+                self._publisher.read(out, request_id, request, place.keyspace)
                 return
 
         # A deferred page is routed again, so counting it any earlier would count it twice.
         match request:
             case ReadRequest():
                 self._operations["read"] += len(request.keys)
-                if forwarded or is_client_handle(handle):  # the publication of a commit reads, too
+                if forwarded or is_client_request(request_id):  # the publication of a commit reads, too
                     is_in_transaction = bool(request.lock) or request.level == ReadLevel.SNAPSHOT
                     self._usage.count_reads(place.keyspace.id, len(request.keys), is_in_transaction=is_in_transaction)
             case PageRequest():
@@ -126,13 +126,13 @@ class ReadRouter:
                 # The read also locks keys in other partitions of the group, so these have work from now on.
                 spanned = partition_ids_of(place.keyspace, request.keys)
                 partition.raft_group.queues.add_active(self._replicas.partitions_beside(partition, spanned))
-            partition.read(out, handle, request, forwarded=forwarded)
+            partition.read(out, request_id, request, forwarded=forwarded)
         else:
             assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"
             self._replicas.touch(partition.id)
-            partition.read(out, handle, request, self._open_requests.deadline_of(handle))
+            partition.read(out, request_id, request, self._open_requests.deadline_of(request_id))
 
-    def feed(self, out: StepOutput, handle: int, request: FeedRequest, forwarded: bool) -> None:
+    def feed(self, out: StepOutput, request_id: int, request: FeedRequest, forwarded: bool) -> None:
         """Route a poll of a change feed. The first one of a keyspace waits until its log is retained for watches."""
         place = self._replicas.place_of(request.group)
         partition = self._replicas.partition(request.group)
@@ -143,21 +143,21 @@ class ReadRouter:
         if partition is None or (isinstance(partition, LeaderPartition) and not partition.raft.is_leader):
             known_leader = partition.raft.leader if partition is not None else None
             leader = known_leader or self._redirects.find_leader(out, place)
-            self._redirects.to_leader(out, handle, request, leader, forwarded)
+            self._redirects.to_leader(out, request_id, request, leader, forwarded)
             return
 
         if lacks_retention(partition):
-            self._first_readers.wait(out, handle, request, partition)
+            self._first_readers.wait(out, request_id, request, partition)
             return
 
         if not isinstance(partition, LeaderPartition) and not forwarded:
-            is_redirected = self._redirects.forward_feed(out, handle, request, partition)
+            is_redirected = self._redirects.forward_feed(out, request_id, request, partition)
             if is_redirected:
                 return
 
         if isinstance(partition, MultileaderPartition):
             self._first_readers.retain_at_leaders(out, partition, is_announcement=forwarded and not request.after)
-        self._feeds.on_request(out, handle, request, partition, place)
+        self._feeds.on_request(out, request_id, request, partition, place)
 
     def read_key(self, partition_id: PartitionId, key: bytes, now: Millis) -> bytes | None:
         """Return the value that a linearizable read of the key returns; None if it does not exist.

@@ -31,7 +31,7 @@ class Redirects:
         self._replicas = replicas
         self._forwards = forwards
 
-    def to_leader(self, out: StepOutput, handle: int, request: Request, to: NodeId | None, forwarded: bool) -> None:
+    def to_leader(self, out: StepOutput, request_id: int, request: Request, to: NodeId | None, forwarded: bool) -> None:
         """Forward a request to the presumed leader. Raises NoLeader if there is none.
 
         One that a peer has `forwarded` is not passed on: NotLeader tells that peer where to send it.
@@ -40,7 +40,7 @@ class Redirects:
             raise NoLeader("the group has no leader right now; nothing was written")
         if forwarded:
             raise NotLeader(f"{to} is the leader", leader=to)
-        self._forwards.forward(out, handle, request, to)
+        self._forwards.forward(out, request_id, request, to)
 
     def find_leader(self, out: StepOutput, place: Place) -> NodeId | None:
         """Return the likely leader of a partition if it works; otherwise, and in other modes, as `find_replica`.
@@ -106,22 +106,24 @@ class Redirects:
 
         return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
 
-    def forward_to_first_leader(self, out: StepOutput, handle: int, request: Request, place: Place) -> bool:
+    def forward_to_first_leader(self, out: StepOutput, request_id: int, request: Request, place: Place) -> bool:
         """Forward a request of a causal transaction, unless this node is the first leader that works."""
         for node in commit_order(place.partition.id, place.partition.replicas):
             if node == self._me:
                 break
             if self._works(node, out.now.monotonic):
-                self._forwards.forward(out, handle, request, node)
+                self._forwards.forward(out, request_id, request, node)
                 return True
         return False
 
-    def forward_if_recovering(self, out: StepOutput, handle: int, request: Request, partition: CausalReplica) -> bool:
+    def forward_if_recovering(
+        self, out: StepOutput, request_id: int, request: Request, partition: CausalReplica
+    ) -> bool:
         """Forward a request if this node's replica should not serve it, and another one is up."""
         substitutes = self._substitutes(request, partition)
         other = self.preferred_replica(out, substitutes) if substitutes else None
         if other is not None:
-            self._forwards.forward(out, handle, request, other)
+            self._forwards.forward(out, request_id, request, other)
         return other is not None
 
     def _substitutes(self, request: Request, partition: CausalReplica) -> tuple[NodeId, ...]:
@@ -135,13 +137,13 @@ class Redirects:
             return tuple(partition.replica.up)
         return () if isinstance(request, OutcomeRequest) else self._liveness.substitutes_in_stall(partition.voters)
 
-    def forward_feed(self, out: StepOutput, handle: int, request: FeedRequest, partition: CausalReplica) -> bool:
+    def forward_feed(self, out: StepOutput, request_id: int, request: FeedRequest, partition: CausalReplica) -> bool:
         """Forward a poll that this node's multileader replica cannot serve, or whose cursor is older than its log."""
         if isinstance(partition, LeaderlessPartition) or partition.continues_feed_in_merge(request.after):
             return False
-        if self.forward_if_recovering(out, handle, request, partition):
+        if self.forward_if_recovering(out, request_id, request, partition):
             return True
         other = self.preferred_replica(out, partition.leaders_with_older_log(request.after))
         if other is not None:
-            self._forwards.forward(out, handle, request, other)
+            self._forwards.forward(out, request_id, request, other)
         return other is not None

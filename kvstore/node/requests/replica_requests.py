@@ -34,22 +34,24 @@ class ReplicaRequests:
         admin.register_query(KeyCopyRequest, self._key_copy, msgspec.msgpack.encode)
         admin.register_query(InventoryRequest, lambda out, _: inventory_of(self._replicas), msgspec.msgpack.encode)
 
-    def _repair(self, out: StepOutput, handle: int, request: RepairRequest) -> None:
-        self._leaderless_partition(request.group).compare(out, handle, request, self._open_requests.deadline_of(handle))
+    def _repair(self, out: StepOutput, request_id: int, request: RepairRequest) -> None:
+        self._leaderless_partition(request.group).compare(
+            out, request_id, request, self._open_requests.deadline_of(request_id)
+        )
 
-    def _why_not_gc(self, out: StepOutput, handle: int, request: WhyNotGcRequest) -> None:
+    def _why_not_gc(self, out: StepOutput, request_id: int, request: WhyNotGcRequest) -> None:
         leader = self._replicas.multileader_partition(request.group)
         if leader is None:
-            deadline = self._open_requests.deadline_of(handle)
-            self._leaderless_partition(request.group).why_not_gc(out, handle, request, deadline)
+            deadline = self._open_requests.deadline_of(request_id)
+            self._leaderless_partition(request.group).why_not_gc(out, request_id, request, deadline)
             return
         with before_any_change:
-            out.reply(handle, leader.why_not_gc(request.key, out.now.wall))
+            out.reply(request_id, leader.why_not_gc(request.key, out.now.wall))
 
-    def _scrub(self, out: StepOutput, handle: int, request: ScrubRequest) -> None:
+    def _scrub(self, out: StepOutput, request_id: int, request: ScrubRequest) -> None:
         if not self._identity.founded:
             raise NotReady("the node has not been founded yet")
-        self._scrubber.request_pass(handle)
+        self._scrubber.request_pass(request_id)
 
     def _key_copy(self, out: StepOutput, request: KeyCopyRequest) -> object:
         return read_key_copy(self._replicas, request.group, request.key, out.now.wall)

@@ -33,31 +33,31 @@ class WriteRouter:
         self._leader_writes = leader_writes
         self._causal_writes = causal_writes
 
-    def write(self, out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
+    def write(self, out: StepOutput, request_id: int, request: WriteRequest, forwarded: bool) -> None:
         """Route a write. If that raises KvError, nothing was done."""
         try:
-            self._route(out, handle, request, forwarded)
+            self._route(out, request_id, request, forwarded)
         except StorageFull as refusal:
             if not refusal.quota_of:
                 raise
-            self._quota_exemptions.on_refused(out, handle, request, refusal)
+            self._quota_exemptions.on_refused(out, request_id, request, refusal)
 
-    def _route(self, out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
+    def _route(self, out: StepOutput, request_id: int, request: WriteRequest, forwarded: bool) -> None:
         place = self._replicas.place_of(request.group)
 
         # Another node takes the write if the client asks for the first leader, if there is no replica here, or if this
         # one is a Raft follower.
         seeks_first_leader = request.to_first_leader and not forwarded
-        if seeks_first_leader and self._redirects.forward_to_first_leader(out, handle, request, place):
+        if seeks_first_leader and self._redirects.forward_to_first_leader(out, request_id, request, place):
             return
         partition = self._replicas.partition(request.group)
         if partition is None or (isinstance(partition, LeaderPartition) and not partition.raft_group.raft.is_leader):
             known_leader = partition.raft.leader if partition is not None else None
             leader = known_leader or self._redirects.find_leader(out, place)
-            self._redirects.to_leader(out, handle, request, leader, forwarded)
+            self._redirects.to_leader(out, request_id, request, leader, forwarded)
             return
 
         if isinstance(partition, LeaderPartition):
-            self._leader_writes.write(out, handle, request, place, partition, forwarded)
+            self._leader_writes.write(out, request_id, request, place, partition, forwarded)
         else:
-            self._causal_writes.write(out, handle, request, place, partition, forwarded)
+            self._causal_writes.write(out, request_id, request, place, partition, forwarded)

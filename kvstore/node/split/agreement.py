@@ -34,8 +34,8 @@ def is_quiet(parent: CausalReplica) -> bool:
     if parent.has_collected_writes or not is_intact(parent):
         return False
     if isinstance(parent, LeaderlessPartition):
-        return not parent.replica.data_handles()
-    return not parent.replica.handles()
+        return not parent.replica.data_request_ids()
+    return not parent.replica.request_ids()
 
 
 def reconcile(out: StepOutput, parent: CausalReplica) -> None:

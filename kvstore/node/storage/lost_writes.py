@@ -74,11 +74,11 @@ class LostWrites:
         if by_keyspace:
             out.batch.put(LOSSES, with_checksum(msgspec.msgpack.encode(self.losses)))
 
-    def acknowledge(self, out: StepOutput, handle: int) -> None:
+    def acknowledge(self, out: StepOutput, request_id: int) -> None:
         """End all reports. The request is answered when this is on disk."""
         self.losses = []
         out.batch.delete(LOSSES)
-        out.reply_after_fsync(handle, AdminResult())
+        out.reply_after_fsync(request_id, AdminResult())
 
 
 def _set_aside(out: StepOutput, suffix: LostSuffix, keyspace: str, keys: Iterable[LostKey]) -> Loss:

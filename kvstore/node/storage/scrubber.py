@@ -97,9 +97,9 @@ class Scrubber:
         self._rows = 0
         self._damaged = 0
 
-    def request_pass(self, handle: int) -> None:
+    def request_pass(self, request_id: int) -> None:
         """Answer this request when a pass is complete."""
-        self._waiting.append(handle)
+        self._waiting.append(request_id)
         if self._pass is None:
             self.wake_at = Millis(0)
 
@@ -187,8 +187,8 @@ class Scrubber:
         result = Scrubbed(scrub.rows, scrub.bytes, scrub.damaged, scrub.mending, now.monotonic - scrub.began)
         waiting = self._waiting
         self._waiting = []
-        for handle in waiting:
-            out.reply(handle, AdminResult(msgspec.json.encode(result)))
+        for request_id in waiting:
+            out.reply(request_id, AdminResult(msgspec.json.encode(result)))
 
 
 def _repair_row(out: StepOutput, replicas: Replicas, partition: PartitionId, key: bytes, error: Corruption) -> bool:

@@ -61,7 +61,7 @@ class CatchUp:
         self._uncompared = list(sources)
         self._bound = self._actor = 0
         self._operations_cursor = b""
-        self._request_id = 0
+        self._fetch_id = 0
         """The request that is not answered yet; 0: none."""
         self._sent_at = self._next_at = Millis(0)
         self._page_factor = 1
@@ -110,24 +110,24 @@ class CatchUp:
             replica.anti_entropy.catch_up_with(replica, now, peer, out)
         elif replica.throttle.free_at > now.monotonic:
             self._next_at = replica.throttle.free_at
-        elif self._request_id and replica.settings.transit.is_under_way(peer, self._sent_at, now.monotonic):
+        elif self._fetch_id and replica.settings.transit.is_under_way(peer, self._sent_at, now.monotonic):
             self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
         else:  # a repeated request keeps its id, so that the response of a slow source still counts
-            self._request_id = self._request_id or replica.next_number()
+            self._fetch_id = self._fetch_id or replica.next_number()
             self._sent_at = now.monotonic
             self._next_at = Millis(now.monotonic + replica.settings.store_timeout_ms)
             out.send.append((peer, self._request(replica)))
 
     def _request(self, replica: "LeaderlessReplica") -> Message:
         if self.phase is not Phase.RECORDS:
-            return FetchOperations(self._request_id, self._bound, self._operations_cursor)
+            return FetchOperations(self._fetch_id, self._bound, self._operations_cursor)
         settings = replica.settings
         # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
-        return FetchPage(self._request_id, self.cursor, b"", *settings.page_limits(self._page_factor), True)
+        return FetchPage(self._fetch_id, self.cursor, b"", *settings.page_limits(self._page_factor), True)
 
     def _enter(self, replica: "LeaderlessReplica", phase: Phase) -> None:
         self.phase = phase
-        self._request_id = 0
+        self._fetch_id = 0
         self._next_at = Millis(0)
         self._ends_at = replica.log_index
 
@@ -154,7 +154,7 @@ class CatchUp:
 
     def on_operations_fetched(self, replica: "LeaderlessReplica", now: Instant, reply: OperationsFetched) -> None:
         """Handle the bound, or remember the next page of operations."""
-        if reply.id != self._request_id:
+        if reply.id != self._fetch_id:
             return
         if self.phase is Phase.BOUND:
             self._bound = reply.timestamp
@@ -170,7 +170,7 @@ class CatchUp:
             self._enter(replica, Phase.OPERATIONS if reply.upto else Phase.DISK)
 
     def awaits(self, reply: PageFetched) -> bool:
-        return reply.id == self._request_id
+        return reply.id == self._fetch_id
 
     def on_page_fetched(self, replica: "LeaderlessReplica", now: Instant, reply: PageFetched) -> bool:
         """Store the next page of records. Return False if it is no response to this catch-up."""

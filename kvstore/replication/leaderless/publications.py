@@ -25,10 +25,10 @@ def on_publication_requested(
     except (Corruption, QuorumUnreachable) as error:
         for key, _ in request.records:
             replica.known_or_unknown(key)  # starts the repair of a damaged row
-        out.replies.append((request.handle, Refused(error)))
+        out.replies.append((request.request_id, Refused(error)))
         return
     records = [(key, replica.table.record(key)) for key, _ in request.records]
     if not replica.step_log:  # a repetition waits for a log entry, too
         replica.step_log.log(records)
-    waiting = WriteGroup([Write(request.handle, request.needed, [], 0, request.deadline, sloppy=False)])
+    waiting = WriteGroup([Write(request.request_id, request.needed, [], 0, request.deadline, sloppy=False)])
     replica.write_replicator.begin(replica, now, records, replica.written_peers, waiting, out, sloppy=False)

@@ -126,9 +126,9 @@ class ReadRepair:
         self.holders: Collection[NodeId] = ()
         """The replicas that had them already; only if there is a second quorum."""
 
-    def handles(self) -> list[int]:
+    def request_ids(self) -> list[int]:
         """See `write_acks.Waiter`."""
-        return self.read.handles()
+        return self.read.request_ids()
 
     def on_progress(
         self, replica: "LeaderlessReplica", now: Instant, replicated: ReplicatedRecords, out: Effects

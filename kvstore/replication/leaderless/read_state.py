@@ -78,5 +78,5 @@ class Read:
         """Return how long the read has waited for a replica."""
         return Millis(now.monotonic - (self.hedge_sent_at if peer == self.hedge_peer else self.sent_at))
 
-    def handles(self) -> list[int]:
-        return [request.handle for request in self.requests]
+    def request_ids(self) -> list[int]:
+        return [request.request_id for request in self.requests]

@@ -21,7 +21,7 @@ class _Copy(msgspec.Struct):
     """The progress with one source."""
 
     cursor: bytes = b""
-    request_id: int = 0
+    fetch_id: int = 0
     """The id of the open request; 0: none. A repetition keeps it, so that a slow response still counts."""
     sent_at: Millis = Millis(0)
     page_factor: int = 1
@@ -46,10 +46,10 @@ class ReplicaRebuild:
         settings = replica.settings
         for peer in self._needed(replica):
             copy = self._copies[peer]
-            delay_ms = settings.store_timeout_ms if copy.request_id else settings.retry_ms
+            delay_ms = settings.store_timeout_ms if copy.fetch_id else settings.retry_ms
             if now.monotonic - copy.sent_at < delay_ms:
                 continue
-            if not (copy.request_id and settings.transit.is_under_way(peer, copy.sent_at, now.monotonic)):
+            if not (copy.fetch_id and settings.transit.is_under_way(peer, copy.sent_at, now.monotonic)):
                 self._request_page(replica, now, peer, out)
 
     def _needed(self, replica: "LeaderlessReplica") -> list[NodeId]:
@@ -60,22 +60,22 @@ class ReplicaRebuild:
 
     def _request_page(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
         copy = self._copies[peer]
-        copy.request_id = copy.request_id or replica.next_number()
+        copy.fetch_id = copy.fetch_id or replica.next_number()
         copy.sent_at = now.monotonic
         limits = replica.settings.page_limits(copy.page_factor)
-        out.send.append((peer, FetchPage(copy.request_id, copy.cursor, b"", *limits, True)))
+        out.send.append((peer, FetchPage(copy.fetch_id, copy.cursor, b"", *limits, True)))
 
     def awaits(self, reply: PageFetched) -> bool:
-        return any(reply.id == copy.request_id for copy in self._copies.values())
+        return any(reply.id == copy.fetch_id for copy in self._copies.values())
 
     def on_page_fetched(
         self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: PageFetched, out: Effects
     ) -> bool:
         """Store the next page. Return False if it is no response to this rebuild."""
         copy = self._copies.get(peer)
-        if copy is None or reply.id != copy.request_id:
+        if copy is None or reply.id != copy.fetch_id:
             return False
-        copy.request_id = 0
+        copy.fetch_id = 0
         if reply.recovering:
             copy.cursor = b""
             self._postpone(peer)

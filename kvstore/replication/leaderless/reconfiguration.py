@@ -46,7 +46,9 @@ def reconfigure(replica: "LeaderlessReplica", now: Instant, event: Reconfigured,
     replica.write_replicator.on_reconfigured(replica, now, old, out)
     for request in reads:
         if not replica.is_coordinator:
-            out.replies.append((request.handle, Refused(NotReady(f"the partition has moved away from {replica.me}"))))
+            out.replies.append(
+                (request.request_id, Refused(NotReady(f"the partition has moved away from {replica.me}")))
+            )
         elif isinstance(request, ReadRequested):
             replica.reads.on_read_requested(replica, now, request, out)
         else:

@@ -18,8 +18,8 @@ class LocalReads:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def handles(self) -> list[int]:
-        return [handle for _, handle, _ in self._waiting]
+    def request_ids(self) -> list[int]:
+        return [request_id for _, request_id, _ in self._waiting]
 
     def delay_until(self, index: Index) -> None:
         """Delay all reads until this entry is on disk: a crash before that would restart the state transfer."""
@@ -30,19 +30,19 @@ class LocalReads:
         self._steps.append((index, keys))
         self._changed.update(dict.fromkeys(keys, index))
 
-    def answer(self, handle: int, answer: Answer, keys: list[bytes], out: Effects) -> None:
+    def answer(self, request_id: int, answer: Answer, keys: list[bytes], out: Effects) -> None:
         """Answer a read when all changes of its keys are on disk."""
         changed = self._changed
         index = max((changed[key] for key in keys if key in changed), default=Index(0)) if changed else Index(0)
-        self.answer_after(max(index, self._floor), handle, answer, out)
+        self.answer_after(max(index, self._floor), request_id, answer, out)
 
-    def answer_after(self, index: Index, handle: int, answer: Answer, out: Effects) -> None:
+    def answer_after(self, index: Index, request_id: int, answer: Answer, out: Effects) -> None:
         """Answer a read when this entry is on disk."""
         # `_steps` begins with the oldest entry that is not on disk yet.
         if self._steps and index >= self._steps[0][0]:
-            self._waiting.append((index, handle, answer))
+            self._waiting.append((index, request_id, answer))
         else:
-            out.replies.append((handle, answer))
+            out.replies.append((request_id, answer))
 
     def on_persisted(self, index: Index, out: Effects) -> None:
         """Answer the reads that waited for the log to be on disk up to this entry."""
@@ -52,5 +52,5 @@ class LocalReads:
                 if self._changed.get(key) == at:
                     del self._changed[key]
         if self._waiting:
-            out.replies += [(handle, answer) for at, handle, answer in self._waiting if at <= index]
+            out.replies += [(request_id, answer) for at, request_id, answer in self._waiting if at <= index]
             self._waiting = [each for each in self._waiting if each[0] > index]

@@ -111,9 +111,9 @@ class FailpointEnvironment:
         self._environment.write_rows(rows, ticket)
         self._visit("after-rows")
 
-    def reply(self, handle: int, answer: Answer) -> None:
+    def reply(self, request_id: int, answer: Answer) -> None:
         self._visit("before-reply")
-        self._environment.reply(handle, answer)
+        self._environment.reply(request_id, answer)
         self._visit("after-reply")
 
 

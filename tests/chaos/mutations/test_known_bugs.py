@@ -43,9 +43,9 @@ def watch_at_the_compaction_point():
 def watch_from_the_future():
     watched = Watched(formed())
     ahead = encode_context(log_position(watched.request().receipt.index + 5))
-    handle = watched.cluster.request(watched.leader, FeedRequest(watched.partition_id, ahead, wait_ms=1_000))
+    request_id = watched.cluster.request(watched.leader, FeedRequest(watched.partition_id, ahead, wait_ms=1_000))
     watched.put(b"before the cursor", b"v")
-    answer = watched.cluster.answers[handle]
+    answer = watched.cluster.answers[request_id]
     assert isinstance(answer, Failure) or not changes(answer), "an old change was sent"
     assert isinstance(answer.error(), InvalidRequest)
 
@@ -96,8 +96,8 @@ def snapshot_during_compaction():
             cluster.step(name, [event])
     assert len(flushed) > 1
     state = cluster.nodes[follower].replicas.get(cluster.partition_id_of(b"0")).state
-    for key, handle in written.items():
-        is_applied = handle in cluster.answers and cluster.answers[handle].receipt.index <= state.applied.index
+    for key, request_id in written.items():
+        is_applied = request_id in cluster.answers and cluster.answers[request_id].receipt.index <= state.applied.index
         assert (state.rows.read(key)[1] == b"later") == is_applied, "the snapshot mixes two instants"
 
 

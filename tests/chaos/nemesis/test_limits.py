@@ -50,7 +50,7 @@ def test_a_disk_with_the_only_copy_is_not_damaged() -> None:
 
     def ask(request: Request) -> None:
         result.clear()
-        cluster.machines[first].request(cluster.new_handle(), request, 10_000, result.append)
+        cluster.machines[first].request(cluster.new_request_id(), request, 10_000, result.append)
         assert cluster.run_for(30 * SECOND, lambda: bool(result)) and not isinstance(result[0], Failure), result
 
     ask(CreateKeyspaceRequest(Settings("carts", "leaderless", 3, 1, write_quorum=1)))
@@ -73,7 +73,7 @@ def test_no_disk_is_damaged_while_the_running_nodes_do_not_know_its_keyspace() -
     cluster.inject(Crash((second,)))
     request = CreateKeyspaceRequest(Settings("carts", "leaderless", 3, 1, write_quorum=1))
     cluster.run_for(3 * SECOND)
-    cluster.machines[first].request(cluster.new_handle(), request, 10_000, result.append)
+    cluster.machines[first].request(cluster.new_request_id(), request, 10_000, result.append)
     cluster.run_for(3 * SECOND)
     assert result and not isinstance(result[0], Failure)
     cluster.inject(Crash(tuple(name for name in cluster.names if name != second)))

@@ -358,11 +358,11 @@ def test_the_writes_of_one_key_keep_their_order_if_their_call_is_too_large(clust
 def test_the_versions_show_that_a_retried_write_was_overtaken(cluster, monkeypatch, is_split):
     refusals, admit = [Overloaded("injected", retry_after_ms=500)], OpenRequests.admit
 
-    def refuse_once(self, handle, request, *arguments, **options):
+    def refuse_once(self, request_id, request, *arguments, **options):
         self._limits = replace(self._limits, request_bytes_max=65_536)
         if isinstance(request, WriteRequest) and len(request.commands) < 65_536 and refusals:
             raise refusals.pop()
-        admit(self, handle, request, *arguments, **options)
+        admit(self, request_id, request, *arguments, **options)
 
     async def put(value, delay_s):
         await asyncio.sleep(delay_s)

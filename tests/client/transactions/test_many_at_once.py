@@ -131,9 +131,9 @@ def stuck_keys(monkeypatch):
     """Branches with a key that begins with "stuck" get no answer."""
     write = LeaderPartition.write
 
-    def write_unless_stuck(self, out, handle, request, batch):
+    def write_unless_stuck(self, out, request_id, request, batch):
         if not any(key.startswith(b"stuck") for key in getattr(batch, "keys", ())):
-            write(self, out, handle, request, batch)
+            write(self, out, request_id, request, batch)
 
     monkeypatch.setattr(LeaderPartition, "write", write_unless_stuck)
     monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.BRANCHES_AT_ONCE", 2)

@@ -69,14 +69,16 @@ def test_a_batch_for_many_waiting_requests_is_examined_once(watched, monkeypatch
 
 def test_requests_that_arrive_together_are_served_in_turn_over_several_steps(watched, monkeypatch):
     monkeypatch.setattr(watchers, "STEP_WRITES_MAX", 100)
-    cluster, handles = watched.cluster, list(range(10_000, 10_020))
+    cluster, request_ids = watched.cluster, list(range(10_000, 10_020))
     watched.write(*(Command(number, PUT, b"k%d" % number, b"") for number in range(1, 51)), client=5)
     request = FeedRequest(watched.partition_id, watched.position, b"k")
-    cluster.step(watched.leader, [ClientRequest(handle, request, cluster.now + 5_000) for handle in handles])
+    cluster.step(
+        watched.leader, [ClientRequest(request_id, request, cluster.now + 5_000) for request_id in request_ids]
+    )
     for served in range(2, 21, 2):
-        assert [handle for handle in cluster.answers if handle in handles] == handles[:served]
+        assert [request_id for request_id in cluster.answers if request_id in request_ids] == request_ids[:served]
         cluster.step(watched.leader, [])
-    assert all(len(changes(cluster.answers[handle])) == 50 for handle in handles)
+    assert all(len(changes(cluster.answers[request_id])) == 50 for request_id in request_ids)
 
 
 @pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
@@ -203,7 +205,7 @@ def test_equal_polls_are_forwarded_once(watched):
     cluster.run(300)
     watched.put(b"a", b"value")
     cluster.run(100)
-    assert all([change.key for change in changes(cluster.answers[handle])] == [b"a"] for handle in others)
+    assert all([change.key for change in changes(cluster.answers[request_id])] == [b"a"] for request_id in others)
     assert apart not in cluster.answers
     cluster.run(3_000)
     forwards = cluster.nodes[follower].forwards

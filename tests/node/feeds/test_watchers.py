@@ -30,11 +30,11 @@ def test_a_waiting_poll_is_answered_at_once_and_only_for_its_keys(watched: Watch
         for name, options in wishes.items()
     }
     watched.put(b"cart:1", b"milk")
-    assert [name for name, handle in waiting.items() if handle in cluster.answers] == ["all"]
+    assert [name for name, request_id in waiting.items() if request_id in cluster.answers] == ["all"]
     watched.put(b"user:10", b"Eve")
-    assert [name for name, handle in waiting.items() if handle in cluster.answers] == ["all", "users"]
+    assert [name for name, request_id in waiting.items() if request_id in cluster.answers] == ["all", "users"]
     watched.put(b"user:1", b"Ada")
-    assert [name for name, handle in waiting.items() if handle in cluster.answers] == ["all", "users", "one"]
+    assert [name for name, request_id in waiting.items() if request_id in cluster.answers] == ["all", "users", "one"]
     reported = cluster.answers[waiting["one"]]
     assert isinstance(reported, FeedFound) and [change.value for change in changes(reported)] == [b"Ada"]
 
@@ -113,7 +113,7 @@ def test_a_leader_with_a_damaged_state_delivers_nothing(watched: Watched) -> Non
     assert isinstance(host, LeaderPartition)
     host.raft_group._drop_state()
     cluster.run(2_000)
-    assert all(isinstance(cluster.answers[handle], Failure) for handle in waiting)
+    assert all(isinstance(cluster.answers[request_id], Failure) for request_id in waiting)
 
 
 def test_any_node_forwards_a_poll(watched: Watched) -> None:

@@ -77,10 +77,10 @@ def test_a_repair_continues_while_other_keyspaces_are_created_and_dropped() -> N
     carts = Carts(exchange_ms=3_600_000)
     for number in range(200):
         carts.write(N1, b"k%d" % number, b"v")
-    handle = carts.request(N2, RepairRequest(carts.partition_id(), N1, [N2, N3]))
+    request_id = carts.request(N2, RepairRequest(carts.partition_id(), N1, [N2, N3]))
     made = carts.request(N3, CreateKeyspaceRequest(Settings("other", "leaderless", 3, 4)))
     carts.run(1_000)
-    reported, other = carts.answers[handle], carts.answers[made]
+    reported, other = carts.answers[request_id], carts.answers[made]
     assert isinstance(reported, AdminResult) and isinstance(other, AdminResult)
     assert [one.failed for one in msgspec.json.decode(reported.json, type=list[ComparedPeer])] == ["", ""]
 
@@ -90,10 +90,10 @@ def test_a_repair_reports_a_keyspace_that_is_dropped_meanwhile() -> None:
     carts.write(N1, b"k", b"v")
     carts.run(1_000)
     carts.cut = {N3}  # whose answer is waited for
-    handle = carts.request(N1, RepairRequest(carts.partition_id(), N1, [N3]), 4_000)
+    request_id = carts.request(N1, RepairRequest(carts.partition_id(), N1, [N3]), 4_000)
     assert isinstance(carts.answer(N2, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(300)
-    failure = carts.answers[handle]
+    failure = carts.answers[request_id]
     assert isinstance(failure, Failure) and "the keyspace was dropped" in failure.message
     carts.cut = set()
     carts.run(3_000)

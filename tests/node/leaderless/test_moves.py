@@ -82,7 +82,10 @@ def test_a_retried_increment_counts_once_after_the_move():
         machine = moving.simulator.machines[moving.old[0]]
         host = moving.host(machine.name)
         write = host.write
-        host.write = lambda out, handle, request, *rest: (sent.append(request), write(out, handle, request, *rest))
+        host.write = lambda out, request_id, request, *rest: (
+            sent.append(request),
+            write(out, request_id, request, *rest),
+        )
         for _ in range(3):
             moving.db.counter("hits").add(1)
         moving.move(moving.spare[0])

@@ -176,9 +176,9 @@ def test_a_comparison_that_takes_too_long_is_reported_in_time() -> None:
     carts.write(N1, b"k", b"v")
     carts.run(3_000)
     carts.cut = {N3}  # no node has detected it yet
-    handle = carts.request(N1, RepairRequest(carts.partition_id(), N1, [N3]), 800)
+    request_id = carts.request(N1, RepairRequest(carts.partition_id(), N1, [N3]), 800)
     carts.run(700)
-    answer = carts.answers[handle]
+    answer = carts.answers[request_id]
     assert isinstance(answer, AdminResult)
     (late,) = msgspec.json.decode(answer.json, type=list[ComparedPeer])
     assert "before the deadline" in late.failed or "down" in late.failed
@@ -366,7 +366,7 @@ def test_writes_of_one_step_share_a_message_and_are_answered_separately() -> Non
     ]
     carts.step(N1, requested)
     carts.run(100)
-    answers = [carts.answers[one.handle] for one in requested]
+    answers = [carts.answers[one.request_id] for one in requested]
     assert [type(answer) for answer in answers] == [Written, Written, Failure]
     assert host.replica.last.index == before + 1, "one entry for all of them"
     assert all(sorted(carts.read(name, b"k").values) == [b"a", b"b"] for name in carts.names)
@@ -390,7 +390,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     ]
     carts.step(N1, requested)
     carts.run(100)
-    assert all(isinstance(carts.answers[one.handle], Written) for one in requested)
+    assert all(isinstance(carts.answers[one.request_id], Written) for one in requested)
     assert host.replica.last.index == before + 3, "each by itself, for each is too large already"
 
 
@@ -402,8 +402,8 @@ def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
     host.write(out, 1_000, request, decode_batch(request.commands), Millis(1 << 40), NEWEST_LEVEL)
     assert host.has_collected_writes and not host.finish(out, may_propose=False) and host.has_collected_writes
     host.fail_open_requests(out, UnknownKeyspace("the keyspace was dropped"))
-    ((handle, answer),) = out.effects.replies
-    assert handle == 1_000 and isinstance(answer, Failure) and answer.definite
+    ((request_id, answer),) = out.effects.replies
+    assert request_id == 1_000 and isinstance(answer, Failure) and answer.definite
     assert not host.has_collected_writes
 
 
@@ -420,7 +420,7 @@ def test_the_reads_of_one_step_share_their_messages() -> None:
     assert [len(message.keys) for message in messages if isinstance(message, Fetch)] == [32, 8]
 
     carts.settle()
-    assert all(isinstance(carts.answers[request.handle], Found) for request in requests)
+    assert all(isinstance(carts.answers[request.request_id], Found) for request in requests)
 
 
 @pytest.mark.parametrize("end", ["dropped", "fenced"])
@@ -437,8 +437,8 @@ def test_a_collected_read_is_refused_if_its_partition_ends_in_the_same_step(end:
         host.follow_split(SplitStage.FENCED, is_sealed=False)
     host.finish(out, may_propose=False)
 
-    ((handle, answer),) = out.effects.replies
-    assert handle == 1_000 and isinstance(answer, Failure) and answer.definite
+    ((request_id, answer),) = out.effects.replies
+    assert request_id == 1_000 and isinstance(answer, Failure) and answer.definite
     assert not out.effects.send
 
 

@@ -95,9 +95,9 @@ def test_requests_are_passed_on_to_a_replica_that_is_not_slow() -> None:
     carts.slow = replicas[0]
     carts.run(400)
     before = carts.now
-    handle = carts.request(outside, ReadRequest(carts.partition_id(), [b"k"]))
+    request_id = carts.request(outside, ReadRequest(carts.partition_id(), [b"k"]))
     carts.settle()
-    assert handle in carts.answers and carts.now == before
+    assert request_id in carts.answers and carts.now == before
 
 
 def test_no_healthy_node_is_suspected() -> None:

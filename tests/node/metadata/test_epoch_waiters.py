@@ -16,9 +16,9 @@ def epoch(cluster: SteppedCluster, name: NodeId) -> int:
 def test_a_known_epoch_is_answered_at_once() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
-    handles = [cluster.request(requested, RingRequest(N2, epoch(cluster, N2))) for requested in (N1, N2)]
+    request_ids = [cluster.request(requested, RingRequest(N2, epoch(cluster, N2))) for requested in (N1, N2)]
     cluster.settle()
-    assert [cluster.answers[handle] for handle in handles] == [AdminResult(), AdminResult()]
+    assert [cluster.answers[request_id] for request_id in request_ids] == [AdminResult(), AdminResult()]
 
 
 def test_a_node_answers_when_it_has_applied_a_new_keyspace() -> None:
@@ -26,22 +26,22 @@ def test_a_node_answers_when_it_has_applied_a_new_keyspace() -> None:
     cluster.run(3_000)
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(Settings("carts"))), AdminResult)
     wanted = max(epoch(cluster, name) for name in cluster.names)
-    handles = {name: cluster.request(N1, RingRequest(name, wanted)) for name in cluster.names}
+    request_ids = {name: cluster.request(N1, RingRequest(name, wanted)) for name in cluster.names}
     for _ in range(50):
         cluster.run(10)
-        for name, handle in handles.items():
-            assert (handle in cluster.answers) is (epoch(cluster, name) >= wanted)
-    assert all(cluster.answers[handle] == AdminResult() for handle in handles.values())
+        for name, request_id in request_ids.items():
+            assert (request_id in cluster.answers) is (epoch(cluster, name) >= wanted)
+    assert all(cluster.answers[request_id] == AdminResult() for request_id in request_ids.values())
 
 
 def test_a_ring_that_never_comes_is_waited_for_until_the_deadline() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
-    handle = cluster.request(N1, RingRequest(N2, 1_000), deadline_ms=500)
+    request_id = cluster.request(N1, RingRequest(N2, 1_000), deadline_ms=500)
     cluster.run(400)
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
     cluster.run(300)
-    assert isinstance(cluster.answers[handle], Failure)
+    assert isinstance(cluster.answers[request_id], Failure)
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(Settings("carts"))), AdminResult), "and that is no error"
 
 

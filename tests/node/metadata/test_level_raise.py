@@ -137,10 +137,10 @@ def test_a_node_that_starts_takes_the_hold_of_a_peer(cluster: SteppedCluster, re
 
 
 def test_a_hold_is_answered_when_it_is_on_disk(cluster: SteppedCluster) -> None:
-    handle = cluster.request(N1, HoldLevelRequest(N1, held=True))
-    assert handle not in cluster.answers
+    request_id = cluster.request(N1, HoldLevelRequest(N1, held=True))
+    assert request_id not in cluster.answers
     cluster.settle()
-    assert cluster.answers[handle] == AdminResult()
+    assert cluster.answers[request_id] == AdminResult()
 
 
 def test_the_manifest_rises_before_a_row_of_the_level_is_written(

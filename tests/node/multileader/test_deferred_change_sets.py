@@ -26,13 +26,13 @@ class Writers(SteppedCluster):
         events = []
         for client in clients:
             self.sequence += 1
-            self.handles += 1
+            self.last_request_id += 1
             batch = batch_of(client, 0, [Command(self.sequence, Kind.PUT.value, key, value)])
             request = WriteRequest(self.partition, encode(batch), **options)
-            events.append(ClientRequest(self.handles, request, self.now + 5_000))
+            events.append(ClientRequest(self.last_request_id, request, self.now + 5_000))
         self.step(at, events)
         self.settle()
-        return self.answers.get(self.handles)
+        return self.answers.get(self.last_request_id)
 
     def replica(self, name):
         return self.nodes[name].replicas.partition(self.partition)

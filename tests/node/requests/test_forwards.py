@@ -54,10 +54,10 @@ def test_an_answer_is_delivered_after_the_first_heartbeat_of_its_sender():
     cluster = restarted()
     node = cluster.nodes["n1"]
     node.replicas.metadata_group.raft.leader = "n2"
-    handle = cluster.request("n1", PlanRequest(ShowPlan()))
+    request_id = cluster.request("n1", PlanRequest(ShowPlan()))
     sent = [message for _, event in cluster.inbox for _, message in getattr(event, "messages", ())]
     (forward,) = [message for message in sent if isinstance(message, Forward)]
     cluster.step("n1", [frame(cluster, "n2", ForwardReply(forward.id, AdminResult()))])
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
     cluster.step("n1", [heartbeat(cluster, "n2", "n1")])
-    assert cluster.answers[handle] == AdminResult()
+    assert cluster.answers[request_id] == AdminResult()

@@ -63,8 +63,8 @@ def test_forwarded_requests_whose_answers_are_lost_make_room(monkeypatch):
 
 @pytest.mark.parametrize("message", [Release(7, 1), Decision(7, 1, 0), DecisionQuery(7, 1)])
 def test_a_full_node_has_a_bounded_reserve_for_what_frees_locks(message):
-    def admit(handle, batch):
-        requests.admit(handle, WriteRequest(4, encode(batch)), 2, 1, forwarded=True)
+    def admit(request_id, batch):
+        requests.admit(request_id, WriteRequest(4, encode(batch)), 2, 1, forwarded=True)
 
     requests = OpenRequests(LimitsConfig(queue_requests_max=1))
     requests.admit(1, ReadRequest(4, [b"key"]), 2, 1)

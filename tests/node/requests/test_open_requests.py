@@ -123,8 +123,8 @@ def test_what_is_refused_is_not_counted(
 def test_too_many_requests_or_bytes_are_refused_as_overloaded_with_a_retry_time(
     open_requests: OpenRequests,
 ) -> None:
-    for handle in (1, 2):
-        open_requests.admit(handle, WriteRequest(PARTITION_ID, b"x" * (MIB // 2)), LATER, NOW, forwarded=True)
+    for request_id in (1, 2):
+        open_requests.admit(request_id, WriteRequest(PARTITION_ID, b"x" * (MIB // 2)), LATER, NOW, forwarded=True)
     with pytest.raises(Overloaded) as caught:
         open_requests.admit(3, WriteRequest(PARTITION_ID, b"x"), LATER, NOW, forwarded=True)
     assert caught.value.retry_after_ms > 0 and caught.value.definite
@@ -140,20 +140,22 @@ def test_requests_are_answered_when_their_deadline_passes(open_requests: OpenReq
     open_requests.admit(2, ReadRequest(PARTITION_ID, []), Millis(1_501), NOW)
     out = StepOutput(Instant(Millis(1_500), Millis(0)))
     open_requests.expire(out)
-    [(handle, answer)] = out.effects.replies
-    assert handle == 1 and isinstance(answer, Failure)
+    [(request_id, answer)] = out.effects.replies
+    assert request_id == 1 and isinstance(answer, Failure)
     assert (answer.code, answer.definite) == ("DeadlineExceeded", False), "a write may have happened"
 
 
 def test_waiting_polls_do_not_count_against_the_limit(open_requests: OpenRequests) -> None:
-    for handle in range(10):
-        open_requests.admit(handle, FeedRequest(PARTITION_ID), LATER, NOW)
+    for request_id in range(10):
+        open_requests.admit(request_id, FeedRequest(PARTITION_ID), LATER, NOW)
     assert (open_requests.requests_open, open_requests.bytes_open) == (0, 0)
     assert open_requests.is_open(4) and open_requests.remaining_ms(4, NOW) == 1_000
     assert open_requests.close(4) and not open_requests.close(4) and not open_requests.is_open(4)
     out = StepOutput(Instant(Millis(NOW + FEEDS_CHECK_INTERVAL_MS), Millis(0)))
     open_requests.expire(out)
-    assert [handle for handle, _ in out.effects.replies] == [handle for handle in range(10) if handle != 4]
+    assert [request_id for request_id, _ in out.effects.replies] == [
+        request_id for request_id in range(10) if request_id != 4
+    ]
 
 
 # ── writes ──
@@ -310,10 +312,10 @@ def test_deletes_wait_while_the_reserve_is_low(check_write, space) -> None:
 
 
 def test_internal_requests_leave_the_queue_to_clients(open_requests):
-    for handle in range(-5, 0):
-        open_requests.admit_internal(handle, Millis(100))
+    for request_id in range(-5, 0):
+        open_requests.admit_internal(request_id, Millis(100))
     open_requests.close(-1)
-    for handle in (1, 2, 3):
-        open_requests.admit(handle, write(put(handle)), Millis(100), Millis(0))
+    for request_id in (1, 2, 3):
+        open_requests.admit(request_id, write(put(request_id)), Millis(100), Millis(0))
     with pytest.raises(Overloaded, match="3 requests"):
         open_requests.admit(4, write(put(4)), Millis(100), Millis(0))

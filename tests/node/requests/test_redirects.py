@@ -25,7 +25,7 @@ def test_a_node_without_a_replica_finds_the_leader_and_remembers_another_one():
         def route_of(request):
             answers = []
             lines.clear()
-            simulator.machines[outsider].request(simulator.new_handle(), request, 1_000, answers.append)
+            simulator.machines[outsider].request(simulator.new_request_id(), request, 1_000, answers.append)
             cluster.sleep(0.05)
             assert isinstance(answers[0], Found | Written)
             forwards = [line for line in lines if f"{outsider} -> " in line and type(request).__name__ in line]

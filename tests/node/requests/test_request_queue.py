@@ -31,21 +31,21 @@ class Stepped:
         )
         self.now = 0
         self.refusals = {}
-        self._handles = count(1)
+        self._request_ids = count(1)
         self.add(size=WHOLE_BUDGET)
 
     def add(self, keyspace=1, sender=1, size=0, left_ms=20_000):
-        handle = next(self._handles)
-        event = ClientRequest(handle, WriteRequest(keyspace, bytes(size)), self.now + left_ms, sender)
+        request_id = next(self._request_ids)
+        event = ClientRequest(request_id, WriteRequest(keyspace, bytes(size)), self.now + left_ms, sender)
         self.queue.holds(self.now, event, forwarded=False)
-        return handle
+        return request_id
 
     def step(self, after_ms):
         self.queue.next_step_at(self.now)
         self.now += after_ms
         out = StepOutput(Instant(self.now, self.now))
         self.queue.renew_budget(self.now)
-        begun = [queued.handle for queued in self.queue.pop_due(out)]
+        begun = [queued.request_id for queued in self.queue.pop_due(out)]
         self.refusals.update(out.effects.replies)
         return begun
 
@@ -106,9 +106,9 @@ def test_an_abandoned_request_is_not_begun_and_administration_never_waits():
 def test_writes_that_wait_for_the_disk_keep_the_budget_only_briefly():
     node = Stepped()
     node.gathering.holds_writes = True
-    handle = node.add()
+    request_id = node.add()
     assert node.step(GATHERING_MS_MAX - 1) == []
-    assert node.step(1) == [handle]
+    assert node.step(1) == [request_id]
 
 
 def test_long_waits_are_reported_and_only_lasting_ones_are_an_overload():

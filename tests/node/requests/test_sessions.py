@@ -102,7 +102,7 @@ def test_a_leader_that_is_behind_waits_for_what_a_session_has_seen() -> None:
     position = notes.put("n1", b"new")
     stale = cluster.answer(far, notes.read(b""))
     assert isinstance(stale, Found) and b"new" not in stale.versions
-    handles = [
+    request_ids = [
         cluster.request(far, notes.read(position)),
         cluster.request(far, PageRequest(notes.partition_id, b"", after=position)),
         cluster.request(
@@ -110,10 +110,10 @@ def test_a_leader_that_is_behind_waits_for_what_a_session_has_seen() -> None:
         ),
     ]
     cluster.run(300)
-    assert not cluster.answers.keys() & set(handles), "all wait"
+    assert not cluster.answers.keys() & set(request_ids), "all wait"
     cluster.cut.clear()
     cluster.run(2_000)
-    found, page, written = (cluster.answers[handle] for handle in handles)
+    found, page, written = (cluster.answers[request_id] for request_id in request_ids)
     assert isinstance(found, Found) and b"new" in found.versions
     assert isinstance(page, PageFound) and b"new" in page.rows
     assert isinstance(written, Written)

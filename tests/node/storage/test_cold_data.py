@@ -214,8 +214,8 @@ def test_a_page_of_a_restore_that_is_sent_again(scene):
     answers = []
     pages = {each.id: encode(each.state.page(b"", b"", 0, 1 << 20)[0]) for each in partitions}
     with scene.cold(settle_s=2):
-        for handle, (partition_id, rows) in enumerate(pages.items(), 1 << 30):
-            machine.request(handle, RestorePageRequest(partition_id, "", rows), 5_000, answers.append)
+        for request_id, (partition_id, rows) in enumerate(pages.items(), 1 << 30):
+            machine.request(request_id, RestorePageRequest(partition_id, "", rows), 5_000, answers.append)
     assert [type(answer) for answer in answers] == [AdminResult] * 2
 
 

@@ -82,9 +82,9 @@ def test_a_state_that_waits_for_a_snapshot_is_not_read_again() -> None:
     partition_id = cluster.partition_id_of(b"key")
     flip(cluster, N2, partition_id, META)
     for expected in (1, 0):
-        handle = cluster.request(N2, ScrubRequest(N2))
+        request_id = cluster.request(N2, ScrubRequest(N2))
         cluster.run(500)
-        done = cluster.answers[handle]
+        done = cluster.answers[request_id]
         assert isinstance(done, AdminResult) and msgspec.json.decode(done.json, type=Scrubbed).damaged == expected
     cluster.cut = set()
     cluster.run(8_000)
@@ -126,17 +126,17 @@ def test_a_pass_limits_its_rate() -> None:
     for number in range(100):
         cluster.answer(N1, cluster.put(b"key%d" % number, bytes(10_000)))
     cluster.run(3_000)
-    handle = cluster.request(N1, ScrubRequest(N1), 30_000)
+    request_id = cluster.request(N1, ScrubRequest(N1), 30_000)
     cluster.run(8_000)
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
     cluster.run(8_000)
-    done = cluster.answers[handle]
+    done = cluster.answers[request_id]
     assert isinstance(done, AdminResult)
     found = msgspec.json.decode(done.json, type=Scrubbed)
     assert found.bytes > 1_000_000 and found.damaged == 0 and 8_000 <= found.ms <= 14_000
-    handle = cluster.request(N1, ScrubRequest(N1), 1_000)
+    request_id = cluster.request(N1, ScrubRequest(N1), 1_000)
     cluster.run(2_000)
-    late = cluster.answers[handle]
+    late = cluster.answers[request_id]
     assert isinstance(late, Failure) and late.code == "DeadlineExceeded"
     assert state(cluster, N1).running
     cluster.run(12_000)
@@ -175,10 +175,10 @@ def test_a_keyspace_dropped_during_a_pass_does_no_harm() -> None:
     for number in range(50):
         carts.write(N1, b"k%d" % number, bytes(20_000))
     carts.run(3_000)
-    handle = carts.request(N2, ScrubRequest(N2), 20_000)
+    request_id = carts.request(N2, ScrubRequest(N2), 20_000)
     assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(3_000)
-    assert isinstance(carts.answers[handle], AdminResult)
+    assert isinstance(carts.answers[request_id], AdminResult)
 
 
 @pytest.mark.parametrize("single_groups", [False, True])

@@ -20,20 +20,20 @@ PUT, DELETE = int(Kind.PUT), int(Kind.DELETE)
 
 
 def request(cluster: LeaderlessCluster, at: NodeId, commands: list[Command], *, atomic: bool = True) -> int:
-    cluster.handles += 1
+    cluster.last_request_id += 1
     cluster.now += 1
     cluster.handle_event(
-        at, WriteRequested(cluster.handles, 9, commands, 2, Millis(cluster.now + 5_000), atomic=atomic)
+        at, WriteRequested(cluster.last_request_id, 9, commands, 2, Millis(cluster.now + 5_000), atomic=atomic)
     )
-    return cluster.handles
+    return cluster.last_request_id
 
 
 def puts(*keys: bytes) -> list[Command]:
     return [Command(number, PUT, key, b"new") for number, key in enumerate(keys, 1)]
 
 
-def statuses(cluster: LeaderlessCluster, handle: int) -> list[int]:
-    return [status for status, *_ in cluster.wrote(handle).results]
+def statuses(cluster: LeaderlessCluster, request_id: int) -> list[int]:
+    return [status for status, *_ in cluster.wrote(request_id).results]
 
 
 def has_siblings(key: bytes) -> LeaderlessCluster:
@@ -58,7 +58,7 @@ def test_if_one_write_is_refused_the_others_are_not_executed() -> None:
 
 def test_a_replica_receives_the_whole_batch_at_once() -> None:
     cluster = LeaderlessCluster()
-    handle = request(cluster, N1, puts(*KEYS))
+    request_id = request(cluster, N1, puts(*KEYS))
     assert [(to, len(store.records)) for _, to, store in cluster.in_flight if isinstance(store, Store)] == [
         (N2, 3),
         (N3, 3),
@@ -66,7 +66,7 @@ def test_a_replica_receives_the_whole_batch_at_once() -> None:
     cluster.deliver()
     assert sorted(cluster.tables[N2].rows) == KEYS and len(cluster.logs[N2]) == 1
     cluster.settle()
-    assert statuses(cluster, handle) == [WRITTEN] * 3
+    assert statuses(cluster, request_id) == [WRITTEN] * 3
 
 
 def test_a_retry_where_a_part_of_the_batch_is_known_completes_it() -> None:
@@ -117,14 +117,14 @@ def test_all_or_nothing(
     ]
     rows, operations, counter, log = dict(table.rows), dict(table.operations), replica.counter, len(cluster.logs[N1])
     noted = len(cluster.ledgers[N1])
-    handle = request(cluster, N1, commands)
-    if handle not in cluster.answers:  # it waits for disks
+    request_id = request(cluster, N1, commands)
+    if request_id not in cluster.answers:  # it waits for disks
         cluster.settle()
-        assert set(statuses(cluster, handle)) == {WRITTEN}
+        assert set(statuses(cluster, request_id)) == {WRITTEN}
         assert {(9, command.sequence) for command in commands} <= table.operations.keys()
         assert table.rows == cluster.tables[N2].rows == cluster.tables[N3].rows
         return
-    reported = statuses(cluster, handle)
+    reported = statuses(cluster, request_id)
     assert TOO_MANY in reported and set(reported) <= {TOO_MANY, NOT_EXECUTED}
     assert (table.rows, table.operations, replica.counter, len(cluster.logs[N1])) == (rows, operations, counter, log)
     assert not cluster.in_flight

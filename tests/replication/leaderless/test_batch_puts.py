@@ -26,13 +26,13 @@ class Writers(LeaderlessCluster):
         self.asked: dict[int, tuple[int, list[bytes]]] = {}
 
     def put(self, at: NodeId, client: int, rows: dict[bytes, bytes], seen: list[bytes], needed: int = 2) -> int:
-        self.handles += 1
+        self.last_request_id += 1
         self.now += 1
         first, self.numbers[client] = self.numbers[client] + 1, self.numbers[client] + len(rows)
         batch = PutBatch(client, 0, first, list(rows), list(rows.values()), seen)
-        self.asked[self.handles] = client, list(rows)
-        self.handle_event(at, WriteRequested(self.handles, client, batch, needed, Millis(self.now + 5_000)))
-        return self.handles
+        self.asked[self.last_request_id] = client, list(rows)
+        self.handle_event(at, WriteRequested(self.last_request_id, client, batch, needed, Millis(self.now + 5_000)))
+        return self.last_request_id
 
     def play(self, steps: int) -> None:
         """Anything may happen, but nothing is lost."""
@@ -51,9 +51,9 @@ class Writers(LeaderlessCluster):
         self._learn()
 
     def _learn(self) -> None:
-        for handle in [handle for handle in self.asked if handle in self.answers]:
-            client, keys = self.asked.pop(handle)
-            answer = self.answers[handle]
+        for request_id in [request_id for request_id in self.asked if request_id in self.answers]:
+            client, keys = self.asked.pop(request_id)
+            answer = self.answers[request_id]
             if isinstance(answer, WriteDone):
                 self.seen.update({(client, key): each[3] for key, each in zip(keys, answer.results, strict=True)})  # type: ignore[misc]
 
@@ -85,8 +85,8 @@ def written_twice(seed, lww):
                 encoded_context_of(rows[key]) if key in rows and cluster.rng.random() < 0.9 else b"" for key in keys
             ]
             batch = PutBatch(1, 0, sequence, keys, [b"%d" % (sequence + nth) for nth in range(len(keys))], seen)
-            sequence, cluster.handles = sequence + len(keys), cluster.handles + 1
-            requests.append(WriteRequested(cluster.handles, 1, batch, 2, Millis(cluster.now + 5_000)))
+            sequence, cluster.last_request_id = sequence + len(keys), cluster.last_request_id + 1
+            requests.append(WriteRequested(cluster.last_request_id, 1, batch, 2, Millis(cluster.now + 5_000)))
         cluster.handle_event(N1, WritesRequested(requests))
         cluster.settle()
     return cluster
@@ -117,12 +117,12 @@ def test_nearly_all_puts_go_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     )
     cluster = Writers(0)
     for number in range(10):
-        handle = cluster.put(
+        request_id = cluster.put(
             N1, 1, dict.fromkeys(KEYS, b"%d" % number), [cluster.seen.get((1, key), b"") for key in KEYS]
         )
         cluster.settle()
         cluster._learn()
-        assert cluster.wrote(handle).siblings == 1
+        assert cluster.wrote(request_id).siblings == 1
     assert len(taken) == 30 and all(taken)
     assert all(len(decode(record).siblings) == 1 for record in cluster.tables[N3].rows.values())
 
@@ -153,8 +153,8 @@ def test_a_replica_with_another_record_merges() -> None:
 @pytest.mark.parametrize("nonsense", [b"\xc1", b"\x91", b"\x91\x92\x01\x00"])
 def test_an_invalid_context_refuses_the_whole_batch(nonsense: bytes) -> None:
     cluster = Writers(0)
-    handle = cluster.put(N1, 1, {b"a": b"1", b"b": b"2"}, [b"", nonsense])
-    answer = cluster.answers[handle]
+    request_id = cluster.put(N1, 1, {b"a": b"1", b"b": b"2"}, [b"", nonsense])
+    answer = cluster.answers[request_id]
     assert isinstance(answer, Refused) and answer.error.facts["key"] == b"b"
     assert not cluster.tables[N1].rows and not cluster.in_flight
 
@@ -173,15 +173,15 @@ def test_the_context_that_a_put_returns_replaces_it_anywhere() -> None:
 def test_one_disk_does_not_count_as_two() -> None:
     """A replica acknowledges when its disk has the records, also if it stored them without a merge."""
     cluster = Writers(0)
-    handle = cluster.put(N1, 1, {b"a": b"1"}, [], needed=2)
+    request_id = cluster.put(N1, 1, {b"a": b"1"}, [], needed=2)
     store = next(message for sender, to, message in cluster.in_flight if to == N2)
     cluster.drop()
     cluster.handle_event(N2, Received(N1, store))
     cluster.sync(N1)
-    assert not cluster.in_flight and handle not in cluster.answers
+    assert not cluster.in_flight and request_id not in cluster.answers
     cluster.sync(N2)
     cluster.settle()
-    assert cluster.wrote(handle).on_disk == 2 and not isinstance(cluster.wrote(handle).results, TimestampRun)
+    assert cluster.wrote(request_id).on_disk == 2 and not isinstance(cluster.wrote(request_id).results, TimestampRun)
 
 
 def test_a_fetch_reads_a_repeated_key_once_and_answers_each_place(monkeypatch) -> None:

@@ -33,13 +33,13 @@ class CrdtCluster(LeaderlessCluster):
 
     def update(self, at: NodeId, update: Update | None, context: Context | None = None, sequence: int = 0) -> int:
         """None: a delete."""
-        self.handles += 1
+        self.last_request_id += 1
         self.sequence += 1
         kind, data = (Kind.UPDATE, updates.encode(update)) if update is not None else (Kind.DELETE, b"")
         seen = encode_context(context) if context is not None else b""
         command = Command(sequence or self.sequence, kind.value, KEY, data, context=seen)
-        self.handle_event(at, WriteRequested(self.handles, 7, [command], 2, Millis(self.now + 5_000)))
-        return self.handles
+        self.handle_event(at, WriteRequested(self.last_request_id, 7, [command], 2, Millis(self.now + 5_000)))
+        return self.last_request_id
 
     def value(self, at: NodeId) -> Any:
         state = merge_states(self.tables[at].known(KEY))
@@ -189,7 +189,7 @@ def test_a_random_run_ends_with_the_sum_of_its_updates(seed: int) -> None:
     value = value_in(cluster.found(read))
     assert cluster.values() == [value] * 3
     acknowledged = sum(
-        amount for handle, amount in amounts.items() if isinstance(cluster.answers.get(handle), WriteDone)
+        amount for request_id, amount in amounts.items() if isinstance(cluster.answers.get(request_id), WriteDone)
     )
     assert value & acknowledged == acknowledged, "each amount has a bit of its own"
     assert value & ~sum(amounts.values()) == 0, "nothing counts twice"

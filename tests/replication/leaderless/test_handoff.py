@@ -23,8 +23,8 @@ def stores(cluster: LeaderlessCluster) -> list[tuple[NodeId, NodeId]]:
     return [(to, message.owner) for _, to, message in cluster.in_flight if isinstance(message, Store)]
 
 
-def error_of(cluster: LeaderlessCluster, handle: int) -> KvError:
-    answer = cluster.answers[handle]
+def error_of(cluster: LeaderlessCluster, request_id: int) -> KvError:
+    answer = cluster.answers[request_id]
     assert isinstance(answer, Refused), answer
     return answer.error
 
@@ -41,10 +41,10 @@ def test_each_missing_replica_has_one_fallback_node_and_no_node_stands_for_two()
     cluster = five()
     cluster.crash(N2)
     cluster.crash(N3)
-    handle = cluster.write(N1, b"k", b"v", needed=3, sloppy=True)
+    request_id = cluster.write(N1, b"k", b"v", needed=3, sloppy=True)
     assert stores(cluster) == [(N4, N2), (N5, N3)]
     cluster.settle()
-    wrote = cluster.wrote(handle)
+    wrote = cluster.wrote(request_id)
     assert wrote.on_disk == 3 and wrote.sloppy
     assert cluster.fallback_nodes[N4].count(N2) == cluster.fallback_nodes[N5].count(N3) == 1
 
@@ -52,13 +52,13 @@ def test_each_missing_replica_has_one_fallback_node_and_no_node_stands_for_two()
 def test_replicas_that_are_enough_are_not_sloppy() -> None:
     cluster = five()
     cluster.crash(N3)
-    handle = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
+    request_id = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
     assert stores(cluster) == [(N2, ""), (N4, N3)]
     cluster.deliver(0)
     cluster.sync(N1)
     cluster.sync(N2)
     cluster.deliver(1)
-    assert not cluster.wrote(handle).sloppy
+    assert not cluster.wrote(request_id).sloppy
     cluster.settle()
     assert cluster.fallback_nodes[N4].count(N3) == 1, "the hint is kept all the same"
 
@@ -76,11 +76,11 @@ def test_a_strict_write_never_counts_a_fallback_node(needed: int) -> None:
 
 def test_a_strict_write_in_flight_does_not_count_hints_for_replicas_that_die() -> None:
     cluster = five()
-    handle = cluster.write(N1, b"k", b"v", needed=2)
+    request_id = cluster.write(N1, b"k", b"v", needed=2)
     cluster.crash(N2)
     cluster.crash(N3)
     cluster.settle()
-    error = error_of(cluster, handle)
+    error = error_of(cluster, request_id)
     assert isinstance(error, QuorumNotMet) and not error.definite
     assert not any(hint_store.count(owner) for hint_store in cluster.fallback_nodes.values() for owner in cluster.names)
     assert cluster.replicas[N1].hints.count(N2) == cluster.replicas[N1].hints.count(N3) == 1
@@ -90,9 +90,14 @@ def test_a_strict_write_in_a_message_with_a_sloppy_one_counts_replicas_only() ->
     cluster = five()
     strict, sloppy = (
         WriteRequested(
-            handle, 7, [Command(handle, Kind.PUT.value, b"k%d" % handle, b"v")], 2, Millis(9_000), handle == 92
+            request_id,
+            7,
+            [Command(request_id, Kind.PUT.value, b"k%d" % request_id, b"v")],
+            2,
+            Millis(9_000),
+            request_id == 92,
         )
-        for handle in (91, 92)
+        for request_id in (91, 92)
     )
     cluster.handle_event(N1, WritesRequested([strict, sloppy]))
     cluster.sync(N1)
@@ -106,11 +111,11 @@ def test_a_strict_write_in_a_message_with_a_sloppy_one_counts_replicas_only() ->
 
 def test_a_sloppy_write_in_flight_finds_fallback_nodes_for_replicas_that_die() -> None:
     cluster = five()
-    handle = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
+    request_id = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
     cluster.crash(N2)
     cluster.crash(N3)
     cluster.settle()
-    assert cluster.wrote(handle).sloppy and cluster.wrote(handle).on_disk >= 2
+    assert cluster.wrote(request_id).sloppy and cluster.wrote(request_id).on_disk >= 2
 
 
 def test_a_fallback_node_that_dies_is_replaced() -> None:
@@ -118,13 +123,13 @@ def test_a_fallback_node_that_dies_is_replaced() -> None:
     cluster.crash(N2)
     cluster.crash(N3)
     cluster.crash(N5)
-    handle = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
+    request_id = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
     assert stores(cluster) == [(N4, N2)]
     cluster.start(N5)
     cluster.crash(N4)
     assert (N5, N2) in stores(cluster)
     cluster.settle()
-    assert cluster.wrote(handle).sloppy and cluster.fallback_nodes[N5].count(N2) == 1
+    assert cluster.wrote(request_id).sloppy and cluster.fallback_nodes[N5].count(N2) == 1
 
 
 def test_with_too_few_nodes_left_the_reachable_ones_are_named() -> None:
@@ -140,11 +145,11 @@ def test_a_lost_hint_is_sent_again() -> None:
     cluster = five()
     cluster.crash(N2)
     cluster.crash(N3)
-    handle = cluster.write(N1, b"k", b"v", sloppy=True)
+    request_id = cluster.write(N1, b"k", b"v", sloppy=True)
     cluster.drop(to=N4)
     cluster.drop(to=N5)
     cluster.run(500)
-    assert cluster.wrote(handle).sloppy
+    assert cluster.wrote(request_id).sloppy
 
 
 def test_a_full_fallback_node_refuses_and_another_one_is_used() -> None:

@@ -93,11 +93,11 @@ class LastWriterWinsRun(CausalRun):
 
         def watched(at: NodeId, *requested: object, **more: object) -> int:
             before = self.siblings(at)
-            handle = request(at, *requested, **more)  # type: ignore[arg-type]
+            request_id = request(at, *requested, **more)  # type: ignore[arg-type]
             left = self.siblings(at)
             if any(each not in before for each in left):
                 self.replaced.update(operation_id_of(each) for each in before if each not in left)
-            return handle
+            return request_id
 
         self.cluster.write = watched  # type: ignore[method-assign]
 
@@ -114,7 +114,7 @@ def test_no_acknowledged_value_is_lost_without_a_report(seed: int) -> None:
     noted = {lost.id for name in run.cluster.names for lost in reported(run.cluster, name)}
     written = {
         (7, sequence)
-        for handle, sequence, value, _, _ in run.tries
-        if value is not None and isinstance(run.cluster.answers.get(handle), WriteDone)
+        for request_id, sequence, value, _, _ in run.tries
+        if value is not None and isinstance(run.cluster.answers.get(request_id), WriteDone)
     }
     assert written - there - run.replaced <= noted

@@ -68,9 +68,9 @@ class RandomRun:
         at = self.alive()
         if at is not None:
             self.reads[self.cluster.read(at, KEY)] = len(self.cluster.answers)
-        for handle in list(self.reads):
-            if isinstance(self.cluster.answers.get(handle), ReadDone):
-                self.last_read = self.cluster.found(handle)
+        for request_id in list(self.reads):
+            if isinstance(self.cluster.answers.get(request_id), ReadDone):
+                self.last_read = self.cluster.found(request_id)
 
     def deliver(self) -> None:
         if self.cluster.in_flight:
@@ -108,7 +108,9 @@ class RandomRun:
     @property
     def acknowledged(self) -> set[bytes]:
         return {
-            value for handle, value in self.writes.items() if isinstance(self.cluster.answers.get(handle), WriteDone)
+            value
+            for request_id, value in self.writes.items()
+            if isinstance(self.cluster.answers.get(request_id), WriteDone)
         }
 
     @property
@@ -162,14 +164,14 @@ def test_quorum_reads_never_go_back(seed: int) -> None:
     run = RandomRun(seed)
     run.go(150)
     answers = list(run.cluster.answers)  # in the order in which they came
-    for handle, begun in run.reads.items():
-        if not isinstance(run.cluster.answers.get(handle), ReadDone):
+    for request_id, begun in run.reads.items():
+        if not isinstance(run.cluster.answers.get(request_id), ReadDone):
             continue
-        later = run.cluster.found(handle)
+        later = run.cluster.found(request_id)
         for earlier in answers[:begun]:
             if earlier in run.reads and isinstance(run.cluster.answers[earlier], ReadDone):
                 before = run.cluster.found(earlier)
-                assert merged(later, before) == later, f"read {handle} is behind read {earlier}"
+                assert merged(later, before) == later, f"read {request_id} is behind read {earlier}"
 
 
 @pytest.mark.parametrize("seed", range(60))
@@ -177,10 +179,10 @@ def test_quorum_reads_see_what_was_acknowledged_before(seed: int) -> None:
     run = RandomRun(seed)
     run.go(150)
     answers = list(run.cluster.answers)
-    for handle, begun in run.reads.items():
-        if not isinstance(run.cluster.answers.get(handle), ReadDone):
+    for request_id, begun in run.reads.items():
+        if not isinstance(run.cluster.answers.get(request_id), ReadDone):
             continue
-        found = set(run.cluster.found(handle).values)
+        found = set(run.cluster.found(request_id).values)
         done = {run.writes[each] for each in answers[:begun] if each in run.writes} & run.acknowledged
         replaced = {old for value in run.replaces for old in run.replaces[value]}
-        assert done - replaced <= found, f"read {handle} misses {done - replaced - found}"
+        assert done - replaced <= found, f"read {request_id} misses {done - replaced - found}"

@@ -24,9 +24,9 @@ def with_partial_write(value):
 @pytest.mark.parametrize("coordinator", ["n1", "n2"])
 def test_a_read_after_a_scan_is_not_older(coordinator, value):
     cluster = with_partial_write(value)
-    handle = cluster.page(coordinator)
+    request_id = cluster.page(coordinator)
     cluster.settle()
-    ((_, record),) = cluster.answers[handle].records
+    ((_, record),) = cluster.answers[request_id].records
     assert [each.value for each in decode(record).siblings] == [value]
     cluster.crash("n1")
     assert cluster.settled_read("n3", b"k") == decode(record)
@@ -36,24 +36,24 @@ def test_a_page_that_cannot_be_stored_is_refused():
     cluster = with_partial_write(b"new")
     cluster.crash("n3")
     cluster.misses = "n2"
-    handle = cluster.page("n1")
+    request_id = cluster.page("n1")
     cluster.settle()
-    assert handle in cluster.replicas["n1"].handles()
+    assert request_id in cluster.replicas["n1"].request_ids()
     cluster.crash("n2")
-    assert isinstance(cluster.answers[handle].error, QuorumNotMet)
+    assert isinstance(cluster.answers[request_id].error, QuorumNotMet)
     assert not cluster.replicas["n1"].pages
 
 
 def test_equal_pages_wait_for_the_disk_of_the_coordinator_and_send_nothing():
     cluster = LeaderlessCluster()
     cluster.write("n1", b"k", b"v")
-    handle = cluster.page("n1")
+    request_id = cluster.page("n1")
     while cluster.in_flight:
         cluster.deliver()
         cluster.sync("n2")
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
     cluster.sync("n1")
-    assert len(cluster.answers[handle].records) == 1
+    assert len(cluster.answers[request_id].records) == 1
     assert not cluster.in_flight
 
 

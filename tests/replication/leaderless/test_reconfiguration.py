@@ -336,8 +336,8 @@ def test_reads_find_what_was_acknowledged_or_read_before(seed):
             continue
         elif draw < 0.6 and replica.is_coordinator:
             key = b"%d" % (len(writes) // 3)
-            handle = cluster.write(name, key, b"v", needed=MAJORITY)
-            writes[handle] = (key, Dot(replica.actor, replica.counter))
+            request_id = cluster.write(name, key, b"v", needed=MAJORITY)
+            writes[request_id] = (key, Dot(replica.actor, replica.counter))
         elif draw < 0.63 and replica.is_coordinator and writes:
             key, _ = rng.choice(list(writes.values())[-6:])
             required[cluster.read(name, key, MAJORITY)] = (key, {dot for each, dot in known if each == key})
@@ -346,11 +346,11 @@ def test_reads_find_what_was_acknowledged_or_read_before(seed):
         elif len(cluster.in_flight) < 10:
             cluster.now += 20
             cluster.handle_event(name, TimePassed())
-        for handle, answer in cluster.answers.items():
+        for request_id, answer in cluster.answers.items():
             if isinstance(answer, WriteDone):
-                known.add(writes[handle])
+                known.add(writes[request_id])
             elif isinstance(answer, ReadDone):
-                (key, dots), found = required[handle], cluster.found(handle)
+                (key, dots), found = required[request_id], cluster.found(request_id)
                 assert all(covers(found.context, dot) for dot in dots)
                 checked += bool(dots)
                 if len(cluster.before) > 1 and len(cluster.after) > 1:  # one replica answers from its memory

@@ -25,10 +25,10 @@ def written():
 def read_together(cluster, *keys_of_reads, quorums=(2, 2, 2)):
     reads = []
     for keys, needed in zip(keys_of_reads or [[key] for key in KEYS], quorums, strict=True):
-        cluster.handles += 1
-        reads.append(ReadRequested(cluster.handles, keys, needed, Millis(cluster.now + 5_000)))
+        cluster.last_request_id += 1
+        reads.append(ReadRequested(cluster.last_request_id, keys, needed, Millis(cluster.now + 5_000)))
     cluster.handle_event(N1, ReadsRequested(reads))
-    return [read.handle for read in reads]
+    return [read.request_id for read in reads]
 
 
 def fetches(cluster):
@@ -91,7 +91,7 @@ def test_the_answers_wait_for_the_disk_of_the_coordinator():
     cluster.deliver()
     cluster.deliver()
     assert not cluster.answers.keys() & reads
-    assert set(reads) <= set(cluster.replicas[N1].data_handles())
+    assert set(reads) <= set(cluster.replicas[N1].data_request_ids())
 
     cluster.sync(N1)
     assert values(cluster, reads) == [[b"a"], [b"b"], [b"c"]]

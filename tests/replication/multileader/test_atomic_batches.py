@@ -20,15 +20,17 @@ PUT, DELETE = int(Kind.PUT), int(Kind.DELETE)
 
 
 def requested(cluster: MultileaderCluster, commands: list[Command], *, atomic: bool = True) -> WritesRequested:
-    cluster.handles += 1
-    return WritesRequested([WriteRequested(cluster.handles, 9, commands, 1, Millis(cluster.now + 5_000), atomic)])
+    cluster.last_request_id += 1
+    return WritesRequested(
+        [WriteRequested(cluster.last_request_id, 9, commands, 1, Millis(cluster.now + 5_000), atomic)]
+    )
 
 
 def reported(cluster: MultileaderCluster, commands: list[Command], *, atomic: bool = True) -> list[int]:
     """How each of them ended at n1."""
     cluster.handle_event(N1, requested(cluster, commands, atomic=atomic))
     cluster.sync(N1)
-    return [status for status, *_ in cluster.wrote(cluster.handles).results]
+    return [status for status, *_ in cluster.wrote(cluster.last_request_id).results]
 
 
 def puts(*keys: bytes) -> list[Command]:

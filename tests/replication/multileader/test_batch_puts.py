@@ -18,15 +18,15 @@ KEYS = [b"key%d" % number for number in range(8)]
 
 
 def put(cluster: MultileaderCluster, at: NodeId, keys: list[bytes], contexts: list[bytes]) -> WriteDone:
-    cluster.handles += 1
-    values = [b"%d %d" % (cluster.handles, nth) for nth in range(len(keys))]
+    cluster.last_request_id += 1
+    values = [b"%d %d" % (cluster.last_request_id, nth) for nth in range(len(keys))]
     batch = PutBatch(7, 0, cluster.sequence + 1, keys, values, contexts)
     cluster.sequence += len(keys)
     cluster.handle_event(
-        at, WritesRequested([WriteRequested(cluster.handles, 7, batch, 1, Millis(cluster.now + 5_000))])
+        at, WritesRequested([WriteRequested(cluster.last_request_id, 7, batch, 1, Millis(cluster.now + 5_000))])
     )
     cluster.sync(at)
-    return cluster.wrote(cluster.handles)
+    return cluster.wrote(cluster.last_request_id)
 
 
 def played(seed: int, policy: Policy) -> tuple[MultileaderCluster, list[WriteDone]]:

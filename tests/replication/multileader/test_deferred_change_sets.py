@@ -25,13 +25,13 @@ def test_a_write_to_all_leaders_is_answered_when_the_deferred_change_set_that_it
     ((position, late),) = [(nth, message) for nth, (_, to, message) in enumerate(cluster.in_flight) if to == N3]
     del cluster.in_flight[position]
     cluster.settle()
-    handle = cluster.write(N1, b"answer", b"v", needed=3)
+    request_id = cluster.write(N1, b"answer", b"v", needed=3)
     cluster.settle()
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
 
     cluster.in_flight.append((N2, N3, replace(late, is_deferred=True)))
     cluster.settle()
-    assert cluster.wrote(handle).on_disk == 3
+    assert cluster.wrote(request_id).on_disk == 3
 
 
 @pytest.mark.parametrize("seed", range(0, 36, 3))  # these have the topology all-to-all

@@ -13,10 +13,12 @@ from tests.support.multileader.steps import N1, N2, N3, same_rows
 
 
 def expire(cluster, at, key, ttl_ms):
-    cluster.handles += 1
+    cluster.last_request_id += 1
     cluster.sequence += 1
     command = Command(cluster.sequence, Kind.EDIT.value, key, edits.encode(edits.Expire(ttl_ms=ttl_ms)))
-    cluster.handle_event(at, WritesRequested([WriteRequested(cluster.handles, 7, [command], 1, cluster.now + 5_000)]))
+    cluster.handle_event(
+        at, WritesRequested([WriteRequested(cluster.last_request_id, 7, [command], 1, cluster.now + 5_000)])
+    )
 
 
 def run_without_messages_of(cluster, silent, ms):

@@ -120,8 +120,10 @@ def random_event(cluster, rng, writes):
         cluster.sync(name)
     elif what < 0.83:
         needed, known = rng.choice((1, 2, ALL_LEADERS)), set(cluster.writes)
-        handle = cluster.write(name, b"%d" % rng.randrange(4), rng.choice((None, b"v%d" % len(writes))), needed=needed)
-        writes += [(handle, needed, dot) for dot in cluster.writes.keys() - known]
+        request_id = cluster.write(
+            name, b"%d" % rng.randrange(4), rng.choice((None, b"v%d" % len(writes))), needed=needed
+        )
+        writes += [(request_id, needed, dot) for dot in cluster.writes.keys() - known]
     elif what < 0.95:
         cluster.now += 40
         cluster.handle_event(name, TimePassed())

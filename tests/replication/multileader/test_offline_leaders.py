@@ -109,13 +109,13 @@ def test_a_write_waits_for_no_disk_of_an_offline_leader() -> None:
     cluster = MultileaderCluster(3, 1, {"all": b""})
     cluster.run(500)
     cluster.crash(N3)
-    handle = cluster.write(N1, b"a", b"1", needed=3)
+    request_id = cluster.write(N1, b"a", b"1", needed=3)
     cluster.run(500)
-    answer = cluster.answers[handle]
+    answer = cluster.answers[request_id]
     assert isinstance(answer, Refused) and isinstance(answer.error, QuorumUnreachable)
-    handle = cluster.write(N1, b"a", b"2", needed=2)
+    request_id = cluster.write(N1, b"a", b"2", needed=2)
     cluster.run(500)
-    assert cluster.wrote(handle).on_disk == 2
+    assert cluster.wrote(request_id).on_disk == 2
 
 
 def carry_slowly(cluster, to, rows):

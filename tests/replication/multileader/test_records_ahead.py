@@ -21,9 +21,9 @@ def damage(cluster, name):
 
 def read(cluster, name, key):
     """Return the values; None if the read is refused."""
-    handle = cluster.read(name, key)
+    request_id = cluster.read(name, key)
     cluster.settle()
-    return None if isinstance(cluster.answers[handle], Refused) else cluster.found(handle).values
+    return None if isinstance(cluster.answers[request_id], Refused) else cluster.found(request_id).values
 
 
 def lose_change_sets(cluster, monkeypatch):

@@ -23,8 +23,8 @@ def cluster() -> MultileaderCluster:
     return made
 
 
-def refusal(cluster: MultileaderCluster, handle: int) -> KvError:
-    answer = cluster.answers[handle]
+def refusal(cluster: MultileaderCluster, request_id: int) -> KvError:
+    answer = cluster.answers[request_id]
     assert isinstance(answer, Refused), answer
     return answer.error
 
@@ -37,10 +37,10 @@ def values(cluster: MultileaderCluster, name: NodeId, key: bytes = b"k") -> list
 def test_a_write_is_acknowledged_and_sent_only_after_the_fsync_of_its_leader(
     cluster: MultileaderCluster,
 ) -> None:
-    handle = cluster.write(N1, b"k", b"v")
-    assert handle not in cluster.answers and not cluster.in_flight
+    request_id = cluster.write(N1, b"k", b"v")
+    assert request_id not in cluster.answers and not cluster.in_flight
     cluster.sync(N1)
-    assert cluster.wrote(handle).on_disk == 1
+    assert cluster.wrote(request_id).on_disk == 1
     assert {to for _, to, message in cluster.in_flight if isinstance(message, Commits)} == {N2, N3}
 
 
@@ -78,8 +78,8 @@ def test_concurrent_writes_stay_until_a_write_that_has_seen_both_replaces_them(c
     cluster.heal()
     cluster.run(1_000)
     assert sorted(values(cluster, N3)) == [b"left", b"right"]
-    handle = cluster.read(N3, b"k")
-    cluster.write(N3, b"k", b"both", cluster.found(handle).context)
+    request_id = cluster.read(N3, b"k")
+    cluster.write(N3, b"k", b"both", cluster.found(request_id).context)
     cluster.run(500)
     assert values(cluster, N1) == values(cluster, N2) == [b"both"]
 
@@ -109,19 +109,19 @@ def test_a_write_waits_for_what_its_client_has_seen_elsewhere(cluster: Multilead
     cluster.write(N2, b"k", b"seen")
     cluster.sync(N2)
     context = cluster.tables[N2].known(b"k").context
-    handle = cluster.write(N1, b"k", b"after", context)
+    request_id = cluster.write(N1, b"k", b"after", context)
     cluster.sync(N1)
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
     cluster.run(100)
-    assert cluster.wrote(handle) and values(cluster, N1) == [b"after"]
+    assert cluster.wrote(request_id) and values(cluster, N1) == [b"after"]
 
 
 def test_the_wait_for_a_context_has_a_timeout(cluster: MultileaderCluster) -> None:
     cluster.cut_off(N1)
     cluster.write(N2, b"k", b"seen")
-    handle = cluster.write(N1, b"k", b"after", cluster.tables[N2].known(b"k").context)
+    request_id = cluster.write(N1, b"k", b"after", cluster.tables[N2].known(b"k").context)
     cluster.run(1_500)
-    assert isinstance(refusal(cluster, handle), NotReady) and values(cluster, N1) == []
+    assert isinstance(refusal(cluster, request_id), NotReady) and values(cluster, N1) == []
 
 
 @pytest.mark.parametrize("context", [b"\xc1", encode_context({5: -1})])
@@ -146,9 +146,9 @@ def test_a_read_does_not_return_what_a_crash_can_undo(cluster: MultileaderCluste
 def test_the_number_of_siblings_is_limited() -> None:
     cluster = MultileaderCluster(siblings_max=2)
     for value in (b"1", b"2", b"3"):
-        handle = cluster.write(N1, b"k", value)
+        request_id = cluster.write(N1, b"k", value)
     cluster.run(500)
-    assert next(iter(cluster.wrote(handle).results))[0] == Status.TOO_MANY_SIBLINGS
+    assert next(iter(cluster.wrote(request_id).results))[0] == Status.TOO_MANY_SIBLINGS
     assert values(cluster, N2) == [b"1", b"2"]
 
 
@@ -279,9 +279,9 @@ def test_leaders_that_all_lost_their_disks_begin_anew(cluster: MultileaderCluste
     for name in cluster.names:
         cluster.start(name)
     cluster.run(5_000)
-    handle = cluster.write(N2, b"k", b"v")
+    request_id = cluster.write(N2, b"k", b"v")
     cluster.run(500)
-    assert cluster.wrote(handle) and values(cluster, N1) == [b"v"]
+    assert cluster.wrote(request_id) and values(cluster, N1) == [b"v"]
 
 
 def test_an_older_copy_of_a_disk_is_noticed_and_its_numbers_are_not_used_again(cluster: MultileaderCluster) -> None:

@@ -63,8 +63,8 @@ def test_a_write_is_sent_once_to_each_and_all_acknowledge_it(topology: str, coun
     cluster.run(1_000)
     change_sets = 0
     for writer in cluster.names:
-        handle = cluster.write(writer, b"k", writer.encode(), needed=count)
-        while handle not in cluster.answers:
+        request_id = cluster.write(writer, b"k", writer.encode(), needed=count)
+        while request_id not in cluster.answers:
             assert cluster.in_flight or any(
                 cluster.disks[name].synced < cluster.disks[name].last for name in cluster.names
             ), "it waits"
@@ -73,7 +73,7 @@ def test_a_write_is_sent_once_to_each_and_all_acknowledge_it(topology: str, coun
             change_sets += sum(len(each.change_sets) for _, _, each in cluster.in_flight if isinstance(each, Commits))
             for _ in list(cluster.in_flight):
                 cluster.deliver()
-        assert cluster.wrote(handle).on_disk == count
+        assert cluster.wrote(request_id).on_disk == count
     assert change_sets == count * (count - 1)
     assert len(known(cluster)) == 1
 

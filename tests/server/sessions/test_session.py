@@ -68,7 +68,7 @@ async def test_a_hello_is_answered_with_welcome_and_ring(cluster: InProcessClust
 )
 async def test_a_reply_waits_only_for_a_batch_and_its_frames(cluster, monkeypatch, others, expected):
     runtime, order = cluster.one, []
-    runtime._handles[0] = lambda answer: runtime.after_replies.append(lambda: order.append("reply"))  # as a session
+    runtime._request_ids[0] = lambda answer: runtime.after_replies.append(lambda: order.append("reply"))  # as a session
     with monkeypatch.context() as patch:
         patch.setattr(runtime.peer_connections, "send", lambda *_: order.append("frame"))
         patch.setattr(runtime, "persist", lambda *_: order.append("batch"))

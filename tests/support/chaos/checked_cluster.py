@@ -31,7 +31,7 @@ class Checked:
 
     def call(self, machine, request):
         answers = []
-        machine.request(self.cluster.new_handle(), request, 10_000, answers.append)
+        machine.request(self.cluster.new_request_id(), request, 10_000, answers.append)
         assert self.cluster.run_for(30 * SECOND, lambda: bool(answers)) and not isinstance(answers[0], Failure)
         return answers[0]
 

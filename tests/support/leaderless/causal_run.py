@@ -37,11 +37,11 @@ class CausalRun:
         self.history = HistoryRecorder()
         self.now = 0
         self.open_writes: dict[int, tuple[int, str, tuple[str, ...]]] = {}
-        """By handle: position in the history, name, and what its client had read."""
+        """By request id: position in the history, name, and what its client had read."""
         self.open_reads: dict[int, int] = {}
         self.seen: list[tuple[tuple[str, ...], str, Context]] = [((), "", {})]
         self.tries: list[tuple[int, int, bytes | None, Context, int]] = []
-        """Writes: handle, sequence, value, context, needed."""
+        """Writes: request id, sequence, value, context, needed."""
         self.repeated: set[int] = set()
         self.wiped: NodeId | None = None
         self.late: list[tuple[NodeId, NodeId, Message]] = []
@@ -112,9 +112,9 @@ class CausalRun:
         requested = (name, read, after, needed, False, 0)
         place = self.history.invoke("c", "delete" if is_delete else "write", "k", requested, self.now)
         value = None if is_delete else name.encode()
-        handle = self.cluster.write(at, KEY, value, context, needed)
-        self.open_writes[handle] = (place, name, read)
-        self.tries.append((handle, sequence, value, context, needed))
+        request_id = self.cluster.write(at, KEY, value, context, needed)
+        self.open_writes[request_id] = (place, name, read)
+        self.tries.append((request_id, sequence, value, context, needed))
 
     def retry(self) -> None:
         """The client retries at another replica; the first answer is that of the operation."""
@@ -123,9 +123,9 @@ class CausalRun:
         if at is None or not waiting or not self.retries:
             return
         first, sequence, value, context, needed = self.rng.choice(waiting)
-        handle = self.cluster.write(at, KEY, value, context, needed, sequence)
+        request_id = self.cluster.write(at, KEY, value, context, needed, sequence)
         self.cluster.sequence -= 1
-        self.open_writes[handle] = self.open_writes[first]
+        self.open_writes[request_id] = self.open_writes[first]
         self.repeated.add(self.open_writes[first][0])
 
     def read(self) -> None:
@@ -138,19 +138,19 @@ class CausalRun:
 
     def handle_event(self) -> None:
         """Deliver answers to the clients."""
-        for handle in [handle for handle in self.open_reads if handle in self.cluster.answers]:
-            place = self.open_reads.pop(handle)
-            if not isinstance(self.cluster.answers[handle], ReadDone):
+        for request_id in [request_id for request_id in self.open_reads if request_id in self.cluster.answers]:
+            place = self.open_reads.pop(request_id)
+            if not isinstance(self.cluster.answers[request_id], ReadDone):
                 self.history.failed(place, self.now)
                 continue
-            found = self.cluster.found(handle)
+            found = self.cluster.found(request_id)
             self.history.ok(place, self.now, reported(found))
             self.seen.append((tuple(name for name, _, _ in reported(found)), "", found.context))
-        for handle in [handle for handle in self.open_writes if handle in self.cluster.answers]:
-            if handle not in self.open_writes:
+        for request_id in [request_id for request_id in self.open_writes if request_id in self.cluster.answers]:
+            if request_id not in self.open_writes:
                 continue  # answered just now
-            answer = self.cluster.answers[handle]
-            place, name, read = self.open_writes.pop(handle)
+            answer = self.cluster.answers[request_id]
+            place, name, read = self.open_writes.pop(request_id)
             if isinstance(answer, WriteDone):
                 self.open_writes = {each: write for each, write in self.open_writes.items() if write[0] != place}
                 self.history.ok(place, self.now, (answer.results[0][1], place in self.repeated))

@@ -161,7 +161,7 @@ class LeaderlessCluster:
         self.misses: NodeId | None = None
         """Records do not reach this one for now."""
         self.answers: dict[int, Answer] = {}
-        self.handles = self.sequence = self.starts = 0
+        self.last_request_id = self.sequence = self.starts = 0
         for name in all_nodes:
             self.start(name)
 
@@ -259,11 +259,11 @@ class LeaderlessCluster:
         self.ledgers[name] += [(len(self.logs[name]), lost) for lost in out.lost]
         self.in_flight += [(name, peer, message) for peer, message in out.send]
         self.awaiting_fsync[name] += [(len(self.logs[name]), peer, message) for peer, message in out.send_after_fsync]
-        for handle, answer in out.replies:
-            assert handle not in self.answers, "answered twice"
+        for request_id, answer in out.replies:
+            assert request_id not in self.answers, "answered twice"
             if isinstance(answer, WriteDone) and isinstance(answer.results, TimestampRun):
                 answer = answer._replace(results=list(answer.results))  # type: ignore[arg-type]  # it has contexts
-            self.answers[handle] = answer
+            self.answers[request_id] = answer
         self._send_after_fsync(name)
 
     def _send_after_fsync(self, name: NodeId) -> None:
@@ -309,7 +309,7 @@ class LeaderlessCluster:
         self, at: NodeId, key: bytes, value: bytes | None, context: dict[int, int] | None = None, needed: int = 2,
         sequence: int = 0, *, sloppy: bool = False,
     ) -> int:  # fmt: skip
-        self.handles += 1
+        self.last_request_id += 1
         self.sequence += 1
         kind = Kind.DELETE if value is None else Kind.PUT
         command = Command(
@@ -318,32 +318,36 @@ class LeaderlessCluster:
         )  # fmt: skip
         batch = batch_of(7, 0, [command])
         commands = batch if isinstance(batch, PutBatch) else batch.commands
-        self.handle_event(at, WriteRequested(self.handles, 7, commands, needed, Millis(self.now + 5_000), sloppy))
-        return self.handles
+        self.handle_event(
+            at, WriteRequested(self.last_request_id, 7, commands, needed, Millis(self.now + 5_000), sloppy)
+        )
+        return self.last_request_id
 
     def read(self, at: NodeId, key: bytes, needed: int = 2) -> int:
-        self.handles += 1
-        self.handle_event(at, ReadRequested(self.handles, [key], needed, Millis(self.now + 5_000)))
-        return self.handles
+        self.last_request_id += 1
+        self.handle_event(at, ReadRequested(self.last_request_id, [key], needed, Millis(self.now + 5_000)))
+        return self.last_request_id
 
     def settled_read(self, at: NodeId, key: bytes) -> Versions:
         """Return the result of a read after everything has settled."""
-        handle = self.read(at, key)
+        request_id = self.read(at, key)
         self.settle()
-        return self.found(handle)
+        return self.found(request_id)
 
     def page(self, at: NodeId, needed: int = 2, limit: int = 100) -> int:
-        self.handles += 1
-        self.handle_event(at, PageRequested(self.handles, b"", b"", limit, 1 << 20, needed, Millis(self.now + 5_000)))
-        return self.handles
+        self.last_request_id += 1
+        self.handle_event(
+            at, PageRequested(self.last_request_id, b"", b"", limit, 1 << 20, needed, Millis(self.now + 5_000))
+        )
+        return self.last_request_id
 
-    def wrote(self, handle: int) -> WriteDone:
-        answer = self.answers[handle]
+    def wrote(self, request_id: int) -> WriteDone:
+        answer = self.answers[request_id]
         assert isinstance(answer, WriteDone), answer
         return answer
 
-    def found(self, handle: int) -> Versions:
-        answer = self.answers[handle]
+    def found(self, request_id: int) -> Versions:
+        answer = self.answers[request_id]
         assert isinstance(answer, ReadDone), answer
         return decode(answer.records[0]) if answer.records[0] else EMPTY_VERSIONS
 

@@ -93,7 +93,7 @@ class MultileaderCluster:
         self.awaiting_fsync: dict[NodeId, list[tuple[int, NodeId, Message]]] = {}
         self.in_flight: list[tuple[NodeId, NodeId, Message]] = []
         self.answers: dict[int, Answer] = {}
-        self.handles = self.sequence = self.starts = 0
+        self.last_request_id = self.sequence = self.starts = 0
         self.writes: dict[Dot, ModelWrite] = {}
         self.causes: list[Dot] = []
         """All writes there ever were, by their bits."""
@@ -213,9 +213,9 @@ class MultileaderCluster:
             self.check(name)
         self.in_flight += [(name, peer, message) for peer, message in out.send]
         self.awaiting_fsync[name] += [(disk.last, peer, message) for peer, message in out.send_after_fsync]
-        for handle, answer in out.replies:
-            assert handle not in self.answers, "answered twice"
-            self.answers[handle] = answer
+        for request_id, answer in out.replies:
+            assert request_id not in self.answers, "answered twice"
+            self.answers[request_id] = answer
         self._send_after_fsync(name)
         return out
 
@@ -330,44 +330,44 @@ class MultileaderCluster:
         self, at: NodeId, key: bytes, value: bytes | None, context: dict[int, int] | None = None, needed: int = 1,
         sequence: int = 0,
     ) -> int:  # fmt: skip
-        self.handles += 1
+        self.last_request_id += 1
         self.sequence += 1
         sequence, seen = sequence or self.sequence, encode_context(context) if context else b""
         commands: list[Command] | PutBatch = [Command(sequence, Kind.DELETE.value, key, context=seen)]
         if value is not None:  # as a client sends them
             commands = PutBatch(7, 0, sequence, [key], [value], [seen] if seen else [])
         self.handle_event(
-            at, WritesRequested([WriteRequested(self.handles, 7, commands, needed, Millis(self.now + 5_000))])
+            at, WritesRequested([WriteRequested(self.last_request_id, 7, commands, needed, Millis(self.now + 5_000))])
         )
-        return self.handles
+        return self.last_request_id
 
     def update(self, at: NodeId, key: bytes, update: Update, context: dict[int, int] | None = None) -> int:
         """Update a CRDT."""
-        self.handles += 1
+        self.last_request_id += 1
         self.sequence += 1
         seen = encode_context(context) if context is not None else b""
         command = Command(self.sequence, Kind.UPDATE.value, key, encode_update(update), context=seen)
         self.handle_event(
-            at, WritesRequested([WriteRequested(self.handles, 7, [command], 1, Millis(self.now + 5_000))])
+            at, WritesRequested([WriteRequested(self.last_request_id, 7, [command], 1, Millis(self.now + 5_000))])
         )
-        return self.handles
+        return self.last_request_id
 
     def read(self, at: NodeId, key: bytes) -> int:
-        self.handles += 1
-        self.handle_event(at, ReadRequested(self.handles, [key]))
-        return self.handles
+        self.last_request_id += 1
+        self.handle_event(at, ReadRequested(self.last_request_id, [key]))
+        return self.last_request_id
 
     def page(self, at: NodeId, limit: int = 100) -> int:
-        self.handles += 1
-        self.handle_event(at, PageRequested(self.handles, b"", b"", limit, 1 << 20))
-        return self.handles
+        self.last_request_id += 1
+        self.handle_event(at, PageRequested(self.last_request_id, b"", b"", limit, 1 << 20))
+        return self.last_request_id
 
-    def wrote(self, handle: int) -> WriteDone:
-        answer = self.answers[handle]
+    def wrote(self, request_id: int) -> WriteDone:
+        answer = self.answers[request_id]
         assert isinstance(answer, WriteDone), answer
         return answer
 
-    def found(self, handle: int) -> Versions:
-        answer = self.answers[handle]
+    def found(self, request_id: int) -> Versions:
+        answer = self.answers[request_id]
         assert isinstance(answer, ReadDone), answer
         return decode(answer.records[0]) if answer.records[0] else EMPTY_VERSIONS

@@ -91,10 +91,10 @@ class RandomRun:
         if at is not None:
             key = self.rng.choice(KEYS)
             cluster = self.cluster
-            handle = cluster.read(at, key)
+            request_id = cluster.read(at, key)
             cluster.sync(at)
-            if handle in cluster.answers and not cluster.replicas[at].is_recovering:
-                self.contexts[key] = cluster.found(handle).context
+            if request_id in cluster.answers and not cluster.replicas[at].is_recovering:
+                self.contexts[key] = cluster.found(request_id).context
 
     def deliver(self) -> None:
         if self.cluster.in_flight:

@@ -38,7 +38,8 @@ class ScriptRunner:
         before = {id(each) for each in on_wire}
         output += [self.format_message(*each) for each in self.cluster.in_flight if id(each) not in before]
         output += [
-            self.answered(self.cluster.answers[handle]) for handle in sorted(set(self.cluster.answers) - answers)
+            self.answered(self.cluster.answers[request_id])
+            for request_id in sorted(set(self.cluster.answers) - answers)
         ]
         return output
 

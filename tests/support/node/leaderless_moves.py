@@ -75,7 +75,9 @@ class Moving:
         """Send a request to the leader of the metadata group; raise its error."""
         answers = []
         self.wait(self.leader)
-        self.simulator.machines[self.leader().me].request(self.simulator.new_handle(), request, 5_000, answers.append)
+        self.simulator.machines[self.leader().me].request(
+            self.simulator.new_request_id(), request, 5_000, answers.append
+        )
         self.wait(lambda: answers)
         if isinstance(answers[0], Failure):
             raise answers[0].error()

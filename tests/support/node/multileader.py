@@ -15,7 +15,7 @@ from tests.support.node.three_nodes import SteppedCluster
 def send(moving, name, request):
     """Send a request to a node. Return the list that gets the answer."""
     answers = []
-    moving.simulator.machines[name].request(moving.simulator.new_handle(), request, 60_000, answers.append)
+    moving.simulator.machines[name].request(moving.simulator.new_request_id(), request, 60_000, answers.append)
     return answers
 
 

@@ -14,7 +14,7 @@ def begin_write(cluster, node, partition_id, batch, **options):
             answers.append(answer.code if is_failure else Status(decode_results(answer.results)[0].status).name)
 
     request = WriteRequest(partition_id, encode(batch), **options)
-    cluster._machine(node).request(cluster._cluster.new_handle(), request, 3_000, on_answer)
+    cluster._machine(node).request(cluster._cluster.new_request_id(), request, 3_000, on_answer)
     return answers
 
 

@@ -32,11 +32,11 @@ def spanning(cluster, commands, acks=0):
 
 def from_node(cluster, batch, key):
     """Append what only a coordinator may send, without waiting for its answer."""
-    node, cluster.handles = cluster.nodes[cluster.leader], cluster.handles + 1
-    node.open_requests.admit_internal(cluster.handles, cluster.now + 5_000)
+    node, cluster.last_request_id = cluster.nodes[cluster.leader], cluster.last_request_id + 1
+    node.open_requests.admit_internal(cluster.last_request_id, cluster.now + 5_000)
     node.replicas.partition(cluster.partition_id_of(key)).write(
         type("Out", (), {"now": cluster.instant()}),
-        cluster.handles,
+        cluster.last_request_id,
         WriteRequest(0, encode(batch), Acks.MAJORITY),
         batch,
     )

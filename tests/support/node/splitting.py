@@ -89,7 +89,7 @@ class SplittingCluster(SimCluster):
         commands = encode(batch_of(7, 0, [Command(sequence, Kind.PUT.value, key, value)]))
         answers = []
         request = WriteRequest(keyspace.partitions[number].id, commands)
-        machine.request(self._cluster.new_handle(), request, 1_000, answers.append)
+        machine.request(self._cluster.new_request_id(), request, 1_000, answers.append)
         self.wait(lambda: answers)
         return isinstance(answers[0], Written)
 

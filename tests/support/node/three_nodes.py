@@ -72,7 +72,7 @@ class SteppedCluster:
         self.stalled_disks: set[NodeId] = set()
         """Nodes whose log writes never complete."""
         self.wall_offset = 0
-        self.handles = 0
+        self.last_request_id = 0
         self.sequence = 0
         self.nodes: dict[NodeId, Node] = {}
         for name in self.names:
@@ -145,9 +145,9 @@ class SteppedCluster:
         if effects.rows is not None:
             self.engines[name].commit(effects.rows)
             self.inbox.append((name, RowsWritten(effects.rows_ticket)))
-        for handle, answer in effects.replies:
-            assert handle not in self.answers, "answered twice"
-            self.answers[handle] = answer
+        for request_id, answer in effects.replies:
+            assert request_id not in self.answers, "answered twice"
+            self.answers[request_id] = answer
 
     def _form_cluster(self, name: NodeId, founding: ClusterFormation) -> None:
         self.manifests[name] = dict(founding.members)
@@ -159,17 +159,17 @@ class SteppedCluster:
     # ── clients ──
 
     def request(self, name: NodeId, request: Request, deadline_ms: int = 5_000) -> int:
-        self.handles += 1
-        self.step(name, [ClientRequest(self.handles, request, Millis(self.now + deadline_ms))])
-        return self.handles
+        self.last_request_id += 1
+        self.step(name, [ClientRequest(self.last_request_id, request, Millis(self.now + deadline_ms))])
+        return self.last_request_id
 
     def answer(self, name: NodeId, request: Request, ms: int = 2_000) -> Answer:
-        handle = self.request(name, request)
+        request_id = self.request(name, request)
         end = self.now + ms
         self.settle()
-        while handle not in self.answers and self.now < end:
+        while request_id not in self.answers and self.now < end:
             self.run(10)
-        return self.answers[handle]
+        return self.answers[request_id]
 
     def partition_id_of(self, key: bytes, keyspace: str = "default") -> int:
         ring = next(node.ring for node in self.nodes.values() if node.ring is not None and node.ring.epoch > 1)

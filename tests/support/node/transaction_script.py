@@ -170,7 +170,7 @@ class ScriptRunner(SteppedCluster):
 
     def _call(self, caller, request):
         self.now += 1  # so that a later transaction is younger
-        self._callers[self.handles + 1] = caller, self.partitions[request.group]
+        self._callers[self.last_request_id + 1] = caller, self.partitions[request.group]
         self.request(self._leader(request.group), request, TIMEOUT_MS)
         while self.inbox and not (self._until and any(self._until in line for line in self.transcript)):
             to, event = self.inbox.popleft()
@@ -180,9 +180,9 @@ class ScriptRunner(SteppedCluster):
     # ── the transcript ──
 
     def _execute_effects(self, name, effects):
-        for handle, answer in effects.replies:
-            if handle in self._callers:
-                self._on_answer(*self._callers.pop(handle), answer)
+        for request_id, answer in effects.replies:
+            if request_id in self._callers:
+                self._on_answer(*self._callers.pop(request_id), answer)
         for messages in effects.send.values():
             for group, message in messages:
                 if isinstance(message, AppendRequest) and self.partitions:

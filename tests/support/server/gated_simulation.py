@@ -44,7 +44,7 @@ class GatedNode:
             if answer is not None:
                 self.loop.call_from_simulation(reply, answer)
 
-        self._machine.request(self._simulator.new_handle(), request, deadline_ms, on_answer, sender)
+        self._machine.request(self._simulator.new_request_id(), request, deadline_ms, on_answer, sender)
 
     async def caller(self, user):
         return await self.gate.authenticate(Credentials(certificate_name=user), "10.0.0.1:1")

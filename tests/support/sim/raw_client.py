@@ -90,7 +90,7 @@ class RawClient:
             return
         node = self._choose(call)
         call.tries += 1
-        call.attempt = attempt = cluster.new_handle()
+        call.attempt = attempt = cluster.new_request_id()
         call.open.add(attempt)
         cluster.scheduler.after(min(client_behavior.try_ms, left_ms) * MILLI, self._on_timeout, call, attempt, node)
         if cluster.network.is_cut(self.home, node) or happens(self._rng, client_behavior.loss_per_mille):
@@ -104,11 +104,11 @@ class RawClient:
             return
         for number, later in enumerate(delays):
             call.copies += 1
-            handle = cluster.new_handle() if number else attempt
-            cluster.scheduler.after(delay + later, self._arrive, call, handle, node, left_ms)
+            request_id = cluster.new_request_id() if number else attempt
+            cluster.scheduler.after(delay + later, self._arrive, call, request_id, node, left_ms)
         if happens(self._rng, client_behavior.repeat_per_mille):
             later = delay + self._rng.randint(0, 1_000_000)
-            again = cluster.new_handle()
+            again = cluster.new_request_id()
             call.copies += 1
             cluster.scheduler.after(later, self._arrive, call, again, node, left_ms)
 

@@ -1,9 +1,8 @@
 """Turns the writes that a group's leader has collected into log entries, and answers them.
 
 `PartitionGroup` calls `propose_collected` at the end of a step, and `answer` when it has applied an entry. A write with
-`acks=leader` may be answered earlier, when this disk has it, and one with `acks=all` later. A *handle* identifies a
-request until it is answered through `out`, the output of the node's present step. A write with handle 0 needs no
-answer. A write with `partition_runs` spans several partitions, and one with `commit` is part of a transaction.
+`acks=leader` may be answered earlier, when this disk has it, and one with `acks=all` later. A write with request id 0
+needs no answer. A write with `partition_runs` spans several partitions, and one with `commit` is part of a transaction.
 
 Values expire by the log's time, which stands still without writes. So a leader proposes an entry without commands when
 a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a linearizable or snapshot
@@ -57,8 +56,8 @@ _ALL = Acks.ALL
 
 
 def _arrival(write: QueuedWrite) -> int:
-    """Order the writes of a client: handles count up, and those of forwarded requests down from 0."""
-    return abs(write.handle)
+    """Order the writes of a client: request ids count up, and those of forwarded requests down from 0."""
+    return abs(write.request_id)
 
 
 class AppliedWrite(NamedTuple):
@@ -168,9 +167,9 @@ class Proposals:
         # Writes beyond the budget go back to their partitions, and wait for a later entry.
         if late := self._budget.defer(writes, group.one_phase_commits.turns()):
             for write in writes:
-                if write.handle in late:
+                if write.request_id in late:
                     write.partition.block(write)
-            writes = [write for write in writes if write.handle not in late]
+            writes = [write for write in writes if write.request_id not in late]
 
         while writes:
             # An entry takes at least one write, however large, or that write would never leave the queue.
@@ -282,24 +281,25 @@ class Proposals:
 
             if write.acks == _ALL and self._raft.stored_on_all < index:
                 self.awaiting_all_replicas.append(AppliedWrite(index, write, results))
-            elif write.acks != _LEADER or write.handle:  # `_answer_early` clears the handle of a write that it answers
+            # `_answer_early` clears the request id of a write that it answers
+            elif write.acks != _LEADER or write.request_id:
                 # Consecutive writes of one partition share their receipt.
                 if receipt is None or write.partition is not partition:
                     partition = write.partition
                     receipt = write.partition.receipt(index, replicas)
-                out.reply(write.handle, Written(encode(results), receipt))
+                out.reply(write.request_id, Written(encode(results), receipt))
 
     def answer_fully_replicated(self, out: StepOutput) -> None:
         """Answer the writes that waited for every replica."""
         while self.awaiting_all_replicas and self.awaiting_all_replicas[0].entry <= self._raft.stored_on_all:
             index, write, results = self.awaiting_all_replicas.popleft()
-            out.reply(write.handle, Written(encode(results), write.partition.receipt(index)))
+            out.reply(write.request_id, Written(encode(results), write.partition.receipt(index)))
 
     def drop_closed(self, is_open: Callable[[int], bool]) -> None:
         """Drop the writes that wait for every replica although their clients have given up."""
         if self.awaiting_all_replicas:
             self.awaiting_all_replicas = deque(
-                each for each in self.awaiting_all_replicas if is_open(each.write.handle)
+                each for each in self.awaiting_all_replicas if is_open(each.write.request_id)
             )
 
     def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
@@ -332,10 +332,10 @@ class Proposals:
 
                 is_new = batch.first > seen.get((write.partition.id, batch.client), 0)
                 is_new = is_new and state is not None and state.takes_at_once(batch)
-                if is_new and write.acks == Acks.LEADER and write.handle:
+                if is_new and write.acks == Acks.LEADER and write.request_id:
                     receipt = write.partition.receipt(index)
-                    out.reply(write.handle, Written(encode(TimestampRun(timestamp, len(batch))), receipt))
-                    proposed.writes[position] = write._replace(handle=0)
+                    out.reply(write.request_id, Written(encode(TimestampRun(timestamp, len(batch))), receipt))
+                    proposed.writes[position] = write._replace(request_id=0)
 
                 for partition, _ in write.partition_runs or [(write.partition.id, 0)]:
                     seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)
@@ -362,12 +362,12 @@ def _answer_on_proposal(out: StepOutput, writes: list[QueuedWrite], last_timesta
     """Answer the writes that wait only for their timestamp. Their second answer, after the commit, is dropped."""
     for write in writes:
         if write.acks == ON_PROPOSAL:
-            out.reply(write.handle, Written(encode([]), replace(write.partition.receipt(), stamp=last_timestamp)))
+            out.reply(write.request_id, Written(encode([]), replace(write.partition.receipt(), stamp=last_timestamp)))
 
 
 def _fail(out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:
     """Answer writes that still wait for their answer with an error."""
     failure = Failure.of(error)
     for write in writes:
-        if write.handle:
-            out.reply(write.handle, failure)
+        if write.request_id:
+            out.reply(write.request_id, failure)

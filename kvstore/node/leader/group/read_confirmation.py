@@ -4,8 +4,7 @@ A deposed leader would return outdated values. While its *lease* lasts, no other
 served at once. Otherwise they wait for a *round* of heartbeats that a majority answers (Raft's ReadIndex).
 
 `PartitionGroup` calls `start` at the end of a step. One step serves reads only up to a limit of *effort*, which is
-counted in bytes; the others are queued again. A *handle* identifies a request until it is answered through `out`, the
-output of the node's present step.
+counted in bytes; the others are queued again.
 """
 
 from collections.abc import Iterator
@@ -51,13 +50,13 @@ class ReadConfirmation:
         has_lease = self._lease_reads and group.raft.has_lease(out.now.monotonic)
 
         unconfirmed = []
-        for partition, handle, request in self._within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
-            if partition.serve_unconfirmed(out, handle, request):
+        for partition, request_id, request in self._within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
+            if partition.serve_unconfirmed(out, request_id, request):
                 continue
             if has_lease:
-                partition.serve_latest(out, handle, partition.state, request, by_lease=True)
+                partition.serve_latest(out, request_id, partition.state, request, by_lease=True)
             else:
-                unconfirmed.append((partition, handle, request))
+                unconfirmed.append((partition, request_id, request))
 
         if unconfirmed:
             self._last_round += 1
@@ -67,24 +66,24 @@ class ReadConfirmation:
     def on_rounds_ended(self, out: StepOutput, effects: Effects) -> None:
         """Serve or refuse the reads of the rounds that the Raft replica has completed."""
         for context in effects.reads_failed:
-            for partition, handle, _ in self._rounds.pop(context, NO_ROUND).reads:
-                partition.fail(out, [handle], partition.not_leader())
+            for partition, request_id, _ in self._rounds.pop(context, NO_ROUND).reads:
+                partition.fail(out, [request_id], partition.not_leader())
 
         effort_max = out.read_effort + STEP_EFFORT_MAX
         for context, index in effects.reads_ready:
             begun, reads = self._rounds.pop(context, NO_ROUND)
             age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
-            for partition, handle, request in self._within_effort(out, reads, effort_max):
+            for partition, request_id, request in self._within_effort(out, reads, effort_max):
                 # A round confirms an index, and the read needs a state that has applied it.
                 if (state := self._group.state) is None or state.applied.index < index:
-                    partition.fail(out, [handle], partition.not_leader())
+                    partition.fail(out, [request_id], partition.not_leader())
                 else:
-                    partition.serve_confirmed(out, handle, request, age_ms)
+                    partition.serve_confirmed(out, request_id, request, age_ms)
 
     def fail_reads_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
         """Answer the reads of a dropped partition."""
         for confirming in self._rounds.values():
-            partition.fail(out, [handle for each, handle, _ in confirming.reads if each is partition], error)
+            partition.fail(out, [request_id for each, request_id, _ in confirming.reads if each is partition], error)
 
     def _within_effort(self, out: StepOutput, reads: list[QueuedRead], effort_max: int) -> Iterator[QueuedRead]:
         """Yield reads to serve until the step has reached this effort, and queue the others again."""
@@ -92,8 +91,8 @@ class ReadConfirmation:
             if out.read_effort < effort_max:
                 yield read
             else:
-                partition, handle, request = read
-                partition.queue_read(handle, request)
+                partition, request_id, request = read
+                partition.queue_read(request_id, request)
         if reads:
             first, _, _ = reads[0]
             self._queues.read_last(first)

@@ -185,7 +185,7 @@ class SharedGroup(PartitionGroup):
         # one.
         for write in writes:
             if write.commit is not None:
-                transaction_number += bool(write.handle)  # only the first branch of a transaction has a handle
+                transaction_number += bool(write.request_id)  # only the first branch of a transaction has a request id
                 subentries.append(Subentry(write.partition.id, timestamp, [write.data], transaction_number))
             elif write.partition_runs:
                 subentries.append(Subentry(write.partition.id, timestamp, [write.data], 0, write.partition_runs))

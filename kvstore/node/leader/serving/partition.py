@@ -4,9 +4,8 @@ The node's request router calls `write`, and `read` of the base class. Writes ar
 them for its next log entry; it also answers them. Requests are *blocked* while transactions have locked their keys, and
 try again after each applied entry.
 
-A *handle* identifies a request until it is answered through `out`, the output of the node's present step. A *spanning*
-write also has keys of other partitions of the group. A *divisible* one may be refused with a list of its locked keys,
-so that the client sends the others again.
+A *spanning* write also has keys of other partitions of the group. A *divisible* one may be refused with a list of its
+locked keys, so that the client sends the others again.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -132,7 +131,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: LogBatch) -> None:
+    def write(self, out: StepOutput, request_id: int, request: WriteRequest, batch: LogBatch) -> None:
         """Queue a checked write for the next log entry of the group.
 
         Raises ClockTooFarAhead, OperationExpired, Overloaded, TransactionConflict or WrongPartition.
@@ -144,7 +143,7 @@ class LeaderPartition(LeaderPartitionReads):
             assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
             runs = runs_of(self._partition_place.keyspace, batch.keys)
             acks = max(acks, Acks.MAJORITY)
-            self._collected_writes.append(QueuedWrite(self, handle, data, batch, len(batch), acks, None, runs))
+            self._collected_writes.append(QueuedWrite(self, request_id, data, batch, len(batch), acks, None, runs))
             self.raft_group.queues.add_writing(self)
             return
 
@@ -154,7 +153,7 @@ class LeaderPartition(LeaderPartitionReads):
             try:
                 check_rows(state, batch)
             except Corruption as error:
-                self.fail(out, [handle], error)
+                self.fail(out, [request_id], error)
                 self.raft_group.on_damage(out, error)
                 return
 
@@ -164,7 +163,7 @@ class LeaderPartition(LeaderPartitionReads):
             except TransactionConflict:
                 if not (isinstance(batch, PrepareRequest) and batch.is_single_partition):
                     raise  # its coordinator aborts it
-                self.abort(out, handle, batch, acks)
+                self.abort(out, request_id, batch, acks)
                 return
 
         if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
@@ -175,7 +174,7 @@ class LeaderPartition(LeaderPartitionReads):
         if type(batch) is CommandBatch and is_intents(self.keyspace.name):
             acks = ON_PROPOSAL
 
-        write = QueuedWrite(self, handle, data, batch, len(batch), acks)
+        write = QueuedWrite(self, request_id, data, batch, len(batch), acks)
         if not self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
             self._collected_writes.append(write)
             self.raft_group.queues.add_writing(self)
@@ -207,7 +206,7 @@ class LeaderPartition(LeaderPartitionReads):
 
         state = self.raft_group.state_of(self.id)
         if not self.raft_group.changes.accepts_writes(self.id, state):
-            self.fail(out, [write.handle for write in writes], self.not_leader())
+            self.fail(out, [write.request_id for write in writes], self.not_leader())
             return []
         if state is not None and state.open.locks and any(isinstance(write.batch, Decision) for write in writes):
             writes = list(self._without_repeated_decisions(writes))
@@ -226,7 +225,7 @@ class LeaderPartition(LeaderPartitionReads):
                 elif batch.first <= state.client_table.new_after(batch.client):  # it may be a retry
                     _check_retry(state, batch, max(timestamp_at(out.now.wall), state.timestamp))
             except (NotReady, OperationExpired, OperationReused, TransactionConflict, WrongPartition) as error:
-                self.fail(out, [write.handle], error)
+                self.fail(out, [write.request_id], error)
             else:
                 taken.append(write)
         return taken
@@ -283,13 +282,13 @@ class LeaderPartition(LeaderPartitionReads):
             self.admission.admit(batch)
         self._clock.observe(before)
 
-    def abort(self, out: StepOutput, handle: int, branch: PrepareRequest, acks: int = Acks.MAJORITY) -> None:
+    def abort(self, out: StepOutput, request_id: int, branch: PrepareRequest, acks: int = Acks.MAJORITY) -> None:
         """Refuse a commit because of locks. This is its primary partition.
 
         The log answers, because another copy of the request may have committed, or may still arrive.
         """
         query = DecisionQuery(branch.client, branch.sequence, branch.fingerprint)
-        self.write(out, handle, WriteRequest(self.id, encode(query), acks), query)
+        self.write(out, request_id, WriteRequest(self.id, encode(query), acks), query)
 
     @property
     def has_locks(self) -> bool:
@@ -310,8 +309,8 @@ class LeaderPartition(LeaderPartitionReads):
 
     # ── reads ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def queue_read(self, handle: int, request: AnyRead) -> None:
-        self._reads.append((handle, request))
+    def queue_read(self, request_id: int, request: AnyRead) -> None:
+        self._reads.append((request_id, request))
         self.raft_group.queues.add_reading(self)
 
     def take_reads(self) -> list[tuple[int, AnyRead]]:
@@ -320,13 +319,13 @@ class LeaderPartition(LeaderPartitionReads):
         self._reads = []
         return reads
 
-    def _block_read(self, handle: int, request: AnyRead) -> None:
-        self._blocked_reads.append((handle, request))
+    def _block_read(self, request_id: int, request: AnyRead) -> None:
+        self._blocked_reads.append((request_id, request))
         self.raft_group.queues.add_blocked(self)
 
-    def _wait_for_lock(self, handle: int, lock: LockRequest, request: ReadRequest) -> None:
+    def _wait_for_lock(self, request_id: int, lock: LockRequest, request: ReadRequest) -> None:
         self._check_room_to_wait()
-        self._lock_queue.add(handle, lock, request.keys, request)
+        self._lock_queue.add(request_id, lock, request.keys, request)
         self.raft_group.queues.add_blocked(self)
 
     @property
@@ -360,11 +359,13 @@ class LeaderPartition(LeaderPartitionReads):
         Return whether other requests can continue.
         """
         self._blocked_writes.on_heartbeat(out, is_open)
-        self._reads = [(handle, request) for handle, request in self._reads if is_open(handle)]
-        self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
+        self._reads = [(request_id, request) for request_id, request in self._reads if is_open(request_id)]
+        self._blocked_reads = [
+            (request_id, request) for request_id, request in self._blocked_reads if is_open(request_id)
+        ]
         self._lock_queue.drop_closed(is_open)
         self._arrival_timestamps = {
-            handle: timestamp for handle, timestamp in self._arrival_timestamps.items() if is_open(handle)
+            request_id: timestamp for request_id, timestamp in self._arrival_timestamps.items() if is_open(request_id)
         }
 
         were_reserved = self._blocked_writes.end_reservations()
@@ -416,9 +417,9 @@ class LeaderPartition(LeaderPartitionReads):
 
     def fail_waiting(self, out: StepOutput, error: KvError) -> None:
         """Answer the requests that wait here and are in no log entry."""
-        self.fail(out, [write.handle for write in self._collected_writes + self._blocked_writes.take_all()], error)
-        self.fail(out, [handle for handle, _ in self._reads + self._blocked_reads], error)
-        self.fail(out, self._lock_queue.take_handles(), error)
+        self.fail(out, [write.request_id for write in self._collected_writes + self._blocked_writes.take_all()], error)
+        self.fail(out, [request_id for request_id, _ in self._reads + self._blocked_reads], error)
+        self.fail(out, self._lock_queue.take_request_ids(), error)
         self._collected_writes = []
         self._reads = []
         self._blocked_reads = []

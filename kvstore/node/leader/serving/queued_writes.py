@@ -1,8 +1,7 @@
 """Writes at the leader that are in no log entry yet, and the queue of those that wait for locks.
 
 `LeaderPartition` creates a `QueuedWrite` for each request, with its batch of commands both encoded (`data`) and
-decoded. A *handle* identifies a request until it is answered through `out`, the output of the node's present step. A
-waiting write *reserves* its keys, so that later transactions cannot lock them first.
+decoded. A waiting write *reserves* its keys, so that later transactions cannot lock them first.
 """
 
 from collections.abc import Callable
@@ -28,7 +27,7 @@ class QueuedWrite(NamedTuple):
     """A write that will go into the next log entry."""
 
     partition: "LeaderPartition"
-    handle: int
+    request_id: int
     data: bytes
     batch: LogBatch
     timestamps: int
@@ -53,7 +52,7 @@ class QueuedWrite(NamedTuple):
 def refuse(out: StepOutput, writes: list[QueuedWrite]) -> None:
     """Answer writes that are in no log and never will be, because this node does not lead."""
     for write in writes:
-        write.partition.fail(out, [write.handle], write.partition.not_leader())
+        write.partition.fail(out, [write.request_id], write.partition.not_leader())
 
 
 class BlockedWrites:
@@ -66,7 +65,9 @@ class BlockedWrites:
         self._admission = admission
         self._writes: list[QueuedWrite] = []
         self._divided: list[int] = []
-        """Handles of the writes that the last heartbeat refused. Their keys stay reserved while the parts arrive."""
+        """Request ids of the writes that the last heartbeat refused. Their keys stay reserved while the
+        parts arrive.
+        """
 
     def __bool__(self) -> bool:
         return bool(self._writes)
@@ -78,7 +79,7 @@ class BlockedWrites:
 
     def add(self, write: QueuedWrite) -> None:
         self._writes.append(write)
-        self._admission.locks.reserve(write.handle, keys_written(write.batch))
+        self._admission.locks.reserve(write.request_id, keys_written(write.batch))
 
     def replace_earlier_copy(self, out: StepOutput, write: QueuedWrite) -> None:
         """Give the write that was just added the place of its earlier copy. A client repeats a write that waits, and
@@ -88,7 +89,7 @@ class BlockedWrites:
         place = next((place for place, each in enumerate(writes) if each.data == write.data), len(writes))
         if place < len(writes) - 1:
             error = OutcomeUnknown("a repetition of the write waits in its place")
-            write.partition.fail(out, [writes[place].handle], error)
+            write.partition.fail(out, [writes[place].request_id], error)
             writes[place] = writes.pop()
 
     def take_free(self) -> list[QueuedWrite]:
@@ -117,17 +118,17 @@ class BlockedWrites:
         """Drop the writes whose clients have given up. Refuse the divisible ones of which only some keys were
         released, so that these wait no longer.
         """
-        held = [write for write in self._writes if is_open(write.handle)]
+        held = [write for write in self._writes if is_open(write.request_id)]
         self._writes = []
         self._divided = []
         for write in held:
             are_locked = write.partition.are_locked(keys_written(write.batch)) if write.is_divisible else []
             if any(are_locked) and not all(are_locked):
-                write.partition.fail(out, [write.handle], refusal_of_locked(are_locked))
-                self._divided.append(write.handle)
+                write.partition.fail(out, [write.request_id], refusal_of_locked(are_locked))
+                self._divided.append(write.request_id)
             else:
                 self._writes.append(write)
 
     def end_reservations(self) -> bool:
         """End the reservations of writes that wait no longer. Return whether there were any."""
-        return self._admission.locks.keep_reservations(self._divided + [write.handle for write in self._writes])
+        return self._admission.locks.keep_reservations(self._divided + [write.request_id for write in self._writes])

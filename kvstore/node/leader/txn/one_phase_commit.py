@@ -1,8 +1,7 @@
 """Admits and answers one-phase commits. A transaction whose partitions are in one group needs only one entry.
 
 The request router creates a `OnePhaseCommit` at the leader, and adds it to the group's queue. `Proposals` takes it from
-there, and reports the answers of the log. A *handle* identifies a request until it is answered through `out`, the
-output of the node's present step.
+there, and reports the answers of the log.
 
 A request has one transaction (`CommitRequest`), which waits for locked keys, or many (`CommitBatch`). These
 never wait, because each would delay the results of all. One that has to wait, or that cannot be admitted, gets no
@@ -38,7 +37,7 @@ class OnePhaseCommit:
 
     def __init__(
         self,
-        handle: int,
+        request_id: int,
         addressed: LeaderPartition,
         partitions: Partitions,
         admitted: list[Branches],
@@ -46,7 +45,7 @@ class OnePhaseCommit:
         may_wait: bool,
     ) -> None:
         """`admitted` has the transactions in the order of the request; those without branches get no result."""
-        self.handle = handle
+        self.request_id = request_id
         self._addressed = addressed
         self._by_number = partitions
         self._transactions = admitted
@@ -61,20 +60,20 @@ class OnePhaseCommit:
         self._answers: list[Answer | None] = []
 
     @classmethod
-    def of_one(cls, out: StepOutput, handle: int, branches: Branches, partitions: Partitions) -> Self:
+    def of_one(cls, out: StepOutput, request_id: int, branches: Branches, partitions: Partitions) -> Self:
         """Admit a checked transaction. If it is refused, it loses its locks. Raises the errors of `_admit`."""
         try:
             _admit(out, branches, partitions)
         except KvError:
             _release(out, branches, partitions)
             raise
-        return cls(handle, partitions[next(iter(branches))], partitions, [branches], may_wait=True)
+        return cls(request_id, partitions[next(iter(branches))], partitions, [branches], may_wait=True)
 
     @classmethod
     def of_many(
         cls,
         out: StepOutput,
-        handle: int,
+        request_id: int,
         addressed: LeaderPartition,
         transactions: list[Branches],
         partitions: Partitions,
@@ -87,19 +86,25 @@ class OnePhaseCommit:
             late = beyond_budget([range_rows(branches.values()) for branches in transactions])
             transactions = [{} if at in late else branches for at, branches in enumerate(transactions)]
         admitted = [branches if _try_to_admit(out, branches, partitions) else {} for branches in transactions]
-        return cls(handle, addressed, partitions, admitted, may_wait=False)
+        return cls(request_id, addressed, partitions, admitted, may_wait=False)
 
     def writes(self) -> list[QueuedWrite]:
-        """Return a write for each branch. The first of each transaction has the handle.
+        """Return a write for each branch. The first of each transaction has the request id.
 
         They refer to this object. If it kept them, their values would stay in memory until a garbage collection.
         """
         partitions = self._by_number
-        handle = self.handle
+        request_id = self.request_id
         encoded = iter(self._encoded)
         return [
             QueuedWrite(
-                partitions[partition_id], 0 if place else handle, next(encoded), branch, len(branch), _MAJORITY, self
+                partitions[partition_id],
+                0 if place else request_id,
+                next(encoded),
+                branch,
+                len(branch),
+                _MAJORITY,
+                self,
             )
             for branches in self._transactions
             for place, (partition_id, branch) in enumerate(branches.items())
@@ -119,7 +124,7 @@ class OnePhaseCommit:
 
     def refuse_as_locked(self, out: StepOutput) -> None:
         """Refuse its one transaction as `_admit` would now."""
-        self._addressed.abort(out, self.handle, self._transactions[0][self._addressed.id])
+        self._addressed.abort(out, self.request_id, self._transactions[0][self._addressed.id])
         _release(out, self._transactions[0], self._by_number)
 
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
@@ -142,7 +147,7 @@ class OnePhaseCommit:
             end = end + len(branches)
             results.append(self._finish(out, branches, self._answers[start:end]))
         receipt = (self.partitions[0] if self.partitions else self._addressed).receipt(index)
-        out.reply(self.handle, Written(encode(results), receipt))
+        out.reply(self.request_id, Written(encode(results), receipt))
 
     def _finish(self, out: StepOutput, branches: Branches, answers: list[Answer | None]) -> Result | None:
         """Release the locks of a transaction that was decided, and return its result."""
@@ -224,13 +229,13 @@ class OnePhaseCommitQueue:
         (self.blocked if commit.must_wait() else self.ready).append(commit)
 
     def turns(self) -> dict[int, Turn]:
-        """Return the ready commits that have ranges, by their handles."""
-        return {commit.handle: commit.turn for commit in self.ready if commit.turn is not None}
+        """Return the ready commits that have ranges, by their request ids."""
+        return {commit.request_id: commit.turn for commit in self.ready if commit.turn is not None}
 
     def take_entries(self, out: StepOutput, bytes_max: int, late: set[int]) -> Iterator[list[QueuedWrite]]:
         """Yield the writes of each log entry. Refuse commits with a partition that accepts no writes.
 
-        Those with a handle in `late` wait.
+        Those with a request id in `late` wait.
         """
         collected = self.ready
         self.ready = []
@@ -241,7 +246,7 @@ class OnePhaseCommitQueue:
             if not all(each.raft_group.changes.accepts_writes(each.id, each.state) for each in commit.partitions):
                 refuse(out, commit.writes()[:1])
                 continue
-            if commit.handle in late:
+            if commit.request_id in late:
                 self.blocked.append(commit)
                 continue
 
@@ -267,7 +272,7 @@ class OnePhaseCommitQueue:
 
         Return whether any was refused.
         """
-        held = [commit for commit in self.blocked if is_open(commit.handle)]
+        held = [commit for commit in self.blocked if is_open(commit.request_id)]
         refused = dict.fromkeys(commit for commit in held if commit.is_locked_by_others())
         self.blocked = [commit for commit in held if commit not in refused]
         for commit in refused:
@@ -282,6 +287,6 @@ class OnePhaseCommitQueue:
     def fail_commits_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
         """Answer the commits that concern a dropped partition."""
         failed = [each for each in self.ready + self.blocked if partition in each.partitions]
-        partition.fail(out, [commit.handle for commit in failed], error)
+        partition.fail(out, [commit.request_id for commit in failed], error)
         self.ready = [commit for commit in self.ready if commit not in failed]
         self.blocked = [commit for commit in self.blocked if commit not in failed]

@@ -1,8 +1,7 @@
 """Runs the two-phase commits of this node, and finishes those that other nodes have left open.
 
 The other *participants* first prepare their branches, and later get the decision. The request router calls `begin`; the
-node calls `step` and `on_heartbeat`. A *handle* identifies a request until it is answered through `out`, the output of
-the node's present step.
+node calls `step` and `on_heartbeat`.
 
 The leader of the primary partition's group coordinates (`txn/coordinator.py`). It sends its requests to the
 participants' logs like a client, but from inside this node. They reach the leader of their partition, here or on
@@ -81,7 +80,7 @@ class RunningTransaction(NamedTuple):
     """A coordinator, and the client request that it answers; 0: that was answered, or there is none."""
 
     coordinator: Coordinator
-    handle: int
+    request_id: int
     deadline: Millis
     receipt: Receipt | None = None
     """The receipt of the log that decided, as soon as it has."""
@@ -118,7 +117,7 @@ class TransactionCoordinators:
     """The coordinators of one node, and their requests."""
 
     def __init__(self, run: Callable[[StepOutput, Request, Millis], int]) -> None:
-        """`run` starts an internal request, and returns the handle under which its answer will come."""
+        """`run` starts an internal request, and returns the id under which its answer will come."""
         self._run = run
         self._running: dict[TransactionId, RunningTransaction] = {}
         self._queued: OrderedDict[TransactionId, RunningTransaction] = OrderedDict()
@@ -140,7 +139,7 @@ class TransactionCoordinators:
     def begin(
         self,
         out: StepOutput,
-        handle: int,
+        request_id: int,
         primary: LeaderPartition,
         commit: CommitRequest,
         deadline: Millis,
@@ -161,7 +160,7 @@ class TransactionCoordinators:
 
         has_locks = primary.admission.locks.has(coordinator.id)
         self._queued[coordinator.id] = RunningTransaction(
-            coordinator, handle, deadline, has_locks=has_locks, acks=acks, weigh_commit=weigh_commit
+            coordinator, request_id, deadline, has_locks=has_locks, acks=acks, weigh_commit=weigh_commit
         )
         if coordinator.id in self._running:
             # A retry of a running transaction does not wait in the queue.
@@ -194,7 +193,7 @@ class TransactionCoordinators:
     def _start(self, out: StepOutput, new: RunningTransaction) -> None:
         coordinator = new.coordinator
         if (known := self._running.get(coordinator.id)) is not None:  # of repeated requests, the last gets the answer
-            self._running[coordinator.id] = known._replace(handle=new.handle, deadline=new.deadline)
+            self._running[coordinator.id] = known._replace(request_id=new.request_id, deadline=new.deadline)
             self._check_progress(out, coordinator.id)
             return
         self._running[coordinator.id] = new
@@ -251,9 +250,9 @@ class TransactionCoordinators:
             return
         running = self._running.pop(coordinator.id, None)  # participants without the decision will query the primary
         self._stop_counting(coordinator.id)
-        if running is not None and running.handle:
+        if running is not None and running.request_id:
             unknown = OutcomeUnknown(f"the transaction may have happened: {reason_of(error)}")
-            out.reply(running.handle, Failure.of(unknown))
+            out.reply(running.request_id, Failure.of(unknown))
 
     def _check_progress(self, out: StepOutput, transaction: TransactionId) -> None:
         """Answer the client as soon as the transaction is decided, and drop it when it is finished."""
@@ -263,10 +262,10 @@ class TransactionCoordinators:
 
         coordinator = running.coordinator
         result = running.coordinator.result
-        if running.handle and result is not None and running.receipt is not None:
+        if running.request_id and result is not None and running.receipt is not None:
             answer = Failure.of(result) if isinstance(result, KvError) else Written(encode([result]), running.receipt)
-            out.reply(running.handle, answer)
-            self._running[transaction] = running._replace(handle=0)  # so that the client is answered once
+            out.reply(running.request_id, answer)
+            self._running[transaction] = running._replace(request_id=0)  # so that the client is answered once
 
         if coordinator.phase is Phase.DONE:
             del self._running[transaction]
@@ -312,9 +311,9 @@ class TransactionCoordinators:
         if not requests:
             on_end(out, [])
 
-    def accept_answer(self, handle: int, answer: Answer) -> bool:
+    def accept_answer(self, request_id: int, answer: Answer) -> bool:
         """Accept the answer to an internal request for the next `step`. Return False if it is for another request."""
-        on_answer = self._requests.pop(handle, None)
+        on_answer = self._requests.pop(request_id, None)
         if on_answer is None:
             return False
         self._answers.append((on_answer, answer))

@@ -17,8 +17,8 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.splits.planning import plan_split
 from kvstore.node.metadata.splits.tracker import Process, Processes, SplitTracker
 from kvstore.node.requests.cluster_requests import CancelSplitRequest, ShowSplitRequest, SplitReport, SplitRequest
-from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult
+from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.split import SplitPlan, SplitProgress, SplitView
 
@@ -35,17 +35,17 @@ class SplitCoordinator:
         self._term = Term(0)
         """The term in which the tracker was created."""
 
-    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: SplitAction) -> None:
+    def on_request(self, out: StepOutput, request_id: int, group: MetadataGroup, request: SplitAction) -> None:
         """Answer with a `SplitView`, after the change if there is one. Raises InvalidRequest or Unavailable."""
         if group.state is None or group.state.applied.term != group.raft.term:
             raise NotReady("the new leader of the metadata group has not applied its log yet")
         running = group.metadata.split
         if isinstance(request, SplitRequest):
-            self._begin(out, handle, group, request)
+            self._begin(out, request_id, group, request)
         elif isinstance(request, CancelSplitRequest) and running is not None and running.number == request.number:
-            _propose(out, handle, group, CancelSplit(running.number, "an operator asked for that"))
+            _propose(out, request_id, group, CancelSplit(running.number, "an operator asked for that"))
         else:
-            self._reply(out, handle, group)
+            self._reply(out, request_id, group)
 
     def on_report(self, out: StepOutput, group: MetadataGroup, report: SplitReport) -> None:
         if tracker := self._tracker_of(out.now.monotonic, group):
@@ -59,7 +59,7 @@ class SplitCoordinator:
             return False
         command = tracker.step(out.now.monotonic, group.metadata, self._processes())
         if command is not None:
-            group.propose(out, NO_HANDLE, command)
+            group.propose(out, NO_REQUEST_ID, command)
         return command is not None
 
     def view(self, now: Millis, group: MetadataGroup, plan: SplitPlan | None = None) -> SplitView:
@@ -69,19 +69,19 @@ class SplitCoordinator:
         running = None if tracker is None else tracker.progress(now, metadata, self._processes())
         return SplitView(metadata.epoch, running, metadata.last_split, plan)
 
-    def _begin(self, out: StepOutput, handle: int, group: MetadataGroup, request: SplitRequest) -> None:
+    def _begin(self, out: StepOutput, request_id: int, group: MetadataGroup, request: SplitRequest) -> None:
         down = [node.id for node in group.metadata.nodes if node.is_member and self._liveness.is_down(node.id)]
         with before_any_change:
             plan, command = plan_split(group.metadata, request, down, self._limits)
         if plan.refusals and not request.is_dry_run:
             raise InvalidRequest(f"keyspace {plan.name} was not split: {'; '.join(plan.refusals)}")
         if command is None or request.is_dry_run:
-            self._reply(out, handle, group, plan)
+            self._reply(out, request_id, group, plan)
         else:
-            _propose(out, handle, group, command, plan)
+            _propose(out, request_id, group, command, plan)
 
-    def _reply(self, out: StepOutput, handle: int, group: MetadataGroup, plan: SplitPlan | None = None) -> None:
-        out.reply(handle, AdminResult(msgspec.json.encode(self.view(out.now.monotonic, group, plan))))
+    def _reply(self, out: StepOutput, request_id: int, group: MetadataGroup, plan: SplitPlan | None = None) -> None:
+        out.reply(request_id, AdminResult(msgspec.json.encode(self.view(out.now.monotonic, group, plan))))
 
     def _tracker_of(self, now: Millis, group: MetadataGroup) -> SplitTracker | None:
         """Return the tracker of the present split, in its present stage."""
@@ -106,10 +106,12 @@ class SplitCoordinator:
 
 
 def _propose(
-    out: StepOutput, handle: int, group: MetadataGroup, command: SplitChange, plan: SplitPlan | None = None
+    out: StepOutput, request_id: int, group: MetadataGroup, command: SplitChange, plan: SplitPlan | None = None
 ) -> None:
     """Propose a command. Its answer is known already, because no other command can come before it."""
     with before_any_change:
         after = apply_change(group.metadata, command)
     running = SplitProgress(after.split, plan.name) if after.split and plan else None
-    group.propose(out, handle, command, msgspec.json.encode(SplitView(after.epoch, running, after.last_split, plan)))
+    group.propose(
+        out, request_id, command, msgspec.json.encode(SplitView(after.epoch, running, after.last_split, plan))
+    )

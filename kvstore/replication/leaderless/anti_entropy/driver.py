@@ -4,7 +4,7 @@ The Merkle tree is rebuilt after a crash. Until it covers all records, the repli
 to other replicas that it is busy.
 
 An *exchange* compares this replica with one peer, and repairs the differences. Its *ticket* routes the result: it is
-the handle of a client request, one of the constants below, or 0 for a scheduled exchange.
+the id of a client request, one of the constants below, or 0 for a scheduled exchange.
 """
 
 from collections.abc import Collection
@@ -29,7 +29,7 @@ RECORDS_PER_STEP: Final = 1_000
 RECORDS_PER_PARTITION_MIN: Final = 200
 BUILD_INTERVAL_MS: Final = 10
 CATCH_UP_TICKET: Final = -(1 << 62)
-"""Marks the exchanges of a catch-up. No client request has this handle."""
+"""Marks the exchanges of a catch-up. No client request has this id."""
 GATHER_TICKET: Final = CATCH_UP_TICKET - 1
 SPREAD_TICKET: Final = CATCH_UP_TICKET - 2
 """Mark the two rounds of a reconciliation. The second passes on what the first has pulled, if anything."""
@@ -130,7 +130,7 @@ class AntiEntropyDriver:
         self._throttle = throttle
         self._scheduler: ExchangeScheduler | None = None
         self._repairs: dict[int, PendingRepair] = {}
-        """By the handle of the client request."""
+        """By the id of the client request."""
         self._reconciling = 0
         """The exchanges of a reconciliation that have not ended."""
         self._must_spread = False
@@ -155,11 +155,11 @@ class AntiEntropyDriver:
         if not self._counted.is_complete:
             self._counted.count(self._records_per_step)
         self._apply_effects(replica, now, self._ensure_scheduler(replica, now).on_time_passed(now), out)
-        for handle in [handle for handle, each in self._repairs.items() if each.deadline <= now.monotonic]:
-            self._answer(handle, now.monotonic, out)
+        for request_id in [request_id for request_id, each in self._repairs.items() if each.deadline <= now.monotonic]:
+            self._answer(request_id, now.monotonic, out)
 
-    def handles(self) -> list[int]:
-        """Return the handles of the client requests that wait for comparisons."""
+    def request_ids(self) -> list[int]:
+        """Return the ids of the client requests that wait for comparisons."""
         return list(self._repairs)
 
     def on_repair_requested(
@@ -167,13 +167,13 @@ class AntiEntropyDriver:
     ) -> None:
         """Compare with the requested peers as soon as possible."""
         peers = [peer for peer in request.peers if peer in replica.peers and peer in replica.senders]
-        self._repairs[request.handle] = PendingRepair(peers, request.deadline)
+        self._repairs[request.request_id] = PendingRepair(peers, request.deadline)
         if not peers:
-            self._answer(request.handle, now.monotonic, out)
+            self._answer(request.request_id, now.monotonic, out)
             return
         scheduler = self._ensure_scheduler(replica, now)
         self._apply_effects(
-            replica, now, scheduler.request_exchanges(now, request.handle, peers=peers, check=request.check), out
+            replica, now, scheduler.request_exchanges(now, request.request_id, peers=peers, check=request.check), out
         )
 
     def catch_up_with(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
@@ -208,18 +208,18 @@ class AntiEntropyDriver:
             done = self._scheduler.set_peers(now, replica.senders, _scheduled_peers(replica), replica.down)
             self._apply_effects(replica, now, done, out)
 
-    def _answer(self, handle: int, now: Millis, out: Effects) -> None:
+    def _answer(self, request_id: int, now: Millis, out: Effects) -> None:
         """Answer a client request when all comparisons are done or its deadline has passed; unfinished ones count as
         failed.
         """
-        repair = self._repairs.pop(handle)
+        repair = self._repairs.pop(request_id)
         late = [
-            ExchangeResult(peer, now, handle, failed="it was not finished before the deadline")
+            ExchangeResult(peer, now, request_id, failed="it was not finished before the deadline")
             for peer in repair.waiting
         ]
         if late and self._scheduler is not None:
-            self._scheduler.cancel_requests(handle)
-        out.replies.append((handle, Compared(repair.outcomes + late)))
+            self._scheduler.cancel_requests(request_id)
+        out.replies.append((request_id, Compared(repair.outcomes + late)))
 
     def _ensure_scheduler(self, replica: "LeaderlessReplica", now: Instant) -> ExchangeScheduler:
         if self._scheduler is None:

@@ -7,7 +7,7 @@
     pull, push  fetch the records that the peer has newer, then send those that are newer here
 
 The exchange is a coroutine that yields requests and is resumed with the responses. Its driver (scheduler.py) handles
-request ids, timeouts and retries. The passive side has no state, so an aborted exchange leaves nothing behind: the next
+message ids, timeouts and retries. The passive side has no state, so an aborted exchange leaves nothing behind: the next
 one starts from the beginning, and what was repaired stays repaired.
 
 Replicas differ for some milliseconds most of the time, because of writes in progress, and repairing those would be a

@@ -1,4 +1,4 @@
-"""Anti-entropy scheduler: decides when to compare with which replica, and handles request ids, timeouts and retries.
+"""Anti-entropy scheduler: decides when to compare with which replica, and handles message ids, timeouts and retries.
 
 In each pair of replicas, the one with the smaller name begins the exchanges, on a schedule. A replica that has lost its
 disk begins one with every other replica, and so does one that is requested to (`request_exchanges`). A replica takes

@@ -16,12 +16,12 @@ def test_clients_take_turns():
     unapplied = set()
     budget = ApplyBudget(unapplied)
 
-    def propose(index, *handles):
-        """The first digit of a handle is its client. Return the handles that are admitted."""
-        late = budget.defer([], {handle: Turn(handle // 10, lambda: ROWS_MAX) for handle in handles})
+    def propose(index, *request_ids):
+        """The first digit of a request id is its client. Return the request ids that are admitted."""
+        late = budget.defer([], {request_id: Turn(request_id // 10, lambda: ROWS_MAX) for request_id in request_ids})
         budget.on_proposed(index)
         unapplied.add(index)
-        return set(handles) - late
+        return set(request_ids) - late
 
     assert propose(1, 11, 12, 13) == {11}
     assert propose(2, 22) == propose(3, 21) == set()

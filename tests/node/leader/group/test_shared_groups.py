@@ -75,11 +75,11 @@ def test_one_entry_has_what_all_partitions_get_in_a_step(cluster: SteppedCluster
     leader, group = cluster.leader_of(KEYS[0]), group_of(cluster)
     assert group.size == 8
     last = group.raft.last.index
-    handles = [
+    request_ids = [
         cluster.request(cluster.names[1], cluster.put(key, b"v")) for key in KEYS
     ]  # forwarded: they arrive together
     cluster.run(200)
-    assert all(isinstance(cluster.answers[handle], Written) for handle in handles)
+    assert all(isinstance(cluster.answers[request_id], Written) for request_id in request_ids)
     entries = group.raft.log.between(last, group.raft.last.index)
     subentries = [subentry for entry in entries if entry.payload for subentry in decode_entry(entry.payload).subentries]
     assert len({subentry.partition for subentry in subentries}) == 8 and len(entries) < len(KEYS)

@@ -55,8 +55,8 @@ def test_many_large_reads_are_spread_over_steps_that_follow_at_once(monkeypatch,
     assert all(isinstance(cluster.answers[1_000 + number], Found | PageFound) for number in range(100))
 
 
-def submit(cluster, request, handles, deadline_ms=5_000):
-    events = [ClientRequest(handle, request, cluster.now + deadline_ms) for handle in handles]
+def submit(cluster, request, request_ids, deadline_ms=5_000):
+    events = [ClientRequest(request_id, request, cluster.now + deadline_ms) for request_id in request_ids]
     cluster.step(cluster.leader_of(KEY), events)
 
 
@@ -87,7 +87,7 @@ def test_the_newer_versions_that_a_snapshot_read_passes_count_as_effort(spans):
     for _ in range(4):
         cluster.answer(leader, cluster.put(KEY, bytes(MIB)))
     submit(cluster, ReadRequest(partition_id, [KEY], ReadLevel.SNAPSHOT, as_of=as_of, spans=spans), range(1_000, 1_100))
-    assert 0 < sum(isinstance(cluster.answers.get(handle), Found) for handle in range(1_000, 1_100)) <= 10
+    assert 0 < sum(isinstance(cluster.answers.get(request_id), Found) for request_id in range(1_000, 1_100)) <= 10
 
 
 @pytest.mark.parametrize("level", [ReadLevel.LEADER, ReadLevel.FOLLOWER])
@@ -96,4 +96,4 @@ def test_queued_reads_of_weak_levels_need_no_majority(level):
     cluster.cut.add(cluster.leader_of(KEY))
     submit(cluster, ReadRequest(cluster.partition_id_of(KEY), [KEY], level), range(1_000, 1_100))
     cluster.run(100)
-    assert all(isinstance(cluster.answers.get(handle), Found) for handle in range(1_000, 1_100))
+    assert all(isinstance(cluster.answers.get(request_id), Found) for request_id in range(1_000, 1_100))

@@ -75,12 +75,12 @@ def test_a_retry_beside_new_operations_waits_for_its_answer_and_the_others_do_no
     fresh = cluster.request(leader, put(cluster, [503], Acks.LEADER), deadline_ms=20_000)
     stranger = cluster.request(leader, put(cluster, [500], Acks.LEADER, client=78), deadline_ms=20_000)
     cluster.run(100)
-    assert [handle in cluster.answers for handle in (mixed, fresh, stranger)] == [False, True, True]
+    assert [request_id in cluster.answers for request_id in (mixed, fresh, stranger)] == [False, True, True]
     cluster.cut.clear()
     cluster.run(FOUNDED_MS)
-    for sequences, handle in (([501, 502], mixed), ([503], fresh)):
+    for sequences, request_id in (([501, 502], mixed), ([503], fresh)):
         assert results(cluster.answer(leader, put(cluster, sequences, Acks.MAJORITY))) == results(
-            cluster.answers[handle]
+            cluster.answers[request_id]
         )
 
 
@@ -131,9 +131,9 @@ def test_the_level_of_the_keyspace_is_the_default(cluster: SteppedCluster) -> No
     cluster.cut.add(leader)
     answer = cluster.answer(leader, put(cluster, [500], Acks.DEFAULT, keyspace="quick"), ms=200)
     assert isinstance(answer, Written) and answer.receipt.on_disk == 1
-    handle = cluster.request(leader, put(cluster, [501], Acks.MAJORITY, keyspace="quick"), deadline_ms=400)
+    request_id = cluster.request(leader, put(cluster, [501], Acks.MAJORITY, keyspace="quick"), deadline_ms=400)
     cluster.run(800)
-    assert isinstance(cluster.answers[handle], Failure)
+    assert isinstance(cluster.answers[request_id], Failure)
 
 
 def test_no_early_answer_if_a_transaction_of_an_earlier_leader_may_delay_the_write(cluster: SteppedCluster) -> None:
@@ -169,8 +169,8 @@ def test_a_read_that_waited_for_its_confirmation_states_its_age() -> None:
     cluster = SteppedCluster(raft=RaftConfig(lease_reads=False))
     cluster.run(FOUNDED_MS)
     request = ReadRequest(cluster.partition_id_of(KEY), [KEY], ReadLevel.FOLLOWER, max_staleness_ms=1_000)
-    handle = cluster.request(cluster.leader_of(KEY), request)
+    request_id = cluster.request(cluster.leader_of(KEY), request)
     cluster.now += 60
     cluster.settle()
-    answer = cluster.answers[handle]
+    answer = cluster.answers[request_id]
     assert isinstance(answer, Found) and answer.receipt.staleness_ms == 60

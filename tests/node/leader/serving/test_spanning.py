@@ -210,12 +210,12 @@ def test_a_transaction_that_is_prepared_after_the_proposal_leaves_the_outcome_op
 def test_a_snapshot_waits_for_a_write_in_progress_to_another_partition(cluster):
     read_all(cluster, level=ReadLevel.SNAPSHOT)
     cluster.request(cluster.leader, spanning(cluster, puts(cluster, b"v")))
-    handle = cluster.request(
+    request_id = cluster.request(
         cluster.leader, ReadRequest(cluster.partition_id_of(cluster.other_key), [cluster.other_key], ReadLevel.SNAPSHOT)
     )
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
     cluster.settle()
-    assert values(cluster.answers[handle]) == [b"v"]
+    assert values(cluster.answers[request_id]) == [b"v"]
 
 
 def covers_keyspace(cluster, **fields):
@@ -351,7 +351,7 @@ def test_a_retry_with_acks_leader_waits_for_the_spanning_write_before_it(cluster
         cluster.leader, [ClientRequest(9_000 + i, each, cluster.now + 1_000) for i, each in enumerate(requests)]
     )
     cluster.settle()
-    first, retry = (decode_results(cluster.answers[handle].results) for handle in (9_000, 9_001))
+    first, retry = (decode_results(cluster.answers[request_id].results) for request_id in (9_000, 9_001))
     assert retry == [first[place]]
 
 
@@ -432,7 +432,7 @@ def test_the_log_has_the_writes_of_a_repeated_decision_once(cluster, in_one_step
         for subentry in decode_entry(entry.payload).subentries
     ]
     assert [len(decode_logged(data).commands) for subentry in subentries for data in subentry.batches] == [1, 0]
-    assert {cluster.handles - 1, cluster.handles} <= cluster.answers.keys()
+    assert {cluster.last_request_id - 1, cluster.last_request_id} <= cluster.answers.keys()
 
 
 def merged_keys(cluster, start=b"", name=None):

@@ -378,9 +378,9 @@ def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanw
 def test_a_key_that_a_prepared_transaction_has_read_is_not_written(bank: Bank) -> None:
     cluster = bank.cluster
     bank.send_branch(replace(bank.branch({bank.a: bank.read(bank.a)[0]}, {}), primary=cluster.partition_id_of(bank.b)))
-    handle = cluster.request(cluster.leader_of(bank.a), cluster.put(bank.a, b"1"))
+    request_id = cluster.request(cluster.leader_of(bank.a), cluster.put(bank.a, b"1"))
     cluster.run(100)
-    assert handle not in cluster.answers
+    assert request_id not in cluster.answers
 
 
 @pytest.mark.detects("inquiries-decide")

@@ -35,10 +35,10 @@ def who_has_it(cluster: LeaderlessCluster) -> list[NodeId]:
 
 
 def why(cluster: LeaderlessCluster, at: NodeId = N1, key: bytes = KEY) -> TombstoneKept | Refused:
-    cluster.handles += 1
-    cluster.handle_event(at, WhyNotGcRequested(cluster.handles, key, Millis(cluster.now + 5_000)))
+    cluster.last_request_id += 1
+    cluster.handle_event(at, WhyNotGcRequested(cluster.last_request_id, key, Millis(cluster.now + 5_000)))
     cluster.run(1_500)
-    answer = cluster.answers[cluster.handles]
+    answer = cluster.answers[cluster.last_request_id]
     assert isinstance(answer, TombstoneKept | Refused)
     return answer
 
@@ -158,9 +158,9 @@ def test_a_key_that_is_often_written_with_a_ttl_is_collected_at_its_last_expiry(
 def test_the_key_can_be_written_again() -> None:
     cluster = deleted()
     cluster.run(AFTER_MS + 500)
-    handle = cluster.write(N3, KEY, b"new")
+    request_id = cluster.write(N3, KEY, b"new")
     cluster.settle()
-    assert cluster.wrote(handle)
+    assert cluster.wrote(request_id)
     read = cluster.read(N2, KEY, 3)
     cluster.settle()
     assert cluster.found(read).values == [b"new"]
@@ -271,9 +271,9 @@ def test_a_write_after_the_vote_stays() -> None:
             cluster.deliver()
             for each in cluster.names:
                 cluster.sync(each)
-    handle = cluster.write(N3, KEY, b"new", needed=1)
+    request_id = cluster.write(N3, KEY, b"new", needed=1)
     cluster.settle()
-    assert cluster.wrote(handle)
+    assert cluster.wrote(request_id)
     cluster.run(1_000)
     read = cluster.read(N1, KEY, 3)
     cluster.settle()
@@ -432,8 +432,8 @@ def test_why_not_gc_collects_at_once_if_nothing_prevents_it() -> None:
 
 def test_why_not_gc_of_a_key_that_is_written_meanwhile() -> None:
     cluster = deleted()
-    cluster.handles += 1
-    requested = cluster.handles
+    cluster.last_request_id += 1
+    requested = cluster.last_request_id
     cluster.handle_event(N1, WhyNotGcRequested(requested, KEY, Millis(cluster.now + 5_000)))
     cluster.write(N1, KEY, b"v")
     cluster.in_flight.clear()  # the others have not received it when they vote
