@@ -35,12 +35,12 @@ from kvstore.node.requests.messages import Answer
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.keys import CONFLICT_TABLES, HARD_STATE, LOG, POSITION
+from kvstore.storage.keys import CONFLICT_TABLES, HARD_STATE, LOG, WRITE_SEQUENCE
 from kvstore.v1 import ring_pb2
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 from kvstore.wire.rings import decode_ring
 
-_JOURNAL_TABLES = frozenset((HARD_STATE, LOG, POSITION, *CONFLICT_TABLES))
+_JOURNAL_TABLES = frozenset((HARD_STATE, LOG, WRITE_SEQUENCE, *CONFLICT_TABLES))
 """Earlier versions recognize log writes by their tables."""
 _COPIED_FIELDS = ("ticket", "rows_ticket", "wake_at", "ring_changed", "failure")
 _LATER_FIELDS = ("level", "removal", "rollback_proof")

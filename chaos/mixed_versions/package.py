@@ -38,6 +38,7 @@ FORMER_NAMES: Final = {
     "rollback_proof": "behind",
     "shared_group": "carrier",
     "shared_group_of": "carrier_of",
+    "write_sequence": "position",
 }
 """What a release calls the classes, functions and attributes that the simulator uses, by today's name."""
 

@@ -65,7 +65,7 @@ class FaultLimits:
                 return False
             peer = other.node.liveness.peers.get(node)
             seen = None if peer is None else peer.disks.get(incarnation)
-            if seen is None or not copy.is_refuted_by(seen.boot, seen.position):
+            if seen is None or not copy.is_refuted_by(seen.boot, seen.write_sequence):
                 return False
         return True
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.core.ids import NodeId, PartitionId, ReplicaSetId
 from kvstore.node.members.liveness import Liveness
-from kvstore.node.members.position_reports import PositionReports
+from kvstore.node.members.write_sequence_reports import WriteSequenceReports
 from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.replicas.registry import Replicas
@@ -38,7 +38,7 @@ class DiskWrites:
         pending_writes: PendingWrites,
         history: DiskHistory,
         peer_disks: PeerDisks,
-        position_reports: PositionReports,
+        write_sequence_reports: WriteSequenceReports,
         liveness: Liveness,
         disk_space: DiskSpace,
         flush_scheduler: FlushScheduler,
@@ -48,7 +48,7 @@ class DiskWrites:
         self._pending_writes = pending_writes
         self._history = history
         self._peer_disks = peer_disks
-        self._position_reports = position_reports
+        self._write_sequence_reports = write_sequence_reports
         self._liveness = liveness
         self._disk_space = disk_space
         self._flush_scheduler = flush_scheduler
@@ -79,7 +79,7 @@ class DiskWrites:
             if receiver is not None:
                 receiver.on_persisted(out, end)
 
-        self._position_reports.add_receivers(out.now.monotonic, self._relying_nodes(out, log_ends))
+        self._write_sequence_reports.add_receivers(out.now.monotonic, self._relying_nodes(out, log_ends))
 
     def _relying_nodes(self, out: StepOutput, written_logs: Iterable[ReplicaSetId]) -> list[NodeId]:
         """Return the nodes that count on completed writes, and must be able to prove that the disk had them."""
@@ -94,7 +94,7 @@ class DiskWrites:
     def _witnesses_of(self, replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
         """Return all members of a replica set, because any of them may form the next majority with this node.
 
-        If no other replica is up, some other peers remember the position instead.
+        If no other replica is up, some other peers remember the write sequence instead.
         """
         liveness = self._liveness
         if any(map(liveness.is_up, replicas)):

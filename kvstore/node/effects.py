@@ -27,18 +27,18 @@ NODE_LEVEL = ReplicaSetId(0xFFFF_FFFF)
 
 
 class DiskSeen(msgspec.Struct, frozen=True, gc=False):
-    """The last known state of a peer's disk: it had everything up to `position`, written by the process with this
+    """The last known state of a peer's disk: it had everything up to `write_sequence`, written by the process with this
     `boot`.
     """
 
     incarnation: Incarnation
     boot: int
-    position: int
+    write_sequence: int
     """REPLACED if the peer has run on another disk since."""
 
 
 REPLACED = (1 << 63) - 1
-"""A position that no disk reaches."""
+"""A write sequence that no disk reaches."""
 
 
 class DiskCondition(IntEnum):
@@ -63,14 +63,14 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """Whether the sender's disk has the founding members."""
     recorded: Incarnation
     """The receiver's incarnation on the sender's disk; 0 if it has none."""
-    position: int = 0
-    """Position up to which the sender's disk is written (`storage/disk_history.py`)."""
+    write_sequence: int = 0
+    """Write sequence up to which the sender's disk is written (`storage/disk_history.py`)."""
     starts: list[tuple[int, int]] = []
     """Starts of the sender that wrote it; empty if the sender's release keeps no history."""
     seen: DiskSeen | None = None
     """Last state of the receiver's disk that the sender knows; None if it knows none."""
     extra: bool = False
-    """Whether this was sent between two heartbeats, because the sender's disk position had advanced."""
+    """Whether this was sent between two heartbeats, because the sender's write sequence had advanced."""
     newest_level: int = FIRST_LEVEL
     """The newest format level that the sender reads."""
     holds_level: bool = False

@@ -13,5 +13,5 @@ to the engine.
     split_records.py      the children, the fence and the seal of a replica that is being split
     feed_archive.py       writes that a log no longer has, kept for change feeds
     entry_log.py          log entries, term and vote of a replica
-    disk_history.py       the position of a disk, and which starts of the node wrote it
+    disk_history.py       the write sequence of a disk, and which starts of the node wrote it
 """

@@ -25,7 +25,7 @@ are adjacent.
     t ledger                     the number of these values, and their bytes
     f                            the recovery floor of a node that once lost its disk (see `node/metadata/group.py`)
     j                            the last journal record that this file contains (see `journal.py`)
-    p, ps                        the position of the disk, and which starts of the node wrote it (see `disk_history.py`)
+    p, ps                        the disk's write sequence, and the starts that wrote it (see `disk_history.py`)
     u                            present while the format level is held back here (see `node/metadata/level_raise.py`)
     pp                           the last known disk states of the peers (see `node/storage/peer_disks.py`)
     pc                           commit positions of Raft groups (see `node/storage/commit_record.py`)
@@ -57,7 +57,7 @@ FLOOR = b"f"
 JOURNAL_POSITION = b"j"
 EXPIRY = b"e"
 TRANSACTION = b"x"
-POSITION = b"p"
+WRITE_SEQUENCE = b"p"
 STARTS = b"ps"
 PEER_DISKS = b"pp"
 COMMITS = b"pc"

@@ -37,7 +37,9 @@ def by_channel(messages: list[Addressed]) -> dict[Channel, list[Addressed]]:
         if type(message) is Ping:
             channel = message.channel
         elif type(message) is NodeHeartbeat and message.extra and not message.pause_ms:
-            pass  # a position report shares the frame of the message before it (`node/members/position_reports.py`)
+            # a write sequence report shares the frame of the message before it
+            # (`node/members/write_sequence_reports.py`)
+            pass
         else:
             channel = _CHANNELS.get(type(message), Channel.MAIN)
         divided.setdefault(channel, []).append(addressed)

@@ -24,10 +24,10 @@ from kvstore.storage.keys import (
     OUTCOME,
     OUTCOME_RUNS,
     PARTITION,
-    POSITION,
     REPLICA_METADATA,
     TRANSACTION,
     VALUE,
+    WRITE_SEQUENCE,
 )
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.storage.replica_metadata import load_all_metadata
@@ -140,9 +140,9 @@ def test_a_node_never_misses_what_is_in_the_journal() -> None:
     assert cluster.slices > 50 and cluster.cuts
     ways = cluster.tables
     hot = ({HARD_STATE}, {LOG}, {HARD_STATE, LOG}, {COMMITS[:1]})
-    assert ways["journal"] <= {frozenset({*tables, POSITION}) for tables in hot}
-    assert not [tables for tables in ways["data file"] if tables <= {HARD_STATE, LOG, POSITION}]
+    assert ways["journal"] <= {frozenset({*tables, WRITE_SEQUENCE}) for tables in hot}
+    assert not [tables for tables in ways["data file"] if tables <= {HARD_STATE, LOG, WRITE_SEQUENCE}]
     assert not [tables for tables in ways["rows"] if tables & {REPLICA_METADATA, FLOOR, JOURNAL_POSITION}]
     everything = {table for kinds in ways.values() for tables in kinds for table in tables}
     states = {META, VALUE, HISTORY, OUTCOME, OUTCOME_RUNS, DELETING, EXPIRY, TRANSACTION, EDIT_REPLY}
-    assert everything == {HARD_STATE, REPLICA_METADATA, LOG, FLOOR, POSITION, PARTITION, ARCHIVE, *states}
+    assert everything == {HARD_STATE, REPLICA_METADATA, LOG, FLOOR, WRITE_SEQUENCE, PARTITION, ARCHIVE, *states}

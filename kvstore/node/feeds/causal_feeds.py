@@ -1,7 +1,7 @@
 """The base class of the change feeds of leaderless and multileader partitions.
 
 In these modes each replica has a log of its own, and its feed has the changes in the order of that log. Watches read it
-with `after`, from the *position* of their last answer. The subclasses define the form of positions, and decode the log.
+with `after`, from the position of their last answer. The subclasses define the form of positions, and decode the log.
 
 When a replica moves, the log of the new one does not reach back to the positions of running watches. So its feed begins
 with a *history*, the end of an old replica's feed that `FeedCopies` has fetched, and continues in its own log. A watch

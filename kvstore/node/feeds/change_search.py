@@ -1,6 +1,6 @@
 """Finds the changes after a cursor that match the key or prefix of a request, in the feed of any mode.
 
-`Feeds` has one search for each watched partition. It calls `find` with the *position* up to which a client has read,
+`Feeds` has one search for each watched partition. It calls `find` with the position up to which a client has read,
 and `answer` to build the reply. The node does nothing else during a search. So its work is counted, in writes, and it
 stops at `EXAMINED_MAX`: the reply then has the position that was reached, and the client asks again.
 

@@ -6,10 +6,9 @@ a version expires if it is current when the log's time reaches its expiry. The f
 * The key was written again: the version is the one before that write, and its event comes before the write's.
 * It is still current: its event comes after all applied entries, in the order of (time, key).
 
-`Feeds` uses this feed for a watch that asks for expirations. Its *position*, which says how far it has read the log,
-then also has an `ExpiryWatermark`, up to which expirations were delivered. Both ways need the old versions that
-the keyspace keeps. If the row of a value that expired after the watermark was removed, the feed ends with
-FeedCompacted.
+`Feeds` uses this feed for a watch that asks for expirations. Its position then also has an `ExpiryWatermark`, up to
+which expirations were delivered. Both ways need the old versions that the keyspace keeps. If the row of a value that
+expired after the watermark was removed, the feed ends with FeedCompacted.
 """
 
 from collections.abc import Iterator

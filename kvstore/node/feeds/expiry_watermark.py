@@ -1,7 +1,7 @@
 """How far a watch has received expirations, and how that is written into its cursor.
 
 Expirations have no log entries. `ExpiryFeed` delivers them in the order of (time, key), and a *watermark* is a point in
-that order. It is part of the *position* that a client sends back with its next request.
+that order. It is part of the position that a client sends back with its next request.
 
 A position maps numbered slots to 64-bit numbers. Slot `EXPIRY_WATERMARK` has the time. The following slots have the
 key, seven bytes in each, after a byte 1 that preserves leading zeros.

@@ -3,8 +3,8 @@
 A *feed* is the sequence of changes of one partition, as one replica has logged them. It yields *batches*: the changes
 that must be delivered together, such as those of a transaction, each as a key and an encoded *row*.
 
-A *position* says how far a client has read. The client sends it back as its cursor, possibly to another replica, and
-its form depends on the mode. A feed translates it into a `LogOffset`, which is valid only here, but can be compared.
+A client sends its position back, possibly to another replica. The form of a position depends on the mode. A feed
+translates it into a `LogOffset`, which is valid only here, but can be compared.
 """
 
 from collections.abc import Iterator

@@ -4,9 +4,9 @@
 The feed of the new replica reads it for a watch that is further behind than its own log reaches. The child of a
 split gets its history from its parent on the same node (`split_feeds.py`).
 
-A *page* is an encoded list of batches. Each batch has changed records and the *position* after them, by which a watch
-says how far it has read. Batches keep the positions that the source gave them, and may in turn come from its history. A
-batch without records only marks a position.
+A *page* is an encoded list of batches. Each batch has changed records and the position after them. Batches keep the
+positions that the source gave them, and may in turn come from its history. A batch without records only marks a
+position.
 """
 
 from collections import deque

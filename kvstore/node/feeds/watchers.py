@@ -1,7 +1,7 @@
 """Answers the requests of watches at one node, by long polling.
 
 A client that watches a partition sends one `FeedRequest` after the other. Each has a key or a prefix, and the
-*position* up to which the client has read the partition's *feed*, the sequence of its changes.
+position up to which the client has read the partition's *feed*, the sequence of its changes.
 
 * The request router calls `on_request`. If there are matching changes, they are the answer. Otherwise the request
   becomes a *poll*: it waits, and costs nothing until a matching key is written.

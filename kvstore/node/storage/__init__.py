@@ -20,7 +20,7 @@ Space and health:
 
 Disks that are older copies:
 
-    rollback.py         detects them, by the positions that `peer_disks.py` stores
+    rollback.py         detects them, by the write sequences that `peer_disks.py` stores
     older_disk.py       lets their replicas recover
     commit_record.py    stores how far logs were committed
     lost_writes.py      sets aside committed writes that the cluster has lost

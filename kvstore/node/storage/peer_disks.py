@@ -1,14 +1,13 @@
 """Stores how far the disks of the peers had got, so that an older copy of one is detected after a stop of all nodes.
 
-Heartbeats tell each peer's *position*, the number of batches on its disk, and its *boot*, the random number of the
-start that wrote the last one. An *incarnation* identifies a disk. The node calls `save` with batches that it writes
-anyway, and at an orderly stop.
+Heartbeats tell each peer's write sequence and its *boot*, the random number of the start that wrote the last one. An
+*incarnation* identifies a disk. The node calls `save` with batches that it writes anyway, and at an orderly stop.
 
-The positions of the peers are in one row:
+The write sequences of the peers are in one row:
 
-    row pp := record(msgpack {peer: {incarnation: [boot, position]}})
+    row pp := record(msgpack {peer: {incarnation: [boot, write_sequence]}})
 
-The row is optional: without it, the positions are known again after the next heartbeats.
+The row is optional: without it, the write sequences are known again after the next heartbeats.
 """
 
 from collections.abc import Mapping
@@ -39,8 +38,8 @@ class PeerDisks:
         for name, disks in load_peer_disks(reader).items():
             if name in peers:
                 peers[NodeId(name)].disks = {
-                    incarnation: DiskSeen(Incarnation(incarnation), boot, position)
-                    for incarnation, (boot, position) in disks.items()
+                    incarnation: DiskSeen(Incarnation(incarnation), boot, write_sequence)
+                    for incarnation, (boot, write_sequence) in disks.items()
                 }
         self._peers = peers
         self._stored = self._encoded()
@@ -59,7 +58,7 @@ class PeerDisks:
     def _encoded(self) -> bytes:
         return _ENCODER.encode(
             {
-                name: {seen.incarnation: (seen.boot, seen.position) for seen in peer.disks.values()}
+                name: {seen.incarnation: (seen.boot, seen.write_sequence) for seen in peer.disks.values()}
                 for name, peer in self._peers.items()
                 if peer.disks
             }

@@ -60,11 +60,11 @@ from kvstore.storage.keys import (
     OUTCOME,
     OUTCOME_RUNS,
     PARTITION,
-    POSITION,
     REPLICA_METADATA,
     SPLIT,
     TRANSACTION,
     VALUE,
+    WRITE_SEQUENCE,
     meta_key,
     removed_expiry_key,
     retained_feed_key,
@@ -89,7 +89,7 @@ TABLES = {
     DELETING: "states being deleted",
     FLOOR: "recovery floor",
     JOURNAL_POSITION: "journal positions",
-    POSITION: "disk history",
+    WRITE_SEQUENCE: "disk history",
     CONFLICT: "lost values",
     CONFLICT_INDEX: "places of lost values",
     CONFLICT_TOTALS: "totals of lost values",
@@ -115,7 +115,7 @@ _KEY_BYTES = {
     SPLIT: 5,
 }
 _KEY_BYTES |= {TRANSACTION: 21, CONFLICT: 26, CONFLICT_INDEX: 18, CONFLICT_TOTALS: 2}
-_KEY_BYTES_MIN = {VALUE: 6, EXPIRY: 14, POSITION: 1}
+_KEY_BYTES_MIN = {VALUE: 6, EXPIRY: 14, WRITE_SEQUENCE: 1}
 """Minimum length of keys that end with the key of a value."""
 _DATA_KEY_BYTES = len(meta_key(0))
 _META_KEYS = tuple(

@@ -252,11 +252,13 @@ def test_peers_without_any_heartbeat_are_reported_down_once_after_a_timeout() ->
 
 
 def accepts_after(*arrivals):
-    """Return whether messages are accepted after each heartbeat, given as its time, its position and its kind."""
+    """Return whether messages are accepted after each heartbeat, given as its time, its write sequence and its kind."""
     node = alive()
     accepted = []
-    for sent_at, position, kind in arrivals:
-        sent = replace(heartbeat(22), monotonic=sent_at, position=position, starts=[(1, 1)], extra=kind == "extra")
+    for sent_at, write_sequence, kind in arrivals:
+        sent = replace(
+            heartbeat(22), monotonic=sent_at, write_sequence=write_sequence, starts=[(1, 1)], extra=kind == "extra"
+        )
         node.on_heartbeat(N2, sent, at(1_000))
         accepted.append(node.accepts(N2, 1))
     return accepted

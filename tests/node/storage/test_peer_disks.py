@@ -43,8 +43,8 @@ def peers(*names: NodeId) -> dict[NodeId, Peer]:
     return {name: Peer(PhiAccrualDetector(100)) for name in names}
 
 
-def seen(position: int, incarnation: int = 7) -> DiskSeen:
-    return DiskSeen(Incarnation(incarnation), 1 << 62, position)
+def seen(write_sequence: int, incarnation: int = 7) -> DiskSeen:
+    return DiskSeen(Incarnation(incarnation), 1 << 62, write_sequence)
 
 
 def has_value(cluster: SteppedCluster, value: bytes) -> bool:
@@ -89,7 +89,7 @@ def test_a_late_heartbeat_of_an_earlier_disk_does_not_replace_the_present_one() 
     def receive(incarnation: int, echo: int, now: int) -> dict[int, int]:
         heartbeat = NodeHeartbeat(incarnation, incarnation, 0, True, 6, 5, [(incarnation, 1)], DiskSeen(6, 1, echo))
         liveness.on_heartbeat(N2, replace(heartbeat, has_recovered=True), Instant(Millis(now), Millis(0)))
-        return {each: state.position for each, state in liveness.peers[N2].disks.items()}
+        return {each: state.write_sequence for each, state in liveness.peers[N2].disks.items()}
 
     history.on_persisted(3)
     receive(8, 3, 0)

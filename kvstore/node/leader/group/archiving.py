@@ -1,8 +1,7 @@
 """Copies the past writes of partitions from a group's log to their *archives*, and reads them back for watches.
 
 That is done before the log is cut, and before a partition moves to another group. One step copies only a slice, so
-that it stays short. A *position* is an index of the log plus the partition's offset, so that positions continue when it
-changes its group.
+that it stays short.
 """
 
 from collections.abc import Callable, Iterator

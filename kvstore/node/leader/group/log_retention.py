@@ -1,7 +1,6 @@
 """Cuts the log of a shared group without losing the past writes that watches and backups still read.
 
-The base class decides after each flush where to cut, and calls `cut`. A *position* is an index of the log plus the
-partition's offset, so that positions continue when it changes its group.
+The base class decides after each flush where to cut, and calls `cut`.
 
 The past writes of a partition, its *feed*, are in the log of the group, and before that in the archive of the partition
 (`storage/feed_archive.py`). Entries go to the archive when the log is cut, and before a hand-over. A keyspace that

@@ -12,9 +12,8 @@ work, which its components do:
     changes             proposes the entries that the cluster's metadata requires
     rolling, history    send a snapshot, and then recent writes, to a replica that lacks the log
 
-This class is abstract; clusters run its subclass `SharedGroup`. A *position* is an index of the log plus the
-partition's offset, so that positions continue when it changes its group. The *archive* has writes that were cut off the
-log, for watches. The *alarm* is when the group needs a step for its own work, besides Raft's timers.
+This class is abstract; clusters run its subclass `SharedGroup`. The *archive* has writes that were cut off the log, for
+watches. The *alarm* is when the group needs a step for its own work, besides Raft's timers.
 """
 
 from abc import abstractmethod

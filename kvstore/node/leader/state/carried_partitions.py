@@ -6,8 +6,8 @@ the storage id of its rows.
 Entries of the log open, adopt and drop partitions. A state is opened at its first use, so that idle partitions cost
 nothing. Only those with values that expire, open transactions or a seal are opened at the start.
 
-A state counts in *positions*: the index of a log entry plus the row's `offset`, which lets them continue after a
-hand-over. A *retained feed* means that the partition's past writes are kept for watches and backups.
+The row's `offset` lets the positions of a state continue after a hand-over. A *retained feed* means that the
+partition's past writes are kept for watches and backups.
 """
 
 from collections.abc import Callable

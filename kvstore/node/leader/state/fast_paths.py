@@ -14,7 +14,7 @@ The state machine tries these first. They take only *new* puts without a ttl: th
 that the partition knows of the client, so they are no retries.
 
 After a crash, a partition is *ahead* if its rows have the entry already, and *redoing* if an interrupted flush may have
-written a part of it. A *position* is an index of the log plus the partition's `offset`.
+written a part of it.
 
 The simulator switches the shortcuts off on some replicas (`uses_fast_paths`), so that the replicas check each other. A
 further one has to gain 10 % end to end.

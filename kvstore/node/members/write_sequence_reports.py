@@ -1,6 +1,6 @@
 """Tells the peers that rely on a disk write how far this node's disk is written.
 
-Peers remember that *position*, and so can prove later that the disk was rolled back to an older copy
+Peers remember its write sequence, and so can prove later that the disk was rolled back to an older copy
 (`storage/rollback.py`). Every heartbeat has it, but a rollback to a moment after the last one would go unnoticed. So an
 *extra* heartbeat follows each write after a short delay. Only the peers that `DiskWrites` names get it, so the cost of
 a write does not depend on the size of the cluster.
@@ -20,7 +20,7 @@ from kvstore.node.step_output import StepOutput
 DELAY_MS: Final = 10
 
 
-class PositionReports:
+class WriteSequenceReports:
     """The timer and the receivers of the extra heartbeat."""
 
     def __init__(self, liveness: Liveness) -> None:

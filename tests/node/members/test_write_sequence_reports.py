@@ -1,4 +1,4 @@
-"""The position of a disk reaches the nodes that rely on a write long before the next heartbeat, and no others."""
+"""The write sequence of a disk reaches the nodes that rely on a write long before the next heartbeat, and no others."""
 
 import pytest
 
@@ -10,8 +10,8 @@ RARE_HEARTBEATS = {"raft": {"heartbeat_ms": 1_000, "election_timeout_ms_min": 2_
 REPORT_S = 0.04
 
 
-def known_position(observer, machine):
-    return observer.node.liveness.peers[machine.name].disks[machine.incarnation].position
+def known_write_sequence(observer, machine):
+    return observer.node.liveness.peers[machine.name].disks[machine.incarnation].write_sequence
 
 
 def is_noticed(cluster, machine):
@@ -42,8 +42,8 @@ def test_only_the_replicas_learn_of_a_write_and_prove_a_rollback(mode):
         receivers = {line.split(" -> ")[1].split()[0] for line in lines if " -> " in line and "extra=True" in line}
         assert receivers == set(names)
         for machine in replicas:
-            positions = {known_position(other, machine) for other in replicas if other is not machine}
-            assert positions == {machine.node.history.persisted}
+            write_sequences = {known_write_sequence(other, machine) for other in replicas if other is not machine}
+            assert write_sequences == {machine.node.history.persisted}
         assert is_noticed(cluster, replicas[0])
 
 
@@ -80,4 +80,4 @@ def test_a_vote_is_reported_also_to_the_voter_that_did_not_ask_for_it():
         cluster.sleep(REPORT_S)
 
         assert rafts[voter].term > term
-        assert known_position(leader, voter) == voter.node.history.persisted
+        assert known_write_sequence(leader, voter) == voter.node.history.persisted
