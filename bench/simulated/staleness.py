@@ -102,7 +102,7 @@ class SimulatedStore:
         for machine in self._cluster.up():
             assert machine.node is not None, "the machine is up"
             # Frames overtake each other here. A late heartbeat would look like an older disk, which is ignored.
-            machine.node.liveness.history = None
+            machine.node.liveness.disk_history = None
         self._rng = self._cluster.streams.stream("staleness")
         delays = Delays(model, self._cluster.streams.stream("wars"))
         self._cluster.network.delay_of = lambda frame: delays(frame.messages)

@@ -36,7 +36,7 @@ class DiskWrites:
         replicas: Replicas,
         open_requests: OpenRequests,
         pending_writes: PendingWrites,
-        history: DiskHistory,
+        disk_history: DiskHistory,
         peer_disks: PeerDisks,
         write_sequence_reports: WriteSequenceReports,
         liveness: Liveness,
@@ -46,7 +46,7 @@ class DiskWrites:
         self._replicas = replicas
         self._open_requests = open_requests
         self._pending_writes = pending_writes
-        self._history = history
+        self._disk_history = disk_history
         self._peer_disks = peer_disks
         self._write_sequence_reports = write_sequence_reports
         self._liveness = liveness
@@ -58,13 +58,13 @@ class DiskWrites:
         if out.batch.operations or out.snapshot_groups:
             self._disk_space.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
             self._peer_disks.save(out.batch, out.now.monotonic, at_once=self._open_requests.stopping)
-            self._history.advance(out.batch)
+            self._disk_history.advance(out.batch)
             self._pending_writes.add_step(out)
         elif out.messages_after_fsync or out.pending_rows is not None:
             self._pending_writes.add_step(out)
 
     def on_persisted(self, out: StepOutput, ticket: int) -> None:
-        self._history.on_persisted(ticket)
+        self._disk_history.on_persisted(ticket)
         log_ends, snapshot_groups = self._pending_writes.on_persisted(
             ticket, out.effects, self._replicas.snapshots.on_written
         )

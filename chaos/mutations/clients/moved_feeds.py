@@ -1,4 +1,4 @@
-"""Rules by which watches continue at new replicas (`feeds/feed_copy.py`, `node/leader/group/history_sender.py`)."""
+"""Rules by which watches continue at new replicas (`feeds/feed_copy.py`, `node/leader/group/feed_sender.py`)."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -6,10 +6,10 @@ from functools import partial
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true
 from kvstore.core.change_feed import Source, Sources
 from kvstore.node.feeds.feed_copy import FeedCopies
-from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.node.feeds.inherited_feed import InheritedFeed
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
-from kvstore.node.leader.group.history_sender import HistorySender
+from kvstore.node.leader.group.feed_sender import FeedSender
 from kvstore.replication.leaderless.catch_up import CatchUp
 
 
@@ -17,7 +17,7 @@ def _own_position(self: Sources, source: Source, positions: Mapping[Source, byte
     return positions.get(source, b"")
 
 
-def _continue_at_the_end(self: ReplicaFeed | VectorFeed, history: FeedHistory) -> dict[int, int]:
+def _continue_at_the_end(self: ReplicaFeed | VectorFeed, inherited: InheritedFeed) -> dict[int, int]:
     return self.end_position
 
 
@@ -27,7 +27,7 @@ RULES = (
     Rule(
         "snapshot-has-recent-writes",
         "A snapshot has the latest writes of each partition, so that cursors continue on its receiver.",
-        replace_with(HistorySender, "follow", lambda self, peer, part, state_bytes=0: part),
+        replace_with(FeedSender, "follow", lambda self, peer, part, state_bytes=0: part),
     ),
     _rule(
         "new-replica-copies-the-feed",

@@ -25,12 +25,12 @@ def _begin_at_the_present(original: Callable[..., Cursor]) -> Callable[..., Curs
 
 
 def _begin_with_the_log(original: Callable[..., Any]) -> Callable[..., Any]:
-    def history_after(feed: CausalFeed[Any], position: dict[int, int]) -> Any:
-        if feed.partition.keyspace.ancestors and feed.usable_history() is None:
+    def inherited_after(feed: CausalFeed[Any], position: dict[int, int]) -> Any:
+        if feed.partition.keyspace.ancestors and feed.usable_inherited_feed() is None:
             return feed._log_after(feed._complete_after, 0)
         return original(feed, position)
 
-    return history_after
+    return inherited_after
 
 
 async def _no_rows(*args: Any) -> dict[int, Any]:
@@ -48,7 +48,7 @@ RULES = (
     _rule(
         "child-refuses-unknown-positions",
         "A child without the end of its parent's feed answers a position within it with FeedCompacted.",
-        wrap_with(CausalFeed, "_history_after", _begin_with_the_log),
+        wrap_with(CausalFeed, "_inherited_after", _begin_with_the_log),
     ),
     _rule(
         "fence-advances-cursors",

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.backup.take import BackupRun
 from kvstore.core.log_entries import AlterPartition
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.requests.messages import DropKeyspaceRequest
@@ -39,7 +39,7 @@ RULES = (
     Rule(
         "longer-history-begins-at-the-change",
         "A longer history does not include the time in which replicas have deleted old versions.",
-        replace_with(History, "complete_from", lambda self, timestamp, versions: 0),
+        replace_with(HistoryLimits, "complete_from", lambda self, timestamp, versions: 0),
     ),
     Rule(
         "shorter-history-waits-for-the-flush",

@@ -8,7 +8,7 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.replicas.member_changes import MemberChanges
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
-from kvstore.node.snapshots.history import HistoryReader
+from kvstore.node.snapshots.inherited_feed import InheritedFeedReader
 from kvstore.placement.replica_change import RAFT_PREPARING, ReplicaChange
 from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft import election, membership, quiesce, recovery
@@ -237,7 +237,7 @@ RULES = (
     ),
     Rule(
         "moved-history-has-no-gap",
-        "The history that moves with a snapshot begins after the last write that it leaves out.",
-        wrap_with(HistoryReader, "_in_entry", _without_last_gap),
+        "The inherited feed that moves with a snapshot begins after the last write that it leaves out.",
+        wrap_with(InheritedFeedReader, "_in_entry", _without_last_gap),
     ),
 )

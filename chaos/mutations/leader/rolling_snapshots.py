@@ -75,7 +75,7 @@ RULES = (
     ),
     Rule(
         "history-reaches-running-watches",
-        "The history that moves with a snapshot reaches back to the cursors of running watches.",
+        "The inherited feed that moves with a snapshot reaches back to the cursors of running watches.",
         replace_with(Feeds, "oldest_cursors", lambda self, log: {}),
     ),
     Rule(

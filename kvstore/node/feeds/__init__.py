@@ -23,5 +23,5 @@ Moves and splits of leaderless and multileader replicas:
 
     feed_copy.py          brings the new replica the end of the old feed
     split_feeds.py        divides the end of a parent's feed among its children
-    feed_history.py       holds either one
+    inherited_feed.py     holds either one
 """

@@ -4,9 +4,9 @@ In these modes each replica has a log of its own, and its feed has the changes i
 with `after`, from the position of their last answer. The subclasses define the form of positions, and decode the log.
 
 When a replica moves, the log of the new one does not reach back to the positions of running watches. So its feed begins
-with a *history*, the end of an old replica's feed that `FeedCopies` has fetched, and continues in its own log. A watch
-that has read the old feed beyond that end continues there too, and gets some changes again. The child of a split
-has a history as well, from the feed of its parent.
+with the inherited feed that `FeedCopies` has fetched, and continues in its own log. A watch that has read the old feed
+beyond that end continues there too, and gets some changes again. The child of a split has an inherited feed as well,
+from the feed of its parent.
 """
 
 from abc import ABC, abstractmethod
@@ -23,7 +23,7 @@ from kvstore.core.session_token import LOG
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.feed import LogOffset
-from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.node.feeds.inherited_feed import InheritedFeed
 from kvstore.node.requests.messages import Receipt
 from kvstore.placement.keyspace_table import Place
 
@@ -66,30 +66,30 @@ class CausalFeed(ABC, Generic[P]):
         """Yield the changes after a position. Raises FeedCompacted or Corruption."""
         start = self.offset_in_log(position)
         if start is None:
-            yield from self._history_after(position)
+            yield from self._inherited_after(position)
         else:
             yield from self._log_after(start.entry, start.writes_of_next)
 
-    def _history_after(self, position: Context) -> Iterator[ChangeBatch]:
-        """Yield the rest of the history, and then the log that follows it."""
-        history = self.usable_history()
-        earlier = None if history is None else history.after(partial(self._has_read, position))
-        if history is None or history.continues_at is None or earlier is None:
-            oldest = self._oldest_in_log() if history is None else history.first_position
+    def _inherited_after(self, position: Context) -> Iterator[ChangeBatch]:
+        """Yield the rest of the inherited feed, and then the log that follows it."""
+        inherited = self.usable_inherited_feed()
+        earlier = None if inherited is None else inherited.after(partial(self._has_read, position))
+        if inherited is None or inherited.continues_at is None or earlier is None:
+            oldest = self._oldest_in_log() if inherited is None else inherited.first_position
             raise feed_gap(f"{self._me} does not have all changes since this cursor any more", oldest)
         for reached, rows in earlier:
             yield ChangeBatch(reached, self.timestamp, [self._row(key, record) for key, record in rows])
-        yield ChangeBatch(encode_context(history.continues_at), self.timestamp, [])
-        yield from self.after(history.continues_at)
+        yield ChangeBatch(encode_context(inherited.continues_at), self.timestamp, [])
+        yield from self.after(inherited.continues_at)
 
     def newest_first(self) -> Iterator[ChangeBatch]:
         """Yield the feed backwards. A batch without rows marks the end of each entry. Raises Corruption."""
-        history = self.usable_history()
-        joins_at = -1 if history is None or history.continues_at is None else history.continues_at[LOG]
+        inherited = self.usable_inherited_feed()
+        joins_at = -1 if inherited is None or inherited.continues_at is None else inherited.continues_at[LOG]
         first = max(joins_at, self._complete_after)
         yield from self._log_back_to(first)
-        if history is not None and first == joins_at:
-            for reached, rows in history.newest_first():
+        if inherited is not None and first == joins_at:
+            for reached, rows in inherited.newest_first():
                 yield ChangeBatch(reached, self.timestamp, [self._row(key, record) for key, record in rows])
 
     def _row(self, key: bytes, record: bytes) -> tuple[bytes, msgspec.Raw]:
@@ -106,20 +106,20 @@ class CausalFeed(ABC, Generic[P]):
     @property
     def first_position(self) -> Context:
         """The position from which a new replica copies this feed."""
-        history = self.usable_history()
-        if history is None:
+        inherited = self.usable_inherited_feed()
+        if inherited is None:
             return self._first_in_log()
-        return history.first_position
+        return inherited.first_position
 
-    def usable_history(self) -> FeedHistory | None:
-        """Return the history. It is dropped once the log does not reach back to its end."""
-        history = self.partition.feed_history
-        if history is None or history.continues_at is None:
+    def usable_inherited_feed(self) -> InheritedFeed | None:
+        """Return the inherited feed. It is dropped once the log does not reach back to its end."""
+        inherited = self.partition.inherited_feed
+        if inherited is None or inherited.continues_at is None:
             return None
-        if self.offset_in_log(history.continues_at) is None:
-            history.clear()
+        if self.offset_in_log(inherited.continues_at) is None:
+            inherited.clear()
             return None
-        return history
+        return inherited
 
     @abstractmethod
     def offset_in_log(self, position: Context) -> LogOffset | None:
@@ -140,7 +140,7 @@ class CausalFeed(ABC, Generic[P]):
 
     @abstractmethod
     def _first_in_log(self) -> Context:
-        """Return the position from which the log fills the history of a new replica."""
+        """Return the position from which the log fills the inherited feed of a new replica."""
 
     @abstractmethod
     def _oldest_in_log(self) -> Context:
@@ -148,4 +148,4 @@ class CausalFeed(ABC, Generic[P]):
 
     @abstractmethod
     def _has_read(self, position: Context, at: Context) -> bool:
-        """Return whether a watch with this position needs nothing up to the position `at` of the history."""
+        """Return whether a watch with this position needs nothing up to the position `at` of the inherited feed."""

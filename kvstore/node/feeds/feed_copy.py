@@ -1,8 +1,8 @@
 """Copies the end of a change feed to a new leaderless or multileader replica, so that cursors outlive the old replicas.
 
 This is the end of the step "copying" of a move. The new replica fetches the feed of one old replica, its *source*, page
-by page (`feed_history.py`), until its own log has the rest (the feed's `continuation`). A copy that fails does not stop
-the move: the replica then has no history, and answers older cursors with FeedCompacted.
+by page (`inherited_feed.py`), until its own log has the rest (the feed's `continuation`). A copy that fails does not
+stop the move: the replica then has no inherited feed, and answers older cursors with FeedCompacted.
 
 The reports on moves call `waits_for` at each heartbeat of the new replica's node. The request router calls `on_request`
 at the source, and `on_page` with its answer.
@@ -16,7 +16,7 @@ from kvstore.core.change_feed import ACTOR_KEY, FEED_BYTES_MAX, ChangeBatch, enc
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.node.feeds.change_search import EXAMINED_MAX
-from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.node.feeds.inherited_feed import InheritedFeed
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -34,7 +34,7 @@ COPY_MS_MAX: Final = 30_000
 
 
 class FeedCopies:
-    """Both sides of the copies at one node. The state of a copy is in the `feed_history` of the new replica."""
+    """Both sides of the copies at one node. The state of a copy is in the `inherited_feed` of the new replica."""
 
     def __init__(self, me: NodeId, replicas: Replicas, liveness: Liveness, forwards: Forwards) -> None:
         self._me = me
@@ -52,23 +52,23 @@ class FeedCopies:
             return ""
 
         replica = feed.partition
-        sources = [each for each in feed.history_sources(change) if each not in replica.replica_set.dead]
+        sources = [each for each in feed.inheritance_sources(change) if each not in replica.replica_set.dead]
         source = next(filter(self._liveness.is_up, sources), None)
 
         # The copy begins again if its source changes, but keeps its time limit.
-        history = replica.feed_history
-        if history is None or (history.is_copying and history.source != source):
-            gives_up_at = Millis(now + COPY_MS_MAX) if history is None else history.gives_up_at
-            history = replica.feed_history = FeedHistory(source, now, gives_up_at)
+        inherited = replica.inherited_feed
+        if inherited is None or (inherited.is_copying and inherited.source != source):
+            gives_up_at = Millis(now + COPY_MS_MAX) if inherited is None else inherited.gives_up_at
+            inherited = replica.inherited_feed = InheritedFeed(source, now, gives_up_at)
 
-        # Without a source, or after the time limit, the move continues without a history.
-        if history.is_copying and (not sources or now > history.gives_up_at):
-            history.is_copying = False
-            history.clear()
-        if history.is_copying and now >= history.request_at:
-            self._request_page(out, PartitionId(change.replica_set_id), history)
+        # Without a source, or after the time limit, the move continues without an inherited feed.
+        if inherited.is_copying and (not sources or now > inherited.gives_up_at):
+            inherited.is_copying = False
+            inherited.clear()
+        if inherited.is_copying and now >= inherited.request_at:
+            self._request_page(out, PartitionId(change.replica_set_id), inherited)
 
-        if not history.is_copying:
+        if not inherited.is_copying:
             return ""
         return f"copies the change feed of {source or sources[0]}"
 
@@ -94,30 +94,30 @@ class FeedCopies:
         feed = self._feed_of(page.group)
         if feed is None:
             return
-        history = feed.partition.feed_history
-        if history is None or not history.is_copying:
+        inherited = feed.partition.inherited_feed
+        if inherited is None or not inherited.is_copying:
             return
-        if (page.copy, page.after) != (history.began, history.position):
+        if (page.copy, page.after) != (inherited.began, inherited.position):
             return  # the answer to an earlier request
 
         if page.is_first:
-            history.clear()
+            inherited.clear()
         source_end = decode_context(page.log_end)
-        if page.is_first or source_end[ACTOR_KEY] != history.source_end[ACTOR_KEY]:  # the source has restarted
-            history.source_end = source_end
+        if page.is_first or source_end[ACTOR_KEY] != inherited.source_end[ACTOR_KEY]:  # the source has restarted
+            inherited.source_end = source_end
 
-        history.append(page.feed)
-        history.position = page.position
-        history.continues_at = feed.continuation(history)
-        history.is_copying = history.continues_at is None
-        if history.is_copying and page.position != page.after:
-            self._request_page(out, page.group, history)
+        inherited.append(page.feed)
+        inherited.position = page.position
+        inherited.continues_at = feed.continuation(inherited)
+        inherited.is_copying = inherited.continues_at is None
+        if inherited.is_copying and page.position != page.after:
+            self._request_page(out, page.group, inherited)
 
-    def _request_page(self, out: StepOutput, partition: PartitionId, history: FeedHistory) -> None:
-        if history.source is not None:
-            history.request_at = Millis(out.now.monotonic + RESEND_MS)
+    def _request_page(self, out: StepOutput, partition: PartitionId, inherited: InheritedFeed) -> None:
+        if inherited.source is not None:
+            inherited.request_at = Millis(out.now.monotonic + RESEND_MS)
             self._forwards.notify(
-                out, FeedCopyRequest(partition, self._me, history.began, history.position), history.source
+                out, FeedCopyRequest(partition, self._me, inherited.began, inherited.position), inherited.source
             )
 
     def _feed_of(self, partition: PartitionId) -> ReplicaFeed | VectorFeed | None:

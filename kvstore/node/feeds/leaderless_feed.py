@@ -5,9 +5,9 @@ skips the changes that another one has sent. The entries come from `leaderless/r
 
 The position of a watch has an entry, the number of records of the next entry that were sent, and the *log id* under
 which the last of these was written. A client adds {log id: entry} for the other replicas that it reads. A batch without
-records marks where a log id begins, so that a history can place each position with that id.
+records marks where a log id begins, so that an inherited feed can place each position with that id.
 
-After a move, the feed begins with a *history*: the end of the feed of an old replica, its *source*. The new
+After a move, the feed begins with what it inherits from an old replica, its source (`inherited_feed.py`). The new
 replica has compared its records with those of the source, so its own log is needed only from that comparison on.
 """
 
@@ -21,7 +21,7 @@ from kvstore.core.ids import Index, NodeId
 from kvstore.core.session_token import LOG
 from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.feed import LogOffset
-from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
+from kvstore.node.feeds.inherited_feed import INHERITED_BYTES_MAX, InheritedFeed
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.placement.replica_change import ReplicaChange
@@ -58,7 +58,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
     def _empty_batch(self, position: Context, *, ends_answer: bool = False) -> ChangeBatch:
         return ChangeBatch(encode_context(position), self.timestamp, [], ends_answer)
 
-    def history_sources(self, change: ReplicaChange) -> list[NodeId]:
+    def inheritance_sources(self, change: ReplicaChange) -> list[NodeId]:
         """Return the old replica whose feed this one can continue; none after a restart."""
         compared = self.partition.replica.compared_source
         if compared is None:
@@ -66,20 +66,20 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         source, _ = compared
         return [source]
 
-    def continuation(self, history: FeedHistory) -> Context | None:
-        """Return the position in the log that follows a history; None if the history may still lack records that the
+    def continuation(self, inherited: InheritedFeed) -> Context | None:
+        """Return the position in the log that follows an inherited feed; None if that may still lack records that the
         source had in the comparison (`replication/leaderless/catch_up.py`).
         """
         compared = self.partition.replica.compared_source
-        end = decode_context(history.position)
-        is_in_sources_log = end[ACTOR_KEY] == history.source_end[ACTOR_KEY]
-        if compared is None or not is_in_sources_log or end[LOG] < history.source_end[LOG]:
+        end = decode_context(inherited.position)
+        is_in_sources_log = end[ACTOR_KEY] == inherited.source_end[ACTOR_KEY]
+        if compared is None or not is_in_sources_log or end[LOG] < inherited.source_end[LOG]:
             return None
         _, own_index = compared
         return self._position(own_index)
 
     def _first_in_log(self) -> Context:
-        return self._position(min(self.end, self.partition.log.start_of_last(HISTORY_BYTES_MAX)))
+        return self._position(min(self.end, self.partition.log.start_of_last(INHERITED_BYTES_MAX)))
 
     def _oldest_in_log(self) -> Context:
         return self._position(self._complete_after)

@@ -1,11 +1,11 @@
 """Divides the end of a parent's change feed among its children, so that watches continue after a split.
 
 A child begins with the rows of its sealed parent on the same node. So the parent's feed, reduced to the child's keys
-and followed by the child's own log, has every change of these keys. The first part becomes the child's *history*
-(`feed_history.py`), with the parent's positions.
+and followed by the child's own log, has every change of these keys. The first part becomes the child's inherited feed
+(`inherited_feed.py`), with the parent's positions.
 
 Safety does not depend on this module. A child's log has an id of its own, and a multileader one begins at the parent's
-last vector. Without a history, as after a restart, a position that lacks a change therefore gets FeedCompacted.
+last vector. Without an inherited feed, as after a restart, a position that lacks a change therefore gets FeedCompacted.
 """
 
 from collections.abc import Iterable
@@ -16,7 +16,7 @@ from kvstore.core.causality import decode_context
 from kvstore.core.change_feed import ACTOR_KEY, ChangeBatch, encode_feed
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId, PartitionId
-from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
+from kvstore.node.feeds.inherited_feed import INHERITED_BYTES_MAX, InheritedFeed
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -31,7 +31,7 @@ CHANGES_MAX: Final = 5_000
 
 
 class SplitFeeds:
-    """Keeps the histories from the switch until the children are open."""
+    """Keeps the inherited feeds from the switch until the children are open."""
 
     def __init__(self, me: NodeId, replicas: Replicas) -> None:
         self._me = me
@@ -67,10 +67,10 @@ class SplitFeeds:
             self._pages[keyspace.partitions[number].id] = page
 
     def on_opened(self, replica: CausalReplica, place: Place) -> None:
-        """Give a child its history, before it has logged anything. A recovering one may lack its parent's rows."""
+        """Give a child its inherited feed before it logs anything. A recovering one may lack its parent's rows."""
         page = self._pages.pop(replica.id, None)
         if page is not None and not replica.replica.is_recovering:
-            replica.feed_history = FeedHistory.of(page, self._feed_of(replica, place).end_position)
+            replica.inherited_feed = InheritedFeed.of(page, self._feed_of(replica, place).end_position)
             if isinstance(replica, LeaderlessPartition):
                 replica.log.retain()
 
@@ -84,7 +84,7 @@ def _last_batches(feed: ReplicaFeed | VectorFeed, parents: int) -> list[ChangeBa
     """Return the end of a feed, up to one parent's share of the limits. It begins after a damaged entry or row."""
     batches = []
     changes_left = CHANGES_MAX // parents
-    bytes_left = HISTORY_BYTES_MAX // parents
+    bytes_left = INHERITED_BYTES_MAX // parents
     with suppress(Corruption):
         for batch in feed.newest_first():
             batches.append(batch)

@@ -24,7 +24,7 @@ SETTLE_MS: Final = 30_000
 
 
 @dataclass(slots=True)
-class _PeerHistory:
+class _PeerOutages:
     down_ms: int = 0
     met_with_data: bool = False
     """Whether the peer has been up while this node had all its data."""
@@ -41,7 +41,7 @@ class OutageTimer:
         self._after_s = after_s
         self._tick_ms_max = MISSED_HEARTBEATS * heartbeat_ms
         self._ticked_at: Millis | None = None
-        self._peers: defaultdict[NodeId, _PeerHistory] = defaultdict(_PeerHistory)
+        self._peers: defaultdict[NodeId, _PeerOutages] = defaultdict(_PeerOutages)
 
     def on_heartbeat(self, now: Millis, keyspaces: KeyspaceTable) -> Outage | None:
         """Return the outage if exactly one peer is down."""
@@ -77,6 +77,6 @@ class OutageTimer:
         down = [name for name in self._liveness.peers if not self._liveness.is_up(name)]
         return down[0] if len(down) == 1 else None
 
-    def _has_recovered_without(self, peer: _PeerHistory) -> bool:
+    def _has_recovered_without(self, peer: _PeerOutages) -> bool:
         """A new disk that was filled while the peer was away may lack writes that only the two had."""
         return self._liveness.identity.wiped and not peer.met_with_data

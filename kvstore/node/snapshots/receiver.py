@@ -8,14 +8,14 @@ A chunk has one of three kinds of content:
 
 * Plain rows, from a fixed snapshot.
 * Instructions to put and delete rows, from a rolling snapshot. Its cursor is stored, so it continues after a restart.
-* *History*: the latest writes before the last included entry. They begin the feed archive, from which older watches
-  continue.
+* *Inherited feed*: the latest writes before the last included entry. They begin the feed archive, from which older
+  watches continue.
 """
 
 from kvstore.core.ids import PartitionId, RaftGroupId, level1_partition
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.snapshots.chunks import ITEMS_TAG, Action, decode_chunk, decode_sections
-from kvstore.node.snapshots.history import HISTORY_CURSOR, ReceivedHistory
+from kvstore.node.snapshots.inherited_feed import FEED_CURSOR, ReceivedFeed
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage.state_rows import put_rows, row_range
 from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
@@ -41,7 +41,7 @@ class SnapshotReceiver:
         self._engine = snapshots.engine
         self._states = snapshots.states
         self._own_archive = archive
-        self._history = ReceivedHistory()
+        self._inherited_feed = ReceivedFeed()
 
     def store(self, batch: DiskBatch, metadata: ReplicaMetadata, chunk: SnapshotChunk) -> ReplicaMetadata:
         """Store a chunk. The first one of a snapshot replaces what was received before."""
@@ -49,13 +49,14 @@ class SnapshotReceiver:
             metadata = self.discard(batch, metadata).with_staging(self._states.new_storage_id(), chunk.last_included)
             put_metadata(batch, self._group, metadata)
 
-        if chunk.cursor.startswith(HISTORY_CURSOR):
-            self._history.add(chunk.data)
-            if chunk.done and 2 * self._history.size_bytes > self._engine.free_bytes():
-                self._history = ReceivedHistory()  # it is written at once, and may exceed the reserve of the disk
+        if chunk.cursor.startswith(FEED_CURSOR):
+            self._inherited_feed.add(chunk.data)
+            if chunk.done and 2 * self._inherited_feed.size_bytes > self._engine.free_bytes():
+                self._inherited_feed = ReceivedFeed()  # it is written at once, and may exceed the reserve of the disk
         elif chunk.data.startswith(ITEMS_TAG):
             self._store_items(batch, metadata.staging, chunk.data)
-            # The history is in memory only. So after a restart the last chunk is sent again, and all history after it.
+            # The inherited feed is in memory only. So after a restart the last chunk is sent again, and the whole
+            # inherited feed after it.
             cursor = chunk.next_cursor if chunk.next_cursor.startswith(ROLLING_CURSOR) else chunk.cursor
             metadata = metadata.with_staging(metadata.staging, chunk.last_included, cursor)
             put_metadata(batch, self._group, metadata)
@@ -81,7 +82,7 @@ class SnapshotReceiver:
 
     def discard(self, batch: DiskBatch, metadata: ReplicaMetadata) -> ReplicaMetadata:
         """Delete the rows of a snapshot that was received in part. The caller has to store the metadata."""
-        self._history = ReceivedHistory()
+        self._inherited_feed = ReceivedFeed()
         if not metadata.staging:
             return metadata
         self._states.schedule_deletion(batch, metadata.staging)
@@ -93,10 +94,10 @@ class SnapshotReceiver:
             self._states.schedule_deletion(batch, metadata.storage_id)
         entry_log.compact(batch, self._group, last_included.index)
         partition = level1_partition(self._group)
-        if self._own_archive is not None and self._history.has(partition):
+        if self._own_archive is not None and self._inherited_feed.has(partition):
             self._own_archive.discard(batch, partition)
-            self._history.begin_archive(batch, self._own_archive, partition, last_included.index)
-        self._history = ReceivedHistory()
+            self._inherited_feed.begin_archive(batch, self._own_archive, partition, last_included.index)
+        self._inherited_feed = ReceivedFeed()
         metadata = metadata.with_installed_snapshot(last_included)
         put_metadata(batch, self._group, metadata)
         return metadata
@@ -123,5 +124,5 @@ class SharedSnapshotReceiver(SnapshotReceiver):
             put_partition(batch, partition, row)
             if row.storage_id != NO_DATA:
                 start = max(last_included.index, row.adopted_at - 1) + row.offset
-                self._history.begin_archive(batch, self._archive, partition, start)
+                self._inherited_feed.begin_archive(batch, self._archive, partition, start)
         return super().install(batch, metadata, last_included)

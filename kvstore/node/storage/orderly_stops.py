@@ -61,20 +61,20 @@ class OrderlyStops:
 
     def follows(self, partition_id: PartitionId, boot: int) -> bool:
         """Return whether nothing has run on a replica since that start of the node. Call it before `take`."""
-        history = self._liveness.history
-        return history is not None and boot == history.previous_boot and partition_id not in self._opened
+        disk_history = self._liveness.disk_history
+        return disk_history is not None and boot == disk_history.previous_boot and partition_id not in self._opened
 
     def take(
         self, partition_id: PartitionId, record: ShutdownRecord | None, log_end: Index, now: Millis
     ) -> ShutdownRecord | None:
         """Return the stored record of a replica that is opened, if nothing has run on this folder since it was made."""
-        history = self._liveness.history
+        disk_history = self._liveness.disk_history
         is_reopened = partition_id in self._opened
         self._opened.add(partition_id)
-        if record is None or history is None or is_reopened:
+        if record is None or disk_history is None or is_reopened:
             return None
         self._waits_until = Millis(now + WAIT_MS_MAX)
-        is_latest = record.boot == history.previous_boot and record.disk == self._disk
+        is_latest = record.boot == disk_history.previous_boot and record.disk == self._disk
         if is_latest and log_end >= record.log_end:
             return record
         return None
@@ -90,8 +90,8 @@ class OrderlyStops:
 
     @property
     def _is_start_on_disk(self) -> bool:
-        history = self._liveness.history
-        return history is not None and history.persisted > history.opened_at
+        disk_history = self._liveness.disk_history
+        return disk_history is not None and disk_history.persisted > disk_history.opened_at
 
     def _confirming(self, record: ShutdownRecord) -> set[NodeId]:
         """Return the witnesses that have recorded this start. One that has lost its disk has forgotten others."""

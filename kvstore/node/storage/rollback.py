@@ -61,17 +61,20 @@ from kvstore.node.effects import REPLACED, DiskSeen
 from kvstore.storage.disk_history import DiskHistory
 
 
-def is_rolled_back(history: DiskHistory, seen: DiskSeen) -> bool:
+def is_rolled_back(disk_history: DiskHistory, seen: DiskSeen) -> bool:
     """Return whether the state of this disk that a peer knows proves that the disk was rolled back."""
-    return seen.incarnation == history.incarnation and history.is_refuted_by(seen.boot, seen.write_sequence)
+    return seen.incarnation == disk_history.incarnation and disk_history.is_refuted_by(seen.boot, seen.write_sequence)
 
 
-def describe_rollback(history: DiskHistory, peer: NodeId, seen: DiskSeen) -> str:
+def describe_rollback(disk_history: DiskHistory, peer: NodeId, seen: DiskSeen) -> str:
     """Return the message for the operator."""
     if seen.write_sequence == REPLACED:
         proof = f"{peer} knows that the node has run on another disk since"
     else:
-        proof = f"{peer} knows its write sequence {seen.write_sequence}, and this start found it at {history.opened_at}"
+        proof = (
+            f"{peer} knows its write sequence {seen.write_sequence}, "
+            f"and this start found it at {disk_history.opened_at}"
+        )
     return (
         f"this node's disk is an older copy: {proof}. Acknowledged writes may be missing here. The files are kept; the "
         "node starts again as a new incarnation, and neither votes nor acknowledges until it has caught up"

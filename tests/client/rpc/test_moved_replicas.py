@@ -11,7 +11,7 @@ from kvstore.core import change_feed
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted
-from kvstore.node.feeds import feed_copy, feed_history, reader_hold
+from kvstore.node.feeds import feed_copy, inherited_feed, reader_hold
 from kvstore.testing import SimCluster
 
 CAUSAL_MODES = ["leaderless", "multileader"]
@@ -146,7 +146,7 @@ def test_a_watch_reports_the_gap_if_the_only_new_replica_has_restarted(mode):
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
 def test_a_cursor_older_than_the_history_is_refused(mode, monkeypatch):
     monkeypatch.setattr(feed_copy, "EXAMINED_MAX", 4)
-    monkeypatch.setattr(feed_history, "HISTORY_BYTES_MAX", 1_000)
+    monkeypatch.setattr(inherited_feed, "INHERITED_BYTES_MAX", 1_000)
     with SimCluster(nodes=2, seed=5, mode=mode, partitions=1, replicas=1) as cluster:
         db = cluster.client()
         with db.watch(progress=5) as watch:
@@ -166,7 +166,7 @@ def test_a_history_is_freed_when_the_log_no_longer_continues_it(mode, monkeypatc
             db.put("before", b"")
         move(cluster, db)
         (place,) = db.partitions()
-        history = cluster._cluster.machines[place.replicas[0]].node.replicas.partition(place.group).feed_history
+        history = cluster._cluster.machines[place.replicas[0]].node.replicas.partition(place.group).inherited_feed
         assert history._pages
         for _ in range(12):
             db.put_many({f"k{number}": bytes(100_000) for number in range(20)})

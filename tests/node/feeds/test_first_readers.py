@@ -7,7 +7,7 @@ import pytest
 from kvstore.core.errors import FeedCompacted
 from kvstore.node.leader.group import archiving, log_retention, log_usage, shared_changes
 from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
-from kvstore.node.snapshots import history as snapshot_history
+from kvstore.node.snapshots import inherited_feed
 from kvstore.server.monitoring.metrics import raft_group_metrics
 from kvstore.testing import SimCluster
 from tests.support.node.disks import MIB, log_bytes, table_bytes
@@ -236,7 +236,7 @@ def test_a_cut_does_not_search_all_partitions_for_each_dropped_keyspace(monkeypa
 
 
 def test_a_snapshot_spends_its_history_on_watched_keyspaces(monkeypatch):
-    monkeypatch.setattr(snapshot_history, "GROUP_BYTES_MAX", 10_000)
+    monkeypatch.setattr(inherited_feed, "GROUP_BYTES_MAX", 10_000)
     with SimCluster(3, settings={**SETTINGS, "raft": {"log_entries_max": 32}}) as cluster:
         db = cluster.client()
         for name in "abc":

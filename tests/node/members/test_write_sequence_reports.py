@@ -43,7 +43,7 @@ def test_only_the_replicas_learn_of_a_write_and_prove_a_rollback(mode):
         assert receivers == set(names)
         for machine in replicas:
             write_sequences = {known_write_sequence(other, machine) for other in replicas if other is not machine}
-            assert write_sequences == {machine.node.history.persisted}
+            assert write_sequences == {machine.node.disk_history.persisted}
         assert is_noticed(cluster, replicas[0])
 
 
@@ -80,4 +80,4 @@ def test_a_vote_is_reported_also_to_the_voter_that_did_not_ask_for_it():
         cluster.sleep(REPORT_S)
 
         assert rafts[voter].term > term
-        assert known_write_sequence(leader, voter) == voter.node.history.persisted
+        assert known_write_sequence(leader, voter) == voter.node.disk_history.persisted

@@ -12,7 +12,7 @@ from kvstore.core.ids import Index, NodeId, RaftGroupId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.expiry import NEVER
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.snapshots.chunks import Chunk, decode_chunk
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage import state_store
@@ -26,7 +26,7 @@ from tests.support.node.disks import bare
 
 GROUP, PEER, OTHER = RaftGroupId(1), NodeId("n2"), NodeId("n3")
 DATA, COPY = 5, 9
-HISTORY_KEPT = History(10, 600)
+HISTORY_KEPT = HistoryLimits(10, 600)
 
 
 class Source:

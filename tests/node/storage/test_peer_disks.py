@@ -76,25 +76,25 @@ def test_changed_states_are_stored_once_per_interval_and_loaded_again() -> None:
 
 def test_the_first_heartbeat_after_a_start_names_the_stored_state() -> None:
     """The peer may vote as soon as it arrives."""
-    history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
-    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900, history=history)
+    disk_history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
+    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900, disk_history=disk_history)
     liveness.peers[N2].disks = {7: seen(5), 8: seen(9, 8)}
     assert liveness.heartbeat_for(N2, Instant(Millis(0), Millis(0))).seen == seen(5)
 
 
 def test_a_late_heartbeat_of_an_earlier_disk_does_not_replace_the_present_one() -> None:
-    history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
-    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900, history=history)
+    disk_history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
+    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900, disk_history=disk_history)
 
     def receive(incarnation: int, echo: int, now: int) -> dict[int, int]:
         heartbeat = NodeHeartbeat(incarnation, incarnation, 0, True, 6, 5, [(incarnation, 1)], DiskSeen(6, 1, echo))
         liveness.on_heartbeat(N2, replace(heartbeat, has_recovered=True), Instant(Millis(now), Millis(0)))
         return {each: state.write_sequence for each, state in liveness.peers[N2].disks.items()}
 
-    history.on_persisted(3)
+    disk_history.on_persisted(3)
     receive(8, 3, 0)
     assert receive(7, 3, 10) == {8: 5, 7: 5}
-    history.on_persisted(4)
+    disk_history.on_persisted(4)
     assert receive(8, 4, 1_000) == {8: 5, 7: REPLACED}
 
 

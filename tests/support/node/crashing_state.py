@@ -7,7 +7,7 @@ from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry, GroupEntry, PartitionSettings, Subentry, encode_entry
 from kvstore.core.transaction_messages import decode_logged
 from kvstore.node.leader.level1.state import SinglePartitionState
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.snapshots.store import SnapshotStore
@@ -46,7 +46,7 @@ class Replica:
 
     def open(self) -> None:
         if self.level == 1:
-            self.machine = SinglePartitionState(self.engine, DATA, History(*self.history))
+            self.machine = SinglePartitionState(self.engine, DATA, HistoryLimits(*self.history))
         else:
             self._open_group()
         self.slice = DiskBatch()

@@ -10,7 +10,8 @@ work, which its components do:
     reads               confirms the leadership for reads
     closed_timestamps   decides which snapshot reads are final
     changes             proposes the entries that the cluster's metadata requires
-    rolling, history    send a snapshot, and then recent writes, to a replica that lacks the log
+    rolling             sends a snapshot to a replica that lacks the log
+    feed_sender         sends recent writes after it
 
 This class is abstract; clusters run its subclass `SharedGroup`. The *archive* has writes that were cut off the log, for
 watches. The *alarm* is when the group needs a step for its own work, besides Raft's timers.
@@ -28,8 +29,8 @@ from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
 from kvstore.core.log_entries import Entry, LogPosition, PartitionChange, Seal
 from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.group.contradicted_writes import all_keys, written_keys
+from kvstore.node.leader.group.feed_sender import FeedSender
 from kvstore.node.leader.group.group_state import GroupState
-from kvstore.node.leader.group.history_sender import HistorySender
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_queues import PartitionQueues
 from kvstore.node.leader.group.proposals import Proposals
@@ -42,7 +43,7 @@ from kvstore.node.leader.txn.one_phase_commit import OnePhaseCommitQueue
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.replicas.raft_group import RaftGroup
-from kvstore.node.snapshots.history import LogSpan
+from kvstore.node.snapshots.inherited_feed import LogSpan
 from kvstore.node.snapshots.receiver import SnapshotReceiver
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
@@ -100,8 +101,8 @@ class PartitionGroup(RaftGroup):
         self.one_phase_commits = OnePhaseCommitQueue()
         self.reads = ReadConfirmation(self, self.queues, lease_reads=context.lease_reads)
         chunk_bytes = context.move_throttle.chunk_bytes(context.snapshots.chunk_bytes)
-        self.history = HistorySender(self, archive, chunk_bytes, self.history_spans, context.oldest_cursors)
-        self.rolling = RollingSender(self, context.snapshots, context.move_throttle, self.history, self.log_spans)
+        self.feed_sender = FeedSender(self, archive, chunk_bytes, self.feed_spans, context.oldest_cursors)
+        self.rolling = RollingSender(self, context.snapshots, context.move_throttle, self.feed_sender, self.log_spans)
         self._state: GroupState | None = None
 
     # ── state ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -136,7 +137,7 @@ class PartitionGroup(RaftGroup):
         return {each: LogSpan(self.log_start_of(each), self.offset_of(each)) for each in self._stored_partitions()}
 
     @abstractmethod
-    def history_spans(self) -> dict[PartitionId, LogSpan]:
+    def feed_spans(self) -> dict[PartitionId, LogSpan]:
         """Return the same for the partitions whose recent writes follow a snapshot."""
 
     @abstractmethod
@@ -359,7 +360,7 @@ class PartitionGroup(RaftGroup):
     def _close_snapshot(self, peer: NodeId) -> None:
         super()._close_snapshot(peer)
         self.rolling.close(peer)
-        self.history.close(peer)
+        self.feed_sender.close(peer)
 
     # ── damage, loss of leadership ────────────────────────────────────────────────────────────────────────────────────
 

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId
-from kvstore.node.leader.group.history_sender import HistorySender
+from kvstore.node.leader.group.feed_sender import FeedSender
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.snapshots.chunks import Chunk
-from kvstore.node.snapshots.history import LogSpan
+from kvstore.node.snapshots.inherited_feed import LogSpan
 from kvstore.node.snapshots.rolling import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
@@ -35,11 +35,11 @@ class RollingSender:
         group: RaftGroup,
         store: SnapshotStore,
         throttle: MoveThrottle,
-        history: HistorySender,
+        feed_sender: FeedSender,
         spans: Callable[[], dict[PartitionId, LogSpan]],
     ) -> None:
         """`spans` returns where the log has the writes of each partition."""
-        self._history = history
+        self._feed_sender = feed_sender
         self._spans = spans
         self._group = group
         self._raft = group.raft
@@ -96,7 +96,7 @@ class RollingSender:
             return None
 
         # The recent writes for watches follow the rows. If the request is not for those, it is for the next rows.
-        chunk = self._history.read(wanted)
+        chunk = self._feed_sender.read(wanted)
         free_bytes = 0
         if chunk is None:
             rolling, cursor = self._snapshot_for(wanted)
@@ -111,7 +111,7 @@ class RollingSender:
 
             # The copy would never end if the throttle were slower than the writes of clients.
             free_bytes = rolling.changed_bytes
-            chunk = self._history.follow(peer, found, rolling.copied_bytes if is_learner else None)
+            chunk = self._feed_sender.follow(peer, found, rolling.copied_bytes if is_learner else None)
 
         if not is_learner:
             return chunk

@@ -26,7 +26,7 @@ from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.snapshots.chunks import Chunk
-from kvstore.node.snapshots.history import LogSpan
+from kvstore.node.snapshots.inherited_feed import LogSpan
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import KeyspaceTable
@@ -153,8 +153,8 @@ class SharedGroup(PartitionGroup):
     def log_start_of(self, partition: PartitionId) -> Index:
         return Index(max(self.raft.log_start.index, self.rows[partition].adopted_at - 1))
 
-    def history_spans(self) -> dict[PartitionId, LogSpan]:
-        """Only retained feeds have cursors. If there are any, they get all the room for the history."""
+    def feed_spans(self) -> dict[PartitionId, LogSpan]:
+        """Only retained feeds have cursors. If there are any, they get all the room for the inherited feed."""
         assert self._state is not None, "a snapshot was just read from it"
         spans = self.log_spans()
         retained = self._state.partitions.retained

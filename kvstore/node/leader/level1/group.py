@@ -20,11 +20,11 @@ from kvstore.core.log_entries import GroupEntry, PartitionChange, PartitionSetti
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.level1.state import SinglePartitionState
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.snapshots.chunks import Chunk
-from kvstore.node.snapshots.history import LogSpan
+from kvstore.node.snapshots.inherited_feed import LogSpan
 from kvstore.node.snapshots.receiver import SnapshotReceiver
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.effects import SnapshotChunkRequest
@@ -63,7 +63,7 @@ class SinglePartitionGroup(PartitionGroup):
         self._state = SinglePartitionState(
             self._engine,
             self.replica_metadata.storage_id,
-            History(settings.history_versions, settings.history_seconds),
+            HistoryLimits(settings.history_versions, settings.history_seconds),
             alone=self.raft.is_only_voter,
             value_bytes_max=settings.value_bytes_max,
         )
@@ -81,7 +81,7 @@ class SinglePartitionGroup(PartitionGroup):
     def log_start_of(self, partition: PartitionId) -> Index:
         return self.raft.log_start.index
 
-    def history_spans(self) -> dict[PartitionId, LogSpan]:
+    def feed_spans(self) -> dict[PartitionId, LogSpan]:
         return self.log_spans()
 
     def _stored_partitions(self) -> list[PartitionId]:
@@ -122,4 +122,4 @@ class SinglePartitionGroup(PartitionGroup):
         """Voters get a snapshot of one instant, because their release may not know rolling snapshots."""
         if wanted.cursor.startswith(ROLLING_CURSOR) or wanted.peer in self.raft.configuration.learners:
             return self.rolling.read(out.now.monotonic, wanted)
-        return self.history.read(wanted) or super()._next_chunk(out, wanted)
+        return self.feed_sender.read(wanted) or super()._next_chunk(out, wanted)

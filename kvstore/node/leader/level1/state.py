@@ -21,7 +21,7 @@ from kvstore.core.log_entries import (
     is_group_entry,
 )
 from kvstore.core.transaction_messages import LogBatch, decode_logged
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.state.apply_batches import apply_batches
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import Answers
@@ -38,7 +38,7 @@ class SinglePartitionState(PartitionState):
         self,
         engine: Engine,
         storage_id: int,
-        history: History,
+        history: HistoryLimits,
         *,
         alone: bool = False,
         value_bytes_max: int = VALUE_BYTES_DEFAULT,

@@ -9,7 +9,7 @@ from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.node.leader.rows.meta_rows import AlteredSettings
 
 
-class History:
+class HistoryLimits:
     """How much history a partition keeps: up to `versions` of a key, each for `seconds` after it was replaced.
 
     Versions that exceed the count cannot be read any more; `flush.py` describes when they are deleted. Before the
@@ -23,11 +23,11 @@ class History:
         self.seconds = seconds
         self.start = start
 
-    def with_settings(self, altered: AlteredSettings | None) -> "History":
+    def with_settings(self, altered: AlteredSettings | None) -> "HistoryLimits":
         """Return the limits that `keyspace alter` has set; these ones if the keyspace was never altered."""
         if altered is None:
             return self
-        return History(altered.history_versions, altered.history_seconds, altered.history_from)
+        return HistoryLimits(altered.history_versions, altered.history_seconds, altered.history_from)
 
     def complete_from(self, timestamp: int, versions: int) -> int:
         """Return the `start` for new settings that take effect at `timestamp`, and keep this many `versions`.

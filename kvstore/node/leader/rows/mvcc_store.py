@@ -34,7 +34,7 @@ from kvstore.node.leader.rows.expiry import TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.rows.flat_merge import check_first_values, newest_versions_of
 from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.rows.gaps import GapFinder, Gaps
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.rows.memtable import NO_WRITES, MemoryTable
 from kvstore.node.leader.rows.meta_rows import AlteredSettings, PartitionMeta, load_meta
 from kvstore.node.leader.rows.row_format import (
@@ -125,7 +125,9 @@ def _merged_around_gaps(partitions: Sequence["PartitionRows"], start: bytes, end
 class PartitionRows:
     """The rows of `storage_id` in the engine, with everything that was applied since they were written."""
 
-    def __init__(self, engine: Engine, storage_id: int, history: History, *, alone: bool, value_bytes_max: int) -> None:
+    def __init__(
+        self, engine: Engine, storage_id: int, history: HistoryLimits, *, alone: bool, value_bytes_max: int
+    ) -> None:
         """Load the metadata. Raises Corruption. `alone`: no other replica can repair a damaged row."""
         self.is_single_replica = alone
         self._engine = engine

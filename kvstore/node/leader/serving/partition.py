@@ -40,7 +40,7 @@ from kvstore.core.transaction_messages import (
     keys_written,
     latest_earlier_timestamp,
 )
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.serving.admission import NO_PREPARED_LOCKS
 from kvstore.node.leader.serving.queued_writes import ON_PROPOSAL, BlockedWrites, QueuedWrite
 from kvstore.node.leader.serving.read_results import AnyRead
@@ -116,7 +116,7 @@ class LeaderPartition(LeaderPartitionReads):
         super().__init__(partition, raft_group, me=me, place=place, clock=clock, forward=forward)
         self._check_room_to_wait = check_room_to_wait
         self.settings = partition_settings(place.keyspace)
-        self.history = History(self.settings.history_versions, self.settings.history_seconds)
+        self.history = HistoryLimits(self.settings.history_versions, self.settings.history_seconds)
         self.follow_settings(place)
         self._collected_writes: list[QueuedWrite] = []
         self._blocked_writes = BlockedWrites(self.admission)

@@ -16,7 +16,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_group
 from kvstore.core.log_entries import AdoptPartition, LogPosition, OpenPartitions, Seal
 from kvstore.node.leader.rows.expiry import ExpiryQueue
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.rows.meta_rows import GroupMeta, load_meta
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.put_buffer import PutBuffer
@@ -126,7 +126,7 @@ class CarriedPartitions:
         state = PartitionState(
             self._engine,
             row.storage_id,
-            History(settings.history_versions, settings.history_seconds),
+            HistoryLimits(settings.history_versions, settings.history_seconds),
             alone=self._is_single_replica,
             value_bytes_max=settings.value_bytes_max,
             offset=row.offset,

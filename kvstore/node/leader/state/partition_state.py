@@ -17,7 +17,7 @@ from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import Index, Millis
 from kvstore.core.log_entries import AlterPartition, LogPosition, Seal, SealPartition, UnsealPartition
 from kvstore.core.transaction_messages import PrepareRequest
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.rows.meta_rows import GroupMeta
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.rows.reclaimer import Reclaimer
@@ -43,7 +43,7 @@ class PartitionState:
         self,
         engine: Engine,
         storage_id: int,
-        history: History,
+        history: HistoryLimits,
         *,
         alone: bool,
         value_bytes_max: int,

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.errors import Corruption, FeedCompacted
-from kvstore.node.snapshots import history as snapshot_history
+from kvstore.node.snapshots import inherited_feed
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import log_key
 from kvstore.testing import SimCluster
@@ -141,15 +141,15 @@ def test_a_watch_misses_no_damaged_entry_silently(trial, reader):
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "cut", "damage"])
 def test_the_history_for_a_snapshot_has_no_gap(trial, monkeypatch, meanwhile):
-    monkeypatch.setattr(snapshot_history, "WORK_PER_CHUNK", 1)
+    monkeypatch.setattr(inherited_feed, "WORK_PER_CHUNK", 1)
     group = trial.group(trial.leader)
     before = group.raft.last.index
     trial.write(trial.quiet, 100)
     spans, upto = {trial.partition: group.log_spans()[trial.partition]}, group.raft.last.index
-    reader = snapshot_history.HistoryReader(
+    reader = inherited_feed.InheritedFeedReader(
         group.id, group.raft.log, upto, spans, group.archive, 1 << 20, state_bytes=1 << 30, cursors={}
     )
-    received, (chunk, is_last) = snapshot_history.ReceivedHistory(), reader.chunk(0)
+    received, (chunk, is_last) = inherited_feed.ReceivedFeed(), reader.chunk(0)
     received.add(chunk)
     if meanwhile == "cut":
         trial.cut_log()

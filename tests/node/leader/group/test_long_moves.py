@@ -103,7 +103,7 @@ def test_a_snapshot_continues_after_restarts_of_its_receiver(single_groups, monk
     cluster, new = slow_move(single_groups=single_groups)
     _, cursor = changes(cluster, b"")
     (rolling,) = rolling_of(cluster)
-    for size in (15_000, 30_000, 58_000):  # the last restart interrupts the history
+    for size in (15_000, 30_000, 58_000):  # the last restart interrupts the inherited feed
         run_until(cluster, lambda size=size: sent_bytes(cluster) > size)
         assert rolling_of(cluster) == [rolling]
         cluster.crash(new)
@@ -111,7 +111,7 @@ def test_a_snapshot_continues_after_restarts_of_its_receiver(single_groups, monk
         cluster.run(500)
         cluster.start(new)
     finish(cluster)
-    assert sent_bytes(cluster) < 85_000, "50 KB of rows, and 16 KB of history one and a half times"
+    assert sent_bytes(cluster) < 85_000, "50 KB of rows, and 16 KB of inherited feed one and a half times"
     assert [read(cluster, new, b"%d" % number) for number in range(50)] == [bytes(1_000)] * 50
     move(cluster, [new])
     assert changes(cluster, cursor)[0] == [b"15000", b"30000", b"58000"]

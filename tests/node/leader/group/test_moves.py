@@ -10,7 +10,7 @@ from kvstore.node.leader.group import rolling_sender
 from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest
 from kvstore.node.requests.messages import Acks, Failure, FeedRequest, ReadLevel, ReadRequest
-from kvstore.node.snapshots import history as snapshot_history
+from kvstore.node.snapshots import inherited_feed
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.raft import election
@@ -174,7 +174,7 @@ def test_snapshots_for_new_replicas_are_throttled_and_counted():
         copied = max([copied, *(each.copied_bytes for each in reports.values())])
         assert copied <= 20 * (cluster.now - start) + 6_000
         cluster.run(50)
-    assert 70_000 < copied < 80_000, "two replicas got 20 values each as rows, and 15 as history"
+    assert 70_000 < copied < 80_000, "two replicas got 20 values each as rows, and 15 as inherited feed"
     assert cluster.now - start < 6_000
 
 
@@ -221,8 +221,8 @@ def test_a_cursor_continues_on_new_replicas(single_groups):
 
 @pytest.mark.detects("moved-history-has-no-gap")
 def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
-    monkeypatch.setattr(snapshot_history, "GROUP_BYTES_MAX", 3_500)
-    monkeypatch.setattr(snapshot_history, "WORK_PER_CHUNK", 2)
+    monkeypatch.setattr(inherited_feed, "GROUP_BYTES_MAX", 3_500)
+    monkeypatch.setattr(inherited_feed, "WORK_PER_CHUNK", 2)
     cluster = founded(6)
     cursors = []
     for number in range(5):

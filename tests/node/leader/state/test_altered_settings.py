@@ -19,7 +19,7 @@ from kvstore.core.log_entries import (
 from tests.support.node.shared_replica import KEYS, SECOND, Replica
 
 
-class History:
+class HistoryLimits:
     """Random entries for partition 1, and its values after each of them."""
 
     def __init__(self, rng):
@@ -56,7 +56,7 @@ def decisions(replica, past):
 @pytest.mark.detects("longer-history-begins-at-the-change", "shorter-history-waits-for-the-flush")
 def test_replicas_agree_and_never_misread_the_past(seed):
     rng = Random(seed)
-    log, steady, replica = History(rng), Replica(), Replica()
+    log, steady, replica = HistoryLimits(rng), Replica(), Replica()
     steady.apply(log.entries[0])
     expected, reads = [decisions(steady, log.past)], 0
     for _ in range(120):

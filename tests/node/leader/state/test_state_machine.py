@@ -14,7 +14,7 @@ from kvstore.core.ids import CLIENT_ID_MAX, Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader.rows import flush, gaps, mvcc_store
 from kvstore.node.leader.rows.expiry import NEVER
-from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.rows.mvcc_store import Row
 from kvstore.node.storage import client_table
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
@@ -225,7 +225,7 @@ class PartitionMachine(RuleBasedStateMachine):
                 assert any(self._may_be_gone(replica, key, as_of) for key in KEYS)
 
     def _may_be_gone(self, replica: Replica, key: bytes, as_of: int) -> bool:
-        history = History(*self.history)
+        history = HistoryLimits(*self.history)
         newer = sum(timestamp > as_of for timestamp, _, _ in self.model.versions.get(key, []))
         is_late = as_of < history.horizon(replica.state.timestamp)
         return self.purged or not history.is_kept or is_late or newer >= history.versions
@@ -251,7 +251,7 @@ class PartitionMachine(RuleBasedStateMachine):
     def the_past_is_kept_by_count_and_time(self) -> None:
         count, seconds = self.history
         for replica in self.replicas:
-            horizon = History(count, seconds).horizon(replica.state.timestamp)
+            horizon = HistoryLimits(count, seconds).horizon(replica.state.timestamp)
             for key in KEYS:
                 reported = replica.state.rows.versions_of(key)
                 ever = self.model.versions.get(key, [])

@@ -1,15 +1,14 @@
-"""The *history* of a snapshot: the latest writes of each partition, which let watches continue at a new replica.
+"""The inherited feed in a snapshot: each partition's latest writes, which let watches continue at a new replica.
 
 A snapshot has only the state at its last included entry, and the cursors of watches are older than that. So after the
-state, the leader sends the writes before the last included entry. `HistoryReader` takes them from the log, and then
-from the *feed archive*, which has the writes that were cut from the log. The follower collects them in
-`ReceivedHistory`, and begins its own archive with them. The chunks of the history have this
-format:
+state, the leader sends the writes before the last included entry. `InheritedFeedReader` takes them from the log, and
+then from the *feed archive*, which has the writes that were cut from the log. The follower collects them in
+`ReceivedFeed`, and begins its own archive with them. The chunks of the inherited feed have this format:
 
     chunk := msgpack [[partition, after, [LoggedWrites ...]] ...]
 
-Each item extends the history of a partition backwards. The newest come first, so that the limits cut off the oldest. A
-chunk without bytes withdraws the history, if the sender cannot continue it.
+Each item extends the inherited feed of a partition backwards. The newest come first, so that the limits cut off the
+oldest. A chunk without bytes withdraws the inherited feed, if the sender cannot continue it.
 """
 
 from collections import Counter
@@ -25,15 +24,15 @@ from kvstore.replication.raft.log import Log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
 
-HISTORY_CURSOR: Final = b"\xffw"
-"""The transfer of a snapshot names each chunk by a cursor. Those of the history begin with this."""
-STATE_PER_HISTORY: Final = 64
-"""The history that no running watch needs is this many times smaller than the state."""
+FEED_CURSOR: Final = b"\xffw"
+"""The transfer of a snapshot names each chunk by a cursor. Those of the inherited feed begin with this."""
+STATE_TO_FEED_RATIO: Final = 64
+"""The inherited feed that no running watch needs is this many times smaller than the state."""
 PARTITION_BYTES_MIN: Final = 16 << 10
 PARTITION_BYTES_MAX: Final = 1 << 20
 """The bounds of that allowance for each partition."""
 GROUP_BYTES_MAX: Final = 16 << 20
-"""Limit for all history that moves. The receiver keeps it in memory until it installs the snapshot."""
+"""Limit for all inherited feeds of a snapshot. The receiver keeps it in memory until it installs the snapshot."""
 WORK_PER_CHUNK: Final = 256
 """Limit for the log entries or partitions that one step examines, which takes a few milliseconds."""
 SKIPPING_SPEED: Final = 4
@@ -43,7 +42,7 @@ ROW_BYTES: Final = 64
 
 
 class Extension(NamedTuple):
-    """With these writes, oldest first, the history of a partition has all writes after the position `after`."""
+    """With these writes, oldest first, the inherited feed of a partition has all writes after the position `after`."""
 
     partition: PartitionId
     after: int
@@ -61,8 +60,8 @@ class LogSpan(NamedTuple):
     """An index plus this is the partition's position."""
 
 
-class HistoryReader:
-    """Reads the history of a group's partitions, chunk by chunk."""
+class InheritedFeedReader:
+    """Reads the inherited feeds of a group's partitions, chunk by chunk."""
 
     def __init__(
         self,
@@ -81,14 +80,14 @@ class HistoryReader:
         """
         self._chunk_bytes = chunk_bytes
         self._watch_positions = cursors
-        even_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))
+        even_bytes = state_bytes // STATE_TO_FEED_RATIO // max(1, len(spans))
         self._partition_bytes_max = min(PARTITION_BYTES_MAX, max(PARTITION_BYTES_MIN, even_bytes))
-        """The limit for the history of each partition, unless a running watch needs more."""
+        """The limit for the inherited feed of each partition, unless a running watch needs more."""
         self._group = group
         self._spans = spans
         self._archive = archive
         self._unfinished = dict.fromkeys(spans)
-        """The partitions whose history has not reached a limit."""
+        """The partitions whose inherited feed has not reached a limit."""
         self._sizes: Counter[PartitionId] = Counter()
         self._size_bytes = 0
         self._findings = self._read(log, upto)
@@ -101,7 +100,9 @@ class HistoryReader:
         return self._chunk_number >= 0
 
     def chunk(self, number: int) -> tuple[bytes, bool] | None:
-        """Return the next chunk or the last one again, and whether it ends the history; None for any other number."""
+        """Return the next chunk or the last one again, and whether it ends the inherited feed; None for any other
+        number.
+        """
         if number == self._chunk_number + 1:
             self._chunk_number = number
             self._chunk = self._next_chunk()
@@ -189,8 +190,8 @@ class HistoryReader:
         return True
 
 
-class ReceivedHistory:
-    """The history that has come with a snapshot."""
+class ReceivedFeed:
+    """The inherited feed that has come with a snapshot."""
 
     def __init__(self) -> None:
         self._after: dict[PartitionId, int] = {}
@@ -208,7 +209,7 @@ class ReceivedHistory:
         try:
             items = _CHUNKS.decode(chunk)
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
-            raise MalformedFrame(f"not a chunk of the history in a snapshot: {error}") from error
+            raise MalformedFrame(f"not a chunk of the inherited feed in a snapshot: {error}") from error
         for partition, after, writes in items:
             self._after[partition] = after
             self._newest_first.setdefault(partition, []).extend(reversed(writes))

@@ -1,11 +1,11 @@
 """The end of an old replica's change feed, which lets watches continue at a new leaderless or multileader replica.
 
-`FeedCopies` fetches this *history* from the old replica, the *source*, and appends it page by page. It stays in memory.
-The feed of the new replica reads it for a watch that is further behind than its own log reaches. The child of a
-split gets its history from its parent on the same node (`split_feeds.py`).
+`FeedCopies` fetches this *inherited feed* from the old replica, the *source*, and appends it page by page. It stays in
+memory. The feed of the new replica reads it for a watch that is further behind than its own log reaches. The child of a
+split gets its inherited feed from its parent on the same node (`split_feeds.py`).
 
 A *page* is an encoded list of batches. Each batch has changed records and the position after them. Batches keep the
-positions that the source gave them, and may in turn come from its history. A batch without records only marks a
+positions that the source gave them, and may in turn come from its inherited feed. A batch without records only marks a
 position.
 """
 
@@ -19,11 +19,11 @@ from kvstore.core.change_feed import decode_records
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.session_token import LOG
 
-HISTORY_BYTES_MAX: Final = 4 << 20
+INHERITED_BYTES_MAX: Final = 4 << 20
 
 
-class FeedHistory:
-    """The history of one replica, and the state of its copy."""
+class InheritedFeed:
+    """The inherited feed of one replica, and the state of its copy."""
 
     def __init__(self, source: NodeId | None, now: Millis, gives_up_at: Millis) -> None:
         self.source = source
@@ -38,22 +38,22 @@ class FeedHistory:
         self.source_end: Context = {}
         """The last entry of the source's log when it sent the first page."""
         self.continues_at: Context | None = None
-        """The position in this replica's own log that follows the history; None: the history is not usable."""
+        """The position in this replica's own log that follows the inherited feed; None: that is not usable."""
         self._pages: deque[bytes] = deque()
 
     @classmethod
-    def of(cls, page: bytes, continues_at: Context) -> "FeedHistory":
-        """Return a complete history that needs no copy."""
-        history = cls(None, Millis(0), Millis(0))
-        history.is_copying = False
-        history.continues_at = continues_at
-        history.append(page)
-        return history
+    def of(cls, page: bytes, continues_at: Context) -> "InheritedFeed":
+        """Return a complete inherited feed that needs no copy."""
+        inherited = cls(None, Millis(0), Millis(0))
+        inherited.is_copying = False
+        inherited.continues_at = continues_at
+        inherited.append(page)
+        return inherited
 
     def append(self, page: bytes) -> None:
         """Add the next page, and drop the oldest ones above the limit."""
         self._pages.append(page)
-        while len(self._pages) > 1 and sum(map(len, self._pages)) > HISTORY_BYTES_MAX:
+        while len(self._pages) > 1 and sum(map(len, self._pages)) > INHERITED_BYTES_MAX:
             self._pages.popleft()
 
     def clear(self) -> None:
@@ -61,7 +61,7 @@ class FeedHistory:
         self.continues_at = None
 
     def on_log_cut(self, begins: int) -> None:
-        """Drop the history if the log, which now begins after this entry, no longer continues it."""
+        """Drop the inherited feed if the log, which now begins after this entry, no longer continues it."""
         if self.continues_at is not None and self.continues_at.get(LOG, 0) < begins:
             self.clear()
 
