@@ -2,7 +2,8 @@
 
 The entries of a group that carries many partitions have this payload, which needs format level 2:
 
-    GroupEntry      := level prefix, [first_timestamp, next_timestamp, closed_timestamp, [Subentry ...], [change ...]]
+    GroupEntry      := level prefix, [first_timestamp, next_timestamp, closed_timestamp, [Subentry ...], [ControlCommand
+                    ...]]
     Subentry        := [partition, first_timestamp, [batch bytes ...], transaction_number, [[partition, count] ...]]
     OpenPartitions  := [0, first, count, settings]
     DropPartitions  := [1, first, count]
@@ -165,20 +166,21 @@ class RetainFeeds(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6)
     count: int
 
 
-PartitionChange = (
+ControlCommand = (
     OpenPartitions | DropPartitions | SealPartition | UnsealPartition | AdoptPartition | AlterPartition | RetainFeeds
 )
+"""A command that opens, drops, alters or hands over partitions, in contrast to the writes of clients."""
 
 
 class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The content of one log entry. It has subentries or changes, never both."""
+    """The content of one log entry. It has subentries or control commands, never both."""
 
     first_timestamp: int
     next_timestamp: int
     """The timestamp after those of all batches. So a replica that skips some of them gets the same time."""
     closed_timestamp: int
     subentries: list[Subentry]
-    changes: list[PartitionChange] = []
+    control_commands: list[ControlCommand] = []
 
 
 _ENCODER = msgspec.msgpack.Encoder()

@@ -40,7 +40,7 @@ class Confirmers(Enum):
 
 
 class Step(NamedTuple):
-    """A step of a change."""
+    """A step of a replica change."""
 
     name: str
     confirmers: Confirmers
@@ -154,7 +154,7 @@ class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
-    """How far a node is with the present step of a change."""
+    """How far a node is with the present step of a replica change."""
 
     is_done: bool
     waits_for: str = ""

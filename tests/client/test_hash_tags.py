@@ -13,7 +13,7 @@ from kvstore.core import format_levels
 from kvstore.faults import Partition
 from kvstore.node.metadata import request_planning
 from kvstore.node.metadata.commands import keyspaces
-from kvstore.node.metadata.commands.apply import encode_change
+from kvstore.node.metadata.commands.apply import encode_command
 from kvstore.placement.keyspaces import MODES, Settings
 from kvstore.server.admin.api import AdminApi
 from kvstore.testing import SimCluster
@@ -317,7 +317,7 @@ def test_only_entries_with_tags_need_level_3(hash_tags, levels):
         keyspaces.CreateInGroups(settings, ()),
         keyspaces.AlterKeyspace(1, 0, settings),
     ]
-    assert [format_levels.split_level_prefix(encode_change(change))[0] for change in changes] == levels
+    assert [format_levels.split_level_prefix(encode_command(change))[0] for change in changes] == levels
 
 
 # ── backups ──────────────────────────────────────────────────────────────────────────────────────────────────────────

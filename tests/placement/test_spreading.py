@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.apply import apply_command
 from kvstore.node.metadata.commands.cluster import RaiseLevel
 from kvstore.node.metadata.commands.hand_overs import SetTrial
 from kvstore.node.metadata.commands.keyspaces import DropKeyspace
@@ -25,8 +25,8 @@ class Model:
     """`usage(node, leaders)` returns used cores, idle cores and operations per second; None if no report arrives."""
 
     def __init__(self, usage, partitions=8):
-        state = apply_change(apply_change(Metadata(), FORM), RaiseLevel(2))
-        self.state = apply_change(state, plan_in_groups(state, Settings("k", partitions=partitions), if_absent=False))
+        state = apply_command(apply_command(Metadata(), FORM), RaiseLevel(2))
+        self.state = apply_command(state, plan_in_groups(state, Settings("k", partitions=partitions), if_absent=False))
         self.usage, self.policy, self.now_s, self.trials = usage, SpreadPolicy(), 1_000, []
 
     @property
@@ -48,7 +48,7 @@ class Model:
                 self.state = handed_over(self.state, step.partition.id, step.target)
             elif step != self.state.trial:
                 self.trials += [self.now_s] if self.state.trial is None else []
-                self.state = apply_change(self.state, SetTrial(step))
+                self.state = apply_command(self.state, SetTrial(step))
         return self
 
 
@@ -152,7 +152,7 @@ def test_a_trial_without_reports_goes_back():
 
 def test_a_trial_ends_with_its_keyspace():
     model = Model(saturated(20_000)).run(45)
-    model.state = apply_change(model.state, DropKeyspace("k"))
+    model.state = apply_command(model.state, DropKeyspace("k"))
     assert model.run(5).state.trial is None and model.state.spreads_kept == 0
 
 

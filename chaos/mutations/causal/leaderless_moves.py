@@ -17,7 +17,7 @@ from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp
-from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
+from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 from kvstore.replication.leaderless.hint_store import HintStore
 from kvstore.replication.leaderless.messages import OperationsFetched
 from kvstore.replication.leaderless.operation_copy import OPERATIONS_PER_PAGE
@@ -112,7 +112,9 @@ RULES = (
         "copy-after-all-are-joint",
         "A new replica begins to copy when all coordinators send their writes to it.",
         replace_with(
-            reconfiguration, "ChangeStep", SimpleNamespace(COPYING=ChangeStep.JOINT, CANCELLING=ChangeStep.CANCELLING)
+            reconfiguration,
+            "ReplicaChangeStep",
+            SimpleNamespace(COPYING=ReplicaChangeStep.JOINT, CANCELLING=ReplicaChangeStep.CANCELLING),
         ),
     ),
     _rule(

@@ -59,10 +59,10 @@ def _apply_again(partition: Callable[..., Any]) -> Callable[..., Any]:
     return broken
 
 
-def _forget_opened(apply_change: Callable[..., None]) -> Callable[..., None]:
+def _forget_opened(apply_control_command: Callable[..., None]) -> Callable[..., None]:
     def broken(self: SharedEntry, position: LogPosition, entry: GroupEntry, change: Any) -> None:
         if not isinstance(change, OpenPartitions) or position.index % 2:
-            apply_change(self, position, entry, change)
+            apply_control_command(self, position, entry, change)
 
     return broken
 
@@ -104,7 +104,7 @@ RULES = (
     Rule(
         "opened-by-the-log",
         "Every replica opens the partitions that the log opens.",
-        wrap_with(SharedEntry, "apply_change", _forget_opened),
+        wrap_with(SharedEntry, "apply_control_command", _forget_opened),
     ),
     Rule(
         "snapshots-have-all-partitions",

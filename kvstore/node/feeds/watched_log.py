@@ -86,7 +86,7 @@ def _written_partitions(entries: Iterable[Entry]) -> set[PartitionId] | None:
         if not has_commands(entry.payload):
             continue
         content = decode_entry(entry.payload)
-        if content.changes:
+        if content.control_commands:
             return None
         for subentry in content.subentries:
             written.update(subentry.partitions)

@@ -1,8 +1,8 @@
 """Keeps a change of a partition's replicas from losing acknowledged writes. The metadata group calls these checks.
 
-A *change* moves a partition from the nodes `before` to the nodes `after` in several steps, each of which the replicas
-confirm. A node is *dead* when it was removed from the cluster with its data. In leaderless mode a write is on W
-replicas and a read asks R, so reads find all writes only while R + W exceeds the number of replicas.
+A replica change has several steps, each of which the replicas confirm. A node is *dead* when it was removed from the
+cluster with its data. In leaderless mode a write is on W replicas and a read asks R, so reads find all writes only
+while R + W exceeds the number of replicas.
 
 The `check_` functions refuse a change before it begins. The others judge one in progress, when nodes die during it.
 """
@@ -16,7 +16,7 @@ from kvstore.node.leaderless.replica_changes import KNOWS_OF_DEAD
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.replica_change import Kind, Progress, ReplicaChange, ReplicaSet
-from kvstore.replication.leaderless.configuration import ChangeStep, quorum_of
+from kvstore.replication.leaderless.configuration import ReplicaChangeStep, quorum_of
 
 
 def check_quorums_overlap(settings: Settings, before: int, after: int) -> None:
@@ -61,5 +61,5 @@ def check_direct_move(settings: Settings, replicas: ReplicaSet, after: int) -> N
 
 def is_outdated(change: ReplicaChange, progress: Progress, members: Collection[NodeId]) -> bool:
     """Return whether a replica confirmed the last step without the comparisons that a dead replica requires."""
-    is_retiring = change.kind == Kind.LEADERLESS and change.step == ChangeStep.RETIRING
+    is_retiring = change.kind == Kind.LEADERLESS and change.step == ReplicaChangeStep.RETIRING
     return is_retiring and progress.value != KNOWS_OF_DEAD and any(node not in members for node in change.after)

@@ -1,16 +1,16 @@
 """Translates what the cluster's metadata says of a partition's nodes into the terms of the leaderless protocol.
 
 Partitions and hint stores call this whenever the metadata changes. A `ReplicaSet` has the nodes with a replica, and the
-*change* in progress that moves the partition, if there is one. Replicas confirm each step of a change, and can attach a
-*value*. With the first step, each old replica sends the last round of tombstone removal (GC) that it has completed. The
-largest becomes the *floor*: no replica accepts records from before that round, which could bring deleted values back.
+replica change in progress, if there is one. Replicas confirm each step of a replica change, and can attach a *value*.
+With the first step, each old replica sends the last round of tombstone removal (GC) that it has completed. The largest
+becomes the *floor*: no replica accepts records from before that round, which could bring deleted values back.
 """
 
 from kvstore.core.ids import NodeId
 from kvstore.placement.nodes import fallback_nodes_of
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
-from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
+from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 
 _ROUND_BYTES = 8
 KNOWS_OF_DEAD = b"dead"
@@ -24,7 +24,7 @@ def configuration_of(replicas: ReplicaSet) -> Configuration:
     if change is None:
         return settled
     floor = max((int.from_bytes(value, "big") for value in change.values.values()), default=0)
-    step = ChangeStep(change.step)
+    step = ReplicaChangeStep(change.step)
     return settled._replace(before=change.before, after=change.after, step=step, floor=floor, number=change.number)
 
 

@@ -1,6 +1,6 @@
 """Reports this node's progress in moves of replicas to the leader of the metadata group.
 
-Such a move, a *change*, runs in numbered steps that are recorded in the cluster's metadata. The leader begins the next
+A replica change runs in numbered steps that are recorded in the cluster's metadata. The leader begins the next
 step when the *confirmers* of the present one have reported that they are done.
 
 A node reports a step only when the metadata on its disk has that step, and otherwise *flushes* it there first. So it
@@ -17,7 +17,7 @@ from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.placement.replica_change import Confirmers, Progress, ReplicaChange
 
 
-class ChangeReporter:
+class ReplicaChangeReporter:
     """Repeats its reports at every heartbeat, because they may be lost."""
 
     def __init__(

@@ -23,11 +23,11 @@ from kvstore.core.log_entries import Entry
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import ChangeAccess
-from kvstore.node.metadata.commands.apply import Change, apply_change, decode_change, encode_change
+from kvstore.node.metadata.commands.apply import MetadataCommand, apply_command, decode_command, encode_command
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
 from kvstore.node.metadata.commands.hand_overs import BeginHandOver
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, DropKeyspace
-from kvstore.node.metadata.commands.replicas import BeginChange
+from kvstore.node.metadata.commands.replicas import BeginReplicaChange
 from kvstore.node.metadata.commands.restores import SwitchKeyspaces
 from kvstore.node.metadata.keyspace_planning import with_defaults
 from kvstore.node.metadata.request_planning import plan_request
@@ -60,7 +60,7 @@ _CONTRADICTED = (
 _HAS_NO_COPY = "no other node has a copy of the metadata: restore a backup of the data directory"
 
 
-_ANSWERED_WITH_EPOCH = (BeginHandOver, BeginChange, AlterKeyspace, ChangeAccess, DropKeyspace, SwitchKeyspaces)
+_ANSWERED_WITH_EPOCH = (BeginHandOver, BeginReplicaChange, AlterKeyspace, ChangeAccess, DropKeyspace, SwitchKeyspaces)
 """The callers of these commands go on to wait until other nodes have the new epoch."""
 
 
@@ -69,7 +69,7 @@ class _Proposal(NamedTuple):
 
     term: Term
     request_id: int
-    change: Change
+    command: MetadataCommand
     result: bytes
 
 
@@ -257,7 +257,7 @@ class MetadataGroup(RaftGroup):
             return NoLeader("the metadata group has no leader right now")
         return NotLeader(f"{leader} leads the metadata group", leader=leader)
 
-    def _plan(self, request: ChangeRequest) -> Change:
+    def _plan(self, request: ChangeRequest) -> MetadataCommand:
         with before_any_change:
             return plan_request(self._latest, request, self._partition_limits, self._leader_zone())
 
@@ -271,27 +271,27 @@ class MetadataGroup(RaftGroup):
         if self.can_propose:
             self._propose(out, NO_REQUEST_ID, RaiseLevel(level))
 
-    def propose(self, out: StepOutput, request_id: int, change: Change, result: bytes = b"") -> None:
-        """Propose a change that was planned from the present metadata, and answer `request_id` with `result` when
+    def propose(self, out: StepOutput, request_id: int, command: MetadataCommand, result: bytes = b"") -> None:
+        """Propose a command that was planned from the present metadata, and answer `request_id` with `result` when
         it is applied. Raises NotLeader, NoLeader, Unavailable or RequestFailed.
         """
         self.check_idle()
         if request_id != NO_REQUEST_ID:
-            self._try_out(change)
-        self._propose(out, request_id, change, result)
+            self._try_out(command)
+        self._propose(out, request_id, command, result)
 
-    def _try_out(self, change: Change) -> None:
-        """Raise RequestFailed for a change that would end every node that applies it, also after a restart."""
+    def _try_out(self, command: MetadataCommand) -> None:
+        """Raise RequestFailed for a command that would end every node that applies it, also after a restart."""
         with before_any_change:
-            logged = decode_change(encode_change(change))
+            logged = decode_command(encode_command(command))
             with suppress(KvError):  # only the log can refuse it, because another node may lead by now
-                apply_change(self._latest, logged)
+                apply_command(self._latest, logged)
 
-    def _propose(self, out: StepOutput, request_id: int, change: Change, result: bytes = b"") -> None:
-        effects = self.step_replica(out, ProposalRequested((encode_change(change),)))
+    def _propose(self, out: StepOutput, request_id: int, command: MetadataCommand, result: bytes = b"") -> None:
+        effects = self.step_replica(out, ProposalRequested((encode_command(command),)))
         if effects.accepted is not None:
             term, index = effects.accepted
-            self._proposed[index] = _Proposal(term, request_id, change, result)
+            self._proposed[index] = _Proposal(term, request_id, command, result)
         elif request_id != NO_REQUEST_ID:
             out.reply(request_id, Failure.of(self._not_leader()))
 
@@ -318,7 +318,7 @@ class MetadataGroup(RaftGroup):
             return Failure.of(error)
         if proposal.term != applied.term:  # another leader has replaced the entry
             return Failure.of(self._not_leader())
-        if isinstance(proposal.change, _ANSWERED_WITH_EPOCH):
+        if isinstance(proposal.command, _ANSWERED_WITH_EPOCH):
             return AdminResult(b"%d" % self._latest.epoch)
         return AdminResult(proposal.result)
 

@@ -14,7 +14,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.joining import on_address_report, on_join_request
 from kvstore.node.metadata.plan_coordinator import PlanCoordinator
-from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.metadata.replica_changes import ReplicaChangeCoordinator
 from kvstore.node.metadata.splits.coordinator import SplitAction, SplitCoordinator
 from kvstore.node.requests.cluster_requests import (
     AddressReport,
@@ -49,7 +49,7 @@ class MetadataLeader:
     def __init__(self, liveness: Liveness, config: NodeConfig) -> None:
         self._liveness = liveness
         self.hand_overs = HandOverCoordinator(liveness)
-        self.changes = ChangeCoordinator(liveness)
+        self.changes = ReplicaChangeCoordinator(liveness)
         self.splits = SplitCoordinator(liveness, config.limits)
         self.plans = PlanCoordinator(liveness, self.changes, self.splits, config)
         self._drops = AbandonedDrops()

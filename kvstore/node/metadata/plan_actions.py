@@ -19,7 +19,7 @@ from kvstore.core.ids import KeyspaceId, NodeId
 from kvstore.core.staged_names import check_not_intents
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.change_checks import check_quorums_overlap
-from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.apply import apply_command
 from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.metadata.commands.splits import check_not_splitting
 from kvstore.node.metadata.plan_state import Activity, PlanState, Resize
@@ -244,7 +244,7 @@ def preview_commit(metadata: Metadata, down: Collection[NodeId]) -> CommitPrevie
         if (keyspace := ring.keyspace_by_id(number)) is not None and resize.after > keyspace.settings.replicas
     }
     command = SetPlan(after, nodes, grown)
-    result = apply_change(metadata, command)
+    result = apply_command(metadata, command)
 
     # Some refusals show only when all changes are taken together.
     departing = {node.id for node in nodes if node.standing in (MembershipState.LEAVING, MembershipState.DEAD)}

@@ -22,7 +22,7 @@ from kvstore.node.metadata.plan_actions import command_for
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_view import MoveProgress, show_plan
 from kvstore.node.metadata.replacement import AutoReplacement, Outlook
-from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.metadata.replica_changes import ReplicaChangeCoordinator
 from kvstore.node.metadata.splits.coordinator import SplitCoordinator
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport, PlanRequest
@@ -60,7 +60,7 @@ class PlanCoordinator:
     """Does nothing unless this node leads group 0."""
 
     def __init__(
-        self, liveness: Liveness, changes: ChangeCoordinator, splits: SplitCoordinator, config: NodeConfig
+        self, liveness: Liveness, changes: ReplicaChangeCoordinator, splits: SplitCoordinator, config: NodeConfig
     ) -> None:
         self._bytes_per_s = config.raft.move_bytes_per_s
         self._liveness = liveness

@@ -25,9 +25,9 @@ from msgspec.structs import replace
 
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, KeyspaceId, Millis, NodeId, PartitionId
-from kvstore.node.metadata.commands.apply import Change
+from kvstore.node.metadata.commands.apply import MetadataCommand
 from kvstore.node.metadata.commands.plans import DropGroup, SetPlan, lost_empty_groups
-from kvstore.node.metadata.commands.replicas import CancelChange
+from kvstore.node.metadata.commands.replicas import CancelReplicaChange
 from kvstore.node.metadata.plan_actions import goal_of
 from kvstore.node.metadata.plan_state import Activity, PlanState
 from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
@@ -106,7 +106,7 @@ class PlanExecutor:
             leader_zone=self.leader_zone,
         )
 
-    def step(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
+    def step(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> MetadataCommand | None:
         """Return the next command, which has to be applied before the next call. `down`: members that are not up."""
         self.waits_for = []
         self._is_interrupted &= metadata.plan.activity is Activity.BALANCE
@@ -219,7 +219,7 @@ class PlanExecutor:
 
     # ── moves ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _next_move(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
+    def _next_move(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> MetadataCommand | None:
         """Return the command of the next task. If no task is left, return the one that lowers the activity."""
         plan = metadata.plan
         if plan.is_paused:
@@ -296,7 +296,7 @@ def _founders_need_both_zones(metadata: Metadata) -> bool:
     return len(sizes) == 2 and sizes[0] == sizes[1]
 
 
-def _futile_change(metadata: Metadata) -> CancelChange | None:
+def _futile_change(metadata: Metadata) -> CancelReplicaChange | None:
     """Return the cancellation of a change that copies to a node which is dead or leaves, or would end without a
     quorum.
     """
@@ -307,7 +307,7 @@ def _futile_change(metadata: Metadata) -> CancelChange | None:
         for each in metadata.changes
         if each.present_step.can_cancel and (departing.intersection(each.arriving) or each.lacks_new_majority(dead))
     )
-    return next((CancelChange(change.number) for change in futile), None)
+    return next((CancelReplicaChange(change.number) for change in futile), None)
 
 
 def _removal_of_lost_group(metadata: Metadata) -> DropGroup | None:

@@ -17,11 +17,11 @@ from typing import Final
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP, Millis, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.text_format import format_names
-from kvstore.node.metadata.commands.apply import Change, apply_change
+from kvstore.node.metadata.commands.apply import MetadataCommand, apply_command
 from kvstore.node.metadata.commands.hand_overs import BeginHandOver
 from kvstore.node.metadata.commands.keyspaces import CreateGroups
 from kvstore.node.metadata.commands.plans import DropGroup
-from kvstore.node.metadata.commands.replicas import BeginChange
+from kvstore.node.metadata.commands.replicas import BeginReplicaChange
 from kvstore.node.metadata.plan_actions import Measure
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.disk_room import DiskRoom
@@ -59,7 +59,7 @@ class TaskList:
         self._retry_at = Millis(0)
         """When the hand-over of that partition may be tried again."""
 
-    def next_command(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
+    def next_command(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> MetadataCommand | None:
         """Drop the tasks that are done, and return the command of the first one that may begin.
 
         The command has to be applied before the next call. Raises OutdatedPlanError.
@@ -99,7 +99,7 @@ class TaskList:
 
     def _begin(
         self, now: Millis, task: Task, metadata: Metadata, ring: Ring, down: Collection[NodeId], copies: Counter[NodeId]
-    ) -> Change | None:
+    ) -> MetadataCommand | None:
         """Return the command that begins a task; None if it has to wait. `copies` counts the running copies of each
         node.
         """
@@ -132,7 +132,7 @@ class TaskList:
                     return None
                 self._check_size(task, ring)
 
-                command = BeginChange(task.replica_set_id, task.after)
+                command = BeginReplicaChange(task.replica_set_id, task.after)
                 obstacle = (
                     unsafe_because(ring, task, down)
                     or self._lack_of_room(now, task, metadata)
@@ -274,10 +274,10 @@ def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) ->
     return _absent(ring, needed, down)
 
 
-def _refusal(metadata: Metadata, command: BeginChange) -> str:
+def _refusal(metadata: Metadata, command: BeginReplicaChange) -> str:
     """Return why the metadata group would refuse a command; empty if it would not."""
     try:
-        assert change_of(apply_change(metadata, command).changes, command.replica_set_id), "a task changes its group"
+        assert change_of(apply_command(metadata, command).changes, command.replica_set_id), "a task changes its group"
     except KvError as error:
         return str(error)
     return ""

@@ -1,7 +1,6 @@
 """Drives changes of replicas on the leader of the metadata group: begins them, and advances their steps.
 
-A *change* moves the replicas of a Raft group, or of a partition in another mode, from the nodes `before` to the nodes
-`after`. It runs in numbered steps that depend on the mode (`placement/replica_change.py`). Each step names its
+A replica change runs in numbered steps that depend on the mode (`placement/replica_change.py`). Each step names its
 *confirmers*: certain nodes, or whichever node leads the group. They report their progress at every heartbeat, and when
 all are done, the next step is proposed.
 
@@ -14,8 +13,8 @@ from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, ReplicaSetId
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.leaderless.change_checks import check_direct_move, is_outdated, must_cancel
 from kvstore.node.members.liveness import Liveness
-from kvstore.node.metadata.commands.apply import Change, apply_change
-from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange, CancelChange
+from kvstore.node.metadata.commands.apply import MetadataCommand, apply_command
+from kvstore.node.metadata.commands.replicas import AdvanceReplicaChange, BeginReplicaChange, CancelReplicaChange
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, ChangeReport
@@ -24,7 +23,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Confirmers, Kind, Progress, ReplicaChange, change_of
 
 
-class ChangeCoordinator:
+class ReplicaChangeCoordinator:
     """Does nothing unless this node leads group 0."""
 
     def __init__(self, liveness: Liveness) -> None:
@@ -40,15 +39,15 @@ class ChangeCoordinator:
             command = self._plan(group.metadata, request)
         group.propose(out, request_id, command)
 
-    def _plan(self, metadata: Metadata, request: ChangeReplicasRequest) -> Change:
+    def _plan(self, metadata: Metadata, request: ChangeReplicasRequest) -> MetadataCommand:
         require_level(Feature.REPLICA_CHANGES, metadata.level)
         target = _replica_set_of(metadata, request.target)
         if not request.replicas:
             return _cancellation(metadata, target)
 
         # The command is tried on a copy of the metadata, which shows the change that it would begin.
-        begin = BeginChange(target, tuple(map(NodeId, request.replicas)))
-        change = change_of(apply_change(metadata, begin).changes, target)
+        begin = BeginReplicaChange(target, tuple(map(NodeId, request.replicas)))
+        change = change_of(apply_command(metadata, begin).changes, target)
         place = metadata.keyspaces.place_of(target)
         present = metadata.ring().replica_set(target)
         if change is not None and change.kind == Kind.LEADERLESS and place is not None and present is not None:
@@ -75,7 +74,7 @@ class ChangeCoordinator:
         return self._reports.get((change.number, change.step), {})
 
     def waits_for(self, metadata: Metadata, change: ReplicaChange) -> list[str]:
-        """Return why the present step of a change has not ended; empty if it is confirmed."""
+        """Return why the present step of a replica change has not ended; empty if it is confirmed."""
         reports = self.reports_of(change)
         if change.present_step.confirmers is Confirmers.LEADER:
             if any(progress.is_done for progress in reports.values()):
@@ -101,14 +100,14 @@ class ChangeCoordinator:
         return reasons
 
     def _advance(self, out: StepOutput, group: MetadataGroup, change: ReplicaChange) -> bool:
-        """Propose the next step of a change, or its cancellation, if one is due. Return whether that was done."""
+        """Propose the next step of a replica change, or its cancellation, if due. Return whether that was done."""
         if group.can_propose and must_cancel(change, group.metadata.nodes):
-            group.propose(out, NO_REQUEST_ID, CancelChange(change.number))
+            group.propose(out, NO_REQUEST_ID, CancelReplicaChange(change.number))
             return True
         if not group.can_propose or self.waits_for(group.metadata, change):
             return False
         values = {node: each.value for node, each in self.reports_of(change).items() if each.is_done and each.value}
-        group.propose(out, NO_REQUEST_ID, AdvanceChange(change.number, change.step, values))
+        group.propose(out, NO_REQUEST_ID, AdvanceReplicaChange(change.number, change.step, values))
         return True
 
     def _is_up(self, node: NodeId) -> bool:
@@ -120,10 +119,10 @@ def _replica_set_of(metadata: Metadata, target: ReplicaSetId) -> ReplicaSetId:
     return target if target == METADATA_GROUP else metadata.keyspaces.shared_group_of(PartitionId(target)) or target
 
 
-def _cancellation(metadata: Metadata, replica_set_id: ReplicaSetId) -> CancelChange:
+def _cancellation(metadata: Metadata, replica_set_id: ReplicaSetId) -> CancelReplicaChange:
     change = change_of(metadata.changes, replica_set_id)
     if change is None:
         raise InvalidRequest(f"no change of group {replica_set_id} is in progress")
     if not (change.present_step.can_cancel or change.is_cancelled):
         raise InvalidRequest(f"it is too late to cancel the change of {change}; move the replicas back after its end")
-    return CancelChange(change.number)
+    return CancelReplicaChange(change.number)

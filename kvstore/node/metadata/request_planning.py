@@ -10,7 +10,7 @@ from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.staged_names import check_not_intents, is_staged
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import plan_access
-from kvstore.node.metadata.commands.apply import Change, apply_change
+from kvstore.node.metadata.commands.apply import MetadataCommand, apply_command
 from kvstore.node.metadata.commands.intents import EnableTransactions, settings_of_intents
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace, plan_alteration
 from kvstore.node.metadata.commands.offline_leaders import AdmitLeader, ChangeHome, ForgetLeader
@@ -33,7 +33,9 @@ from kvstore.node.requests.messages import (
 )
 
 
-def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig, leader_zone: str = "") -> Change:
+def plan_request(
+    state: Metadata, request: ChangeRequest, limits: LimitsConfig, leader_zone: str = ""
+) -> MetadataCommand:
     """Return the command for a request. Raises KvError if the request is refused."""
     match request:
         case CreateKeyspaceRequest():
@@ -55,7 +57,9 @@ def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig, 
             return ChangeHome(request.keyspace, request.home)
 
 
-def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: LimitsConfig, leader_zone: str) -> Change:
+def _plan_creation(
+    state: Metadata, request: CreateKeyspaceRequest, limits: LimitsConfig, leader_zone: str
+) -> MetadataCommand:
     check_not_intents(request.settings.name)
     settings = with_defaults(request.settings, state.nodes)
 
@@ -76,22 +80,22 @@ def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: Limi
 
 
 def _with_intents(
-    state: Metadata, change: CreateKeyspace | AlterKeyspace, limits: LimitsConfig, leader_zone: str
-) -> Change:
-    """Add the keyspace of intents to a change that turns transactions on."""
-    intents = settings_of_intents(change.settings, sum(node.may_hold_replicas for node in state.nodes))
-    if not change.settings.has_intents or state.keyspaces.get(intents.name) is not None:
-        return change
+    state: Metadata, command: CreateKeyspace | AlterKeyspace, limits: LimitsConfig, leader_zone: str
+) -> MetadataCommand:
+    """Add the keyspace of intents to a command that turns transactions on."""
+    intents = settings_of_intents(command.settings, sum(node.may_hold_replicas for node in state.nodes))
+    if not command.settings.has_intents or state.keyspaces.get(intents.name) is not None:
+        return command
 
     require_level(Feature.LEADERLESS_TRANSACTIONS, state.level)
-    if isinstance(change, AlterKeyspace) and change.keyspace in state.plan.resizes:  # the plan would miss the intents
+    if isinstance(command, AlterKeyspace) and command.keyspace in state.plan.resizes:  # the plan would miss the intents
         raise InvalidRequest(
-            f"the number of replicas of {change.settings.name!r} is changing; nothing was changed: turn transactions "
+            f"the number of replicas of {command.settings.name!r} is changing; nothing was changed: turn transactions "
             "on when `kvstore cluster plan` shows that the change has ended"
         )
     check_partition_limits(intents, state, limits)
     return EnableTransactions(
-        change, plan_in_groups(apply_change(state, change), intents, leader_zone, if_absent=False)
+        command, plan_in_groups(apply_command(state, command), intents, leader_zone, if_absent=False)
     )
 
 

@@ -23,7 +23,7 @@ from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId, RaftGroupId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition, has_commands
-from kvstore.node.metadata.commands.apply import apply_change, decode_change
+from kvstore.node.metadata.commands.apply import apply_command, decode_command
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace, Partition
@@ -94,13 +94,13 @@ class MetadataState:
         self._is_damaged = False
 
     def apply(self, entry: Entry) -> KvError | None:
-        """Apply the next committed entry. Return the error if its change is invalid, on every node alike."""
+        """Apply the next committed entry. Return the error if its command is invalid, on every node alike."""
         assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
         self.applied = LogPosition(entry.term, entry.index)
         if has_commands(entry.payload):
-            change = decode_change(entry.payload)
+            command = decode_command(entry.payload)
             try:
-                self.now = apply_change(self.now, change)
+                self.now = apply_command(self.now, command)
             except KvError as error:
                 return error
         return None

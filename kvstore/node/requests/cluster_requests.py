@@ -66,7 +66,7 @@ class ChangeReplicasRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class ChangeReport(msgspec.Struct, frozen=True, gc=False):
-    """The progress of `node` in a step of a change (`placement/replica_change.py`). It ignores the answer."""
+    """The progress of `node` in a step of a replica change (`placement/replica_change.py`). It ignores the answer."""
 
     node: str
     change: int

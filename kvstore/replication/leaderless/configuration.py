@@ -26,8 +26,8 @@ from kvstore.core.ids import NodeId
 from kvstore.replication.quorum import majority
 
 
-class ChangeStep(IntEnum):
-    """The steps of a change, as indexes into `placement.replica_change.STEPS`."""
+class ReplicaChangeStep(IntEnum):
+    """The steps of a replica change, as indexes into `placement.replica_change.STEPS`."""
 
     NONE = -1
     PREPARING = 0
@@ -43,7 +43,7 @@ class Configuration(NamedTuple):
 
     before: tuple[NodeId, ...]
     after: tuple[NodeId, ...] = ()
-    step: ChangeStep = ChangeStep.NONE
+    step: ReplicaChangeStep = ReplicaChangeStep.NONE
     floor: int = 0
     """From the joint step on: the last GC round that an old replica has completed (`tombstone_gc.py`)."""
     dead: frozenset[NodeId] = frozenset()
@@ -57,21 +57,21 @@ class Configuration(NamedTuple):
 
     @property
     def is_changing(self) -> bool:
-        return self.step != ChangeStep.NONE
+        return self.step != ReplicaChangeStep.NONE
 
     @property
     def is_switched(self) -> bool:
-        return self.step in (ChangeStep.SWITCHING, ChangeStep.RETIRING)
+        return self.step in (ReplicaChangeStep.SWITCHING, ReplicaChangeStep.RETIRING)
 
     @property
     def has_floor(self) -> bool:
         """Whether `floor` is known."""
-        return ChangeStep.JOINT <= self.step <= ChangeStep.RETIRING
+        return ReplicaChangeStep.JOINT <= self.step <= ReplicaChangeStep.RETIRING
 
     @property
     def replaces_lost_copies(self) -> bool:
         """Whether the remaining replicas need the records of the leaving ones, because copies were on dead ones."""
-        return self.step == ChangeStep.RETIRING and not self.dead.isdisjoint(self.after)
+        return self.step == ReplicaChangeStep.RETIRING and not self.dead.isdisjoint(self.after)
 
     @property
     def replicas(self) -> tuple[NodeId, ...]:
@@ -81,9 +81,9 @@ class Configuration(NamedTuple):
     @property
     def second_set(self) -> tuple[NodeId, ...]:
         """The replicas of which a write needs a second quorum; empty if one quorum is enough."""
-        if self.step == ChangeStep.SWITCHING:
+        if self.step == ReplicaChangeStep.SWITCHING:
             return self.before
-        return self.after if self.step in (ChangeStep.JOINT, ChangeStep.COPYING) else ()
+        return self.after if self.step in (ReplicaChangeStep.JOINT, ReplicaChangeStep.COPYING) else ()
 
     @property
     def written(self) -> tuple[NodeId, ...]:

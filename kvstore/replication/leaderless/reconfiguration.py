@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import Instant
 from kvstore.replication.leaderless.catch_up import CatchUp
-from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
+from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 from kvstore.replication.leaderless.effects import Effects, PageRequested, ReadRequested, Reconfigured, Refused
 from kvstore.replication.leaderless.rebuild import ReplicaRebuild
 from kvstore.replication.leaderless.tombstone_gc import CHANGE_ROUND_BITS
@@ -69,9 +69,9 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
     if new.replaces_lost_copies:
         if replica.me in new.after and (old is None or not old.replaces_lost_copies):
             replica.catch_up = CatchUp([node for node in new.before if node not in new.after], None)
-    elif new.step != ChangeStep.COPYING:
+    elif new.step != ReplicaChangeStep.COPYING:
         replica.catch_up = None
-    elif old is None or old.step != ChangeStep.COPYING:
+    elif old is None or old.step != ReplicaChangeStep.COPYING:
         replica.catch_up = _catch_up_of(replica)
         replica.copied_bytes = 0
 
@@ -114,11 +114,11 @@ def _rebuild_from(replica: "LeaderlessReplica") -> ReplicaRebuild | None:
 
 
 def unfinished_work(replica: "LeaderlessReplica") -> str:
-    """Return why the replica cannot confirm the present step of a change yet; "" if it can."""
+    """Return why the replica cannot confirm the present step of a replica change yet; "" if it can."""
     configuration = replica.configuration
     if not configuration.is_current:
         return "has lost its disk, and waits for the metadata"
-    if configuration.step == ChangeStep.CANCELLING:
+    if configuration.step == ReplicaChangeStep.CANCELLING:
         return ""
     if replica.rebuild is not None:
         return "has lost its disk and is being rebuilt"

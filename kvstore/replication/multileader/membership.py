@@ -50,13 +50,13 @@ class Membership(NamedTuple):
     leaving: tuple[NodeId, ...] = ()
     dead: frozenset[NodeId] = frozenset()
     step: Step | None = None
-    """The present step of a change."""
+    """The present step of a replica change."""
     is_current: bool = True
     """False after the loss of the disk, while the metadata may be older than steps that the node has confirmed."""
 
     @staticmethod
     def of(replica_set: ReplicaSet) -> "Membership":
-        """Return the membership at the present step of a change, if there is one."""
+        """Return the membership at the present step of a replica change, if there is one."""
         serving, change, dead = replica_set.replicas, replica_set.change, replica_set.dead
         if change is None:
             return Membership(serving, dead=dead)

@@ -21,7 +21,7 @@ from kvstore.core.format_levels import Feature
 from kvstore.core.log_entries import LOG_START, Entry
 from kvstore.faults import AddNode, LoseNode, MoveReplicas, RemoveNode, ReplaceNode
 from kvstore.faults.units import SECOND
-from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.metadata.replica_changes import ReplicaChangeCoordinator
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState
@@ -67,7 +67,7 @@ def test_a_machine_that_is_lost_at_the_end_of_the_faults_is_replaced():
 
 
 def test_a_change_that_hangs_is_found():
-    with replace_with(ChangeCoordinator, "_advance", do_nothing)():
+    with replace_with(ReplicaChangeCoordinator, "_advance", do_nothing)():
         _, report = play([MoveReplicas(0, ("n1", "n2"))], timeout_s=3)
     assert report.check == "every change ends" and "group 0 from n1 n2 n3 to n1 n2" in report.message
 

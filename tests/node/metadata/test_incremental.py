@@ -8,7 +8,7 @@ import pytest
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import NotConnected, UnknownKeyspace
 from kvstore.core.log_entries import Entry
-from kvstore.node.metadata.commands.apply import apply_change, encode_change
+from kvstore.node.metadata.commands.apply import apply_command, encode_command
 from kvstore.node.metadata.commands.cluster import RaiseLevel
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
 from kvstore.node.metadata.keyspace_planning import plan_in_groups
@@ -63,7 +63,7 @@ def test_a_restart_reads_the_flushed_state_and_a_flush_writes_only_changes(seed)
     rng, engine, (changes, states) = Random(seed), MemoryEngine(), history(seed)
     state = MetadataState(engine, 5)
     for index, change in enumerate(changes, 1):
-        assert state.apply(Entry(1, index, encode_change(change))) is None
+        assert state.apply(Entry(1, index, encode_command(change))) is None
         if rng.random() < 0.2:
             unflushed, was_raised = index - state.flushed.index, states[state.flushed.index].level == 2
             assert flush(state, engine) <= 1 + unflushed or not was_raised
@@ -76,7 +76,7 @@ def test_damaged_rows_are_written_again(seed):
     engine, (changes, states) = MemoryEngine(), history(seed)
     state, batch = MetadataState(engine, 5), DiskBatch()
     for index, change in enumerate(changes, 1):
-        state.apply(Entry(1, index, encode_change(change)))
+        state.apply(Entry(1, index, encode_command(change)))
     flush(state, engine)
     for key, _ in engine.scan(*table_range(VALUE, 5)):
         batch.put(key, b"damaged")
@@ -127,14 +127,14 @@ def test_a_delta_has_one_keyspace_and_is_refused_if_an_earlier_one_is_missing(se
 def test_late_answers_to_create_and_drop_leave_no_wrong_keyspace_behind(seed):
     client, state = ClusterMap(), history(seed, 50)[1][-1]
     create = CreateKeyspace(Settings("late", partitions=1), (NAMES,))
-    created = apply_change(state, create)
-    dropped = apply_change(created, DropKeyspace("late"))
+    created = apply_command(state, create)
+    dropped = apply_command(created, DropKeyspace("late"))
     client.update(encode_compact(dropped.ring(), lambda _: None))
     client.add_keyspace(encode_keyspace(created.keyspaces.get("late"), lambda _: None))
     with pytest.raises(UnknownKeyspace):
         client.route("late")
 
-    again = encode_compact(apply_change(dropped, create).ring(), lambda _: None)
+    again = encode_compact(apply_command(dropped, create).ring(), lambda _: None)
     client.update(again)
     client.remove_keyspace("late")
     client.update(again, is_latest=True)
@@ -142,8 +142,8 @@ def test_late_answers_to_create_and_drop_leave_no_wrong_keyspace_behind(seed):
 
 
 def test_a_delta_has_a_partition_that_went_to_another_group_and_back(seed):
-    state = apply_change(history(seed, 1)[1][-1], RaiseLevel(2))
-    first = apply_change(state, plan_in_groups(state, Settings("k"), if_absent=False))
+    state = apply_command(history(seed, 1)[1][-1], RaiseLevel(2))
+    first = apply_command(state, plan_in_groups(state, Settings("k"), if_absent=False))
     partition = first.keyspaces.get("k").partitions[seed]
     away = handed_over(first, partition.id, partition.shared_group + 1)
     back = handed_over(away, partition.id, partition.shared_group)

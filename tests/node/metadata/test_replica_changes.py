@@ -5,11 +5,11 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.node.metadata.commands.apply import apply_change, decode_change, encode_change
+from kvstore.node.metadata.commands.apply import apply_command, decode_command, encode_command
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel, SetNode
 from kvstore.node.metadata.commands.hand_overs import BeginHandOver
 from kvstore.node.metadata.commands.keyspaces import CreateInGroups, CreateKeyspace, DropKeyspace
-from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange, CancelChange
+from kvstore.node.metadata.commands.replicas import AdvanceReplicaChange, BeginReplicaChange, CancelReplicaChange
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
@@ -20,7 +20,7 @@ LEADERLESS, MULTILEADER, CARRIED, SHARED, OTHER_SHARED = 1, 2, 3, 4, 5
 
 def applied(state, *changes):
     for change in changes:
-        state = apply_change(state, decode_change(encode_change(change)))
+        state = apply_command(state, decode_command(encode_command(change)))
     return state
 
 
@@ -39,7 +39,7 @@ def state():
 
 def advanced(state):
     (change,) = state.changes
-    return applied(state, AdvanceChange(change.number, change.step))
+    return applied(state, AdvanceReplicaChange(change.number, change.step))
 
 
 def finished(state):
@@ -54,19 +54,19 @@ def test_a_new_node_is_no_voter_of_the_metadata(state):
 
 @pytest.mark.parametrize("group", [METADATA_GROUP, LEADERLESS, MULTILEADER, SHARED])
 def test_the_ring_names_the_new_replicas_only_when_the_change_cannot_be_cancelled(state, group):
-    state = applied(state, BeginChange(group, NEW))
+    state = applied(state, BeginReplicaChange(group, NEW))
     while state.changes:
         replicas = state.ring().replica_set(group)
         assert replicas.nodes == (*OLD, "n4")
         assert replicas.replicas == (NEW if replicas.change.present_step.is_switched else OLD)
-        cancelled = finished(applied(state, CancelChange(1))).ring().replica_set(group)
+        cancelled = finished(applied(state, CancelReplicaChange(1))).ring().replica_set(group)
         assert cancelled.nodes == (OLD if replicas.change.present_step.can_cancel else NEW)
         state = advanced(state)
     assert state.ring().replica_set(group).nodes == NEW
 
 
 def test_the_partitions_of_a_shared_group_move_with_it(state):
-    ring = finished(applied(state, BeginChange(SHARED, NEW))).ring()
+    ring = finished(applied(state, BeginReplicaChange(SHARED, NEW))).ring()
     assert ring.place_of(CARRIED).partition.replicas == NEW
     assert ring.place_of(LEADERLESS).partition.replicas == OLD
 
@@ -74,18 +74,18 @@ def test_the_partitions_of_a_shared_group_move_with_it(state):
 def test_a_replica_that_returns_has_another_number(state):
     numbers = []
     for replicas in (NEW, OLD, NEW):
-        state = finished(applied(state, BeginChange(SHARED, replicas)))
+        state = finished(applied(state, BeginReplicaChange(SHARED, replicas)))
         numbers.append([state.ring().replica_set(SHARED).joined_by(node) for node in ("n1", "n3", "n4")])
     assert numbers == [[0, None, 1], [0, 2, None], [0, None, 3]]
 
 
 def test_a_repeated_advance_has_no_effect(state):
-    state = applied(state, BeginChange(LEADERLESS, NEW), AdvanceChange(1, 0))
-    assert applied(state, AdvanceChange(1, 0)) is state
+    state = applied(state, BeginReplicaChange(LEADERLESS, NEW), AdvanceReplicaChange(1, 0))
+    assert applied(state, AdvanceReplicaChange(1, 0)) is state
 
 
 def test_dropping_a_keyspace_ends_its_changes(state):
-    state = applied(finished(applied(state, BeginChange(LEADERLESS, NEW))), BeginChange(LEADERLESS, OLD))
+    state = applied(finished(applied(state, BeginReplicaChange(LEADERLESS, NEW))), BeginReplicaChange(LEADERLESS, OLD))
     state = applied(state, DropKeyspace("carts"))
     assert (state.changes, state.lineages) == ((), {})
 
@@ -93,10 +93,10 @@ def test_dropping_a_keyspace_ends_its_changes(state):
 @pytest.mark.parametrize(
     ("first", "second"),
     [
-        (BeginChange(SHARED, NEW), BeginChange(SHARED, OLD[:2])),
-        (BeginChange(SHARED, NEW), BeginHandOver(CARRIED, OTHER_SHARED)),
-        (BeginChange(OTHER_SHARED, NEW), BeginHandOver(CARRIED, OTHER_SHARED)),
-        (BeginHandOver(CARRIED, OTHER_SHARED), BeginChange(OTHER_SHARED, NEW)),
+        (BeginReplicaChange(SHARED, NEW), BeginReplicaChange(SHARED, OLD[:2])),
+        (BeginReplicaChange(SHARED, NEW), BeginHandOver(CARRIED, OTHER_SHARED)),
+        (BeginReplicaChange(OTHER_SHARED, NEW), BeginHandOver(CARRIED, OTHER_SHARED)),
+        (BeginHandOver(CARRIED, OTHER_SHARED), BeginReplicaChange(OTHER_SHARED, NEW)),
     ],
 )
 def test_a_group_has_one_change_at_a_time(state, first, second):
@@ -110,10 +110,10 @@ def test_a_group_has_one_change_at_a_time(state, first, second):
 )
 def test_invalid_changes_are_refused(state, group, replicas):
     with pytest.raises(InvalidRequest):
-        applied(state, BeginChange(group, replicas))
+        applied(state, BeginReplicaChange(group, replicas))
 
 
 def test_a_dead_node_gets_no_replica(state):
     state = applied(state, SetNode(replace(state.nodes[-1], standing=MembershipState.DEAD)))
     with pytest.raises(InvalidRequest, match="cannot get a replica"):
-        applied(state, BeginChange(SHARED, NEW))
+        applied(state, BeginReplicaChange(SHARED, NEW))

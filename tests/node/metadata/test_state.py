@@ -19,7 +19,7 @@ from kvstore.core.errors import (
 from kvstore.core.ids import ClusterId, Index, NodeId, Term, TimelineId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.config import LimitsConfig
-from kvstore.node.metadata.commands.apply import Change, apply_change, encode_change
+from kvstore.node.metadata.commands.apply import MetadataCommand, apply_command, encode_command
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
 from kvstore.node.metadata.commands.offline_leaders import AdmitLeader, ForgetLeader
@@ -38,7 +38,7 @@ from kvstore.storage.memory_engine import MemoryEngine
 
 NODES = tuple(NodeInfo(NodeId(f"n{i}"), f"z{i}") for i in (1, 2, 3))
 FORM = FormCluster(ClusterId("demo"), TimelineId(7), NODES)
-FORMED = apply_change(Metadata(), FORM)
+FORMED = apply_command(Metadata(), FORM)
 
 
 def create(name: str, partitions: int = 2, *, if_absent: bool = False) -> CreateKeyspace:
@@ -49,18 +49,18 @@ def create(name: str, partitions: int = 2, *, if_absent: bool = False) -> Create
 def test_a_cluster_is_formed_once() -> None:
     assert (FORMED.epoch, FORMED.cluster, FORMED.timeline, FORMED.nodes) == (1, "demo", 7, NODES)
     other = FormCluster(ClusterId("other"), TimelineId(8), NODES[:1])
-    assert apply_change(FORMED, other) is FORMED
+    assert apply_command(FORMED, other) is FORMED
 
 
 def test_more_partitions_than_a_cluster_can_carry_are_refused() -> None:
     """A log that has such a keyspace is still valid: it was made when the limit was another one."""
     limits = LimitsConfig()
-    state = apply_change(apply_change(FORMED, create("default", 8)), create("carts", 256))
+    state = apply_command(apply_command(FORMED, create("default", 8)), create("carts", 256))
     check_partition_limits(Settings("more", partitions=256), state, limits)
     with pytest.raises(InvalidRequest, match="at most 256; choose fewer, or raise") as one:
         check_partition_limits(Settings("more", partitions=512), FORMED, limits)
     assert one.value.facts["limit"] == 256
-    state = apply_change(state, create("old", 4096))
+    state = apply_command(state, create("old", 4096))
     assert len(state.ring().keyspace("old").partitions) == 4096
     with pytest.raises(InvalidRequest, match="have 4360 already, and may have 520 together") as all_:
         check_partition_limits(Settings("more", partitions=1), state, limits)
@@ -69,7 +69,7 @@ def test_more_partitions_than_a_cluster_can_carry_are_refused() -> None:
 
 
 def test_a_keyspace_gets_its_groups_and_raises_the_epoch() -> None:
-    state = apply_change(FORMED, create("carts"))
+    state = apply_command(FORMED, create("carts"))
     assert state.epoch == 2
     [keyspace] = state.keyspaces
     assert [partition.id for partition in keyspace.partitions] == [1, 2]
@@ -78,18 +78,18 @@ def test_a_keyspace_gets_its_groups_and_raises_the_epoch() -> None:
     assert (ring.epoch, ring.timeline, ring.keyspace("carts")) == (2, 7, keyspace)
 
 
-REFUSED: list[tuple[Change, type[KvError], str]] = [
+REFUSED: list[tuple[MetadataCommand, type[KvError], str]] = [
     (create("carts"), KeyspaceExists, "'carts' exists already"),
     (DropKeyspace("nobody"), UnknownKeyspace, "no keyspace 'nobody'"),
 ]
 
 
 @pytest.mark.parametrize(("change", "kind", "words"), REFUSED)
-def test_what_does_not_apply_changes_nothing(change: Change, kind: type[KvError], words: str) -> None:
-    state = apply_change(FORMED, create("carts"))
+def test_what_does_not_apply_changes_nothing(change: MetadataCommand, kind: type[KvError], words: str) -> None:
+    state = apply_command(FORMED, create("carts"))
     with pytest.raises(kind, match=words):
-        apply_change(state, change)
-    assert apply_change(state, create("carts", if_absent=True)) is state
+        apply_command(state, change)
+    assert apply_command(state, create("carts", if_absent=True)) is state
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from("abc"), st.integers(1, 4))))
@@ -99,7 +99,7 @@ def test_numbers_are_never_reused_and_every_change_raises_the_epoch(steps: list[
     for creates, name, partitions in steps:
         before = state
         try:
-            state = apply_change(state, create(name, partitions) if creates else DropKeyspace(name))
+            state = apply_command(state, create(name, partitions) if creates else DropKeyspace(name))
         except (KeyspaceExists, UnknownKeyspace):
             assert creates is any(keyspace.name == name for keyspace in before.keyspaces)
             continue
@@ -162,14 +162,14 @@ def flush(state: MetadataState, engine: MemoryEngine) -> None:
     assert state.end_slice()
 
 
-CHANGES: list[Change | None] = [
+CHANGES: list[MetadataCommand | None] = [
     FORM, create("a"), None, create("a"), DropKeyspace("a"), DropKeyspace("a"), create("a", if_absent=True),
 ]  # fmt: skip
 
 
 def entries() -> list[Entry]:
     return [
-        Entry(Term(1 + i // 3), Index(i + 1), encode_change(change) if change is not None else b"")
+        Entry(Term(1 + i // 3), Index(i + 1), encode_command(change) if change is not None else b"")
         for i, change in enumerate(CHANGES)
     ]
 
@@ -231,14 +231,14 @@ def test_damage_is_noticed() -> None:
 
 
 def test_an_offline_leader_has_one_name_in_one_keyspace_until_it_is_forgotten() -> None:
-    state = apply_change(FORMED, create("carts"))
+    state = apply_command(FORMED, create("carts"))
     for name in ("notes", "plans"):
-        state = apply_change(state, CreateKeyspace(Settings(name, "multileader", 1, 1), ((NodeId("n1"),),)))
+        state = apply_command(state, CreateKeyspace(Settings(name, "multileader", 1, 1), ((NodeId("n1"),),)))
     laptop = OfflineLeader(NodeId("laptop"), 7)
-    state = apply_change(state, AdmitLeader("notes", laptop, ()))
+    state = apply_command(state, AdmitLeader("notes", laptop, ()))
     assert (state.epoch, state.ring().keyspace("notes").offline_leaders) == (5, (laptop,))
-    assert apply_change(state, AdmitLeader("notes", laptop, ())) is state
-    refused: list[tuple[Change, type[KvError]]] = [
+    assert apply_command(state, AdmitLeader("notes", laptop, ())) is state
+    refused: list[tuple[MetadataCommand, type[KvError]]] = [
         (AdmitLeader("carts", laptop, ()), WrongMode),
         (AdmitLeader("plans", laptop, ()), InvalidRequest),
         (AdmitLeader("never", laptop, ()), UnknownKeyspace),
@@ -246,13 +246,13 @@ def test_an_offline_leader_has_one_name_in_one_keyspace_until_it_is_forgotten() 
     ]
     for change, kind in refused:
         with pytest.raises(kind):
-            apply_change(state, change)
-    state = apply_change(state, ForgetLeader(NodeId("laptop")))
+            apply_command(state, change)
+    state = apply_command(state, ForgetLeader(NodeId("laptop")))
     assert (state.epoch, state.ring().keyspace("notes").offline_leaders) == (6, ())
 
 
 def test_a_state_from_before_offline_leaders_is_read() -> None:
-    state, engine, batch = apply_change(FORMED, create("carts")), MemoryEngine(), DiskBatch()
+    state, engine, batch = apply_command(FORMED, create("carts")), MemoryEngine(), DiskBatch()
     plain = msgspec.to_builtins(state, enc_hook=list)
     del plain["access"]
     plain["keyspaces"] = [keyspace[:3] for keyspace in plain["keyspaces"]]
@@ -267,13 +267,13 @@ def test_a_raised_level_is_in_the_ring_and_only_versions_that_know_it_read_the_r
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 2)
     engine = MemoryEngine()
     state = MetadataState(engine, 5)
-    changes = [encode_change(FORM), encode_change(RaiseLevel(2))]
+    changes = [encode_command(FORM), encode_command(RaiseLevel(2))]
     for index, payload in enumerate(changes, 1):
         assert state.apply(Entry(Term(1), Index(index), payload)) is None
     flush(state, engine)
     assert MetadataState(engine, 5).now == state.now
     assert (state.now.epoch, state.now.ring().level) == (2, 2)
-    assert apply_change(state.now, RaiseLevel(1)) is state.now
+    assert apply_command(state.now, RaiseLevel(1)) is state.now
 
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 1)
     with pytest.raises(VersionSkew, match="needs format level 2"):
@@ -285,11 +285,11 @@ def test_a_raised_level_is_in_the_ring_and_only_versions_that_know_it_read_the_r
 
 
 def test_partitions_in_shared_groups_have_a_limit_of_their_own() -> None:
-    limits, state = LimitsConfig(), apply_change(FORMED, RaiseLevel(2))
+    limits, state = LimitsConfig(), apply_command(FORMED, RaiseLevel(2))
     for number in range(32):
         settings = Settings(f"large{number}", partitions=4096)
         check_partition_limits(settings, state, limits)
-        state = apply_change(state, plan_in_groups(state, settings, if_absent=False))
+        state = apply_command(state, plan_in_groups(state, settings, if_absent=False))
     with pytest.raises(InvalidRequest, match="have 131072 already, and may have 131072 together"):
         check_partition_limits(Settings("more", partitions=1), state, limits)
     check_partition_limits(Settings("carts", "leaderless", partitions=256), state, limits)

@@ -171,7 +171,7 @@ def test_an_exception_before_any_change_fails_only_its_admin_call(monkeypatch):
             "requests.replica_requests.read_key_copy": pb.ReadReplicaRequest(keyspace=info.name, key=b"k"),
             "backup.causal_sources._records": pb.BackupPageRequest(group=partition_id, level=CLIENT_LEVEL),
             "metadata.group.plan_request": pb.CreateKeyspaceRequest(name="planned", partitions=1),
-            "metadata.commands.apply._after_change": pb.CreateKeyspaceRequest(name="applied", partitions=1),
+            "metadata.commands.apply._after_command": pb.CreateKeyspaceRequest(name="applied", partitions=1),
             "metadata.plan_coordinator.show_plan": pb.PlanRequest(),
             "metadata.plan_coordinator.command_for": pb.PlanRequest(paused=True),
             "metadata.splits.coordinator.plan_split": pb.SplitKeyspaceRequest(

@@ -8,7 +8,7 @@ from kvstore.core.causality import Dot, covers
 from kvstore.core.errors import NotReady, QuorumUnreachable
 from kvstore.placement.replica_change import STEPS, Kind
 from kvstore.replication.events import Received, TimePassed
-from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
+from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 from kvstore.replication.leaderless.effects import ReadDone, WriteDone
 from kvstore.replication.leaderless.messages import PageFetched, Store
 from kvstore.replication.leaderless.reconfiguration import unfinished_work
@@ -16,7 +16,7 @@ from tests.support.leaderless.changing_cluster import ChangingCluster
 from tests.support.seeds import heavy_after
 
 MAJORITY = 0
-END = ChangeStep.NONE
+END = ReplicaChangeStep.NONE
 
 
 def deliver_among(cluster, *nodes):
@@ -40,14 +40,14 @@ def values(cluster, name, key=b"k"):
 
 
 def test_the_steps_are_those_of_the_metadata():
-    for step, logged in zip(list(ChangeStep)[1:], STEPS[Kind.LEADERLESS], strict=True):
+    for step, logged in zip(list(ReplicaChangeStep)[1:], STEPS[Kind.LEADERLESS], strict=True):
         assert (step.name.lower(), Configuration((), step=step).is_switched) == (logged.name, logged.is_switched)
 
 
 # ── quorums ──
 
 
-@pytest.mark.parametrize("step", [ChangeStep.JOINT, ChangeStep.COPYING])
+@pytest.mark.parametrize("step", [ReplicaChangeStep.JOINT, ReplicaChangeStep.COPYING])
 @pytest.mark.detects("moving-writes-need-both", "moving-quorums-count-apart")
 def test_a_write_needs_a_quorum_of_the_old_and_one_of_the_new_replicas(step):
     cluster = ChangingCluster("123", "345")
@@ -61,7 +61,7 @@ def test_a_write_needs_a_quorum_of_the_old_and_one_of_the_new_replicas(step):
 @pytest.mark.detects("open-writes-follow-the-step", "receipts-count-both")
 def test_a_write_that_is_open_when_the_joint_step_begins_goes_to_the_new_replicas():
     cluster = ChangingCluster("123", "145")
-    cluster.reach(ChangeStep.PREPARING)
+    cluster.reach(ReplicaChangeStep.PREPARING)
     write = cluster.write("n1", b"k", b"v", needed=MAJORITY)
     cluster.advance()
     cluster.learn("n4", "n1")
@@ -72,7 +72,7 @@ def test_a_write_that_is_open_when_the_joint_step_begins_goes_to_the_new_replica
 
 def test_a_write_without_a_quorum_of_the_new_replicas_is_refused_until_the_change_is_cancelled():
     cluster = ChangingCluster("123", "145")
-    cluster.reach(ChangeStep.JOINT)
+    cluster.reach(ReplicaChangeStep.JOINT)
     cluster.crash("n4")
     cluster.crash("n5")
     error = cluster.answers[cluster.write("n1", b"k", b"v", needed=MAJORITY)].error
@@ -86,7 +86,7 @@ def test_a_write_without_a_quorum_of_the_new_replicas_is_refused_until_the_chang
 
 def test_a_quorum_above_the_present_replicas_holds_for_the_new_ones():
     cluster = ChangingCluster("1", "123")
-    cluster.reach(ChangeStep.JOINT)
+    cluster.reach(ReplicaChangeStep.JOINT)
     write = cluster.write("n1", b"k", b"v", needed=3)
     deliver_among(cluster, "n1", "n2")
     assert write not in cluster.answers
@@ -96,7 +96,7 @@ def test_a_quorum_above_the_present_replicas_holds_for_the_new_ones():
 
 def test_the_receipt_counts_the_copies_that_remain_after_the_change():
     cluster = ChangingCluster("12345", "123")
-    cluster.reach(ChangeStep.JOINT)
+    cluster.reach(ReplicaChangeStep.JOINT)
     write = cluster.write("n1", b"k", b"v", needed=MAJORITY)
     deliver_among(cluster, "n1", "n2", "n5")
     assert cluster.wrote(write).on_disk == 2
@@ -105,7 +105,7 @@ def test_the_receipt_counts_the_copies_that_remain_after_the_change():
 @pytest.mark.detects("moving-reads-store-on-both")
 def test_what_a_read_of_the_old_replicas_returned_is_found_on_the_new_ones():
     cluster = ChangingCluster("123", "345")
-    cluster.reach(ChangeStep.COPYING)
+    cluster.reach(ReplicaChangeStep.COPYING)
     cluster.run(3_000)
     cluster.write("n1", b"k", b"v", needed=MAJORITY)
     deliver_among(cluster, "n1", "n2")
@@ -118,11 +118,11 @@ def test_what_a_read_of_the_old_replicas_returned_is_found_on_the_new_ones():
 @pytest.mark.detects("open-reads-follow-the-step")
 def test_an_open_read_begins_again_with_the_next_replicas_or_is_refused_by_one_that_leaves():
     cluster = ChangingCluster("123", "345")
-    cluster.reach(ChangeStep.COPYING)
+    cluster.reach(ReplicaChangeStep.COPYING)
     cluster.run(3_000)
     staying, leaving = cluster.read("n3", b"k"), cluster.read("n1", b"k")
     cluster.drop()
-    cluster.reach(ChangeStep.SWITCHING)
+    cluster.reach(ReplicaChangeStep.SWITCHING)
     deliver_among(cluster, "n3", "n4")
     assert isinstance(cluster.answers[staying], ReadDone)
     assert isinstance(cluster.answers[leaving].error, NotReady)
@@ -146,7 +146,7 @@ def test_the_new_replicas_get_writes_that_one_old_replica_alone_has(before, afte
 @pytest.mark.detects("copy-after-all-are-joint")
 def test_the_copy_begins_when_no_coordinator_writes_to_the_old_replicas_alone():
     cluster = ChangingCluster("123", "234")
-    cluster.reach(ChangeStep.PREPARING)
+    cluster.reach(ReplicaChangeStep.PREPARING)
     cluster.advance()
     cluster.learn("n4")
     cluster.run(3_000)
@@ -163,7 +163,7 @@ def test_a_catch_up_waits_for_a_replica_that_is_down_until_it_is_declared_dead()
     cluster = ChangingCluster("123", "234")
     cluster.write("n1", b"k", b"v")
     deliver_among(cluster, "n1", "n3")
-    cluster.reach(ChangeStep.COPYING)
+    cluster.reach(ReplicaChangeStep.COPYING)
     cluster.crash("n1")
     cluster.drop()
     cluster.run(2_000)
@@ -180,7 +180,7 @@ def test_the_remaining_replicas_compare_with_the_leaving_ones_if_one_of_them_is_
     cluster.write("n2", b"k", b"v")
     deliver_among(cluster, "n2", "n3")
     lose_hints(cluster, "n2")
-    cluster.reach(ChangeStep.SWITCHING)
+    cluster.reach(ReplicaChangeStep.SWITCHING)
     assert not values(cluster, "n1")
     for name in ("n4", "n5"):
         cluster.crash(name)
@@ -195,7 +195,7 @@ def test_the_remaining_replicas_compare_with_the_leaving_ones_if_one_of_them_is_
 @pytest.mark.detects("catch-up-needs-whole-sources")
 def test_a_replica_that_is_being_rebuilt_is_compared_again():
     cluster = ChangingCluster("123", "234")
-    cluster.reach(ChangeStep.JOINT)
+    cluster.reach(ReplicaChangeStep.JOINT)
     cluster.advance()
     cluster.wipe("n3")
     cluster.known["n3"] = cluster.logged
@@ -229,7 +229,7 @@ def test_a_lost_disk_is_rebuilt_from_the_living_replicas_when_the_collector_is_d
 def test_the_only_replica_is_rebuilt_from_the_old_one_until_the_change_ends():
     cluster = ChangingCluster("1", "2")
     cluster.write("n1", b"k", b"v", needed=1)
-    cluster.reach(ChangeStep.SWITCHING)
+    cluster.reach(ReplicaChangeStep.SWITCHING)
     cluster.wipe("n2")
     cluster.start("n2")
     cluster.reach(END)
@@ -252,7 +252,7 @@ def test_a_new_replica_recognises_the_retry_of_a_write_that_was_replaced():
 def test_a_new_replica_remembers_no_operation_whose_record_it_lacks():
     cluster = ChangingCluster("1", "2")
     cluster.write("n1", b"other", b"v", needed=1)
-    cluster.reach(ChangeStep.COPYING)
+    cluster.reach(ReplicaChangeStep.COPYING)
     while "outcomes" not in unfinished_work(cluster.replicas["n2"]):
         cluster.sync("n1")
         cluster.deliver() if cluster.in_flight else cluster.handle_event("n2", TimePassed())
@@ -291,7 +291,7 @@ def test_a_new_replica_rejects_a_value_whose_tombstone_was_collected():
 @pytest.mark.detects("no-collection-while-moving")
 def test_no_tombstone_is_collected_during_a_change_and_the_next_collector_goes_on():
     cluster = ChangingCluster("123", "423", collect_after_ms=0)
-    cluster.reach(ChangeStep.JOINT)
+    cluster.reach(ReplicaChangeStep.JOINT)
     cluster.write("n2", b"k", b"v")
     cluster.settle()
     delete(cluster, "n2")
@@ -326,11 +326,11 @@ def test_reads_find_what_was_acknowledged_or_read_before(seed):
         elif draw < 0.57 and (replica is not None or name not in cluster.known):
             cluster.learn(name)
         elif draw < 0.58 and cluster.logged.is_changing and cluster.is_confirmed():
-            cancels = seed % 3 == 2 and cluster.logged.step == ChangeStep.COPYING
+            cancels = seed % 3 == 2 and cluster.logged.step == ReplicaChangeStep.COPYING
             cluster.cancel() if cancels else cluster.advance()
         elif replica is None:
             continue
-        elif draw < 0.582 and cluster.logged.step != ChangeStep.COPYING:
+        elif draw < 0.582 and cluster.logged.step != ReplicaChangeStep.COPYING:
             lose_hints(cluster, name)
         elif draw < 0.63 and len(cluster.in_flight) > 10:
             continue

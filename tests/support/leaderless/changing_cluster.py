@@ -7,7 +7,7 @@ from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.placement.replica_change import STEPS, Confirmers, Kind
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
-from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
+from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 from kvstore.replication.leaderless.effects import Reconfigured
 from kvstore.replication.leaderless.reconfiguration import unfinished_work
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
@@ -85,7 +85,7 @@ class ChangingCluster(LeaderlessCluster):
 
     def is_confirmed(self):
         step = self.logged.step
-        if step == ChangeStep.NONE:
+        if step == ReplicaChangeStep.NONE:
             return True
         sets = {Confirmers.BEFORE: self.before, Confirmers.AFTER: self.after, Confirmers.BOTH: self.names}
         return all(
@@ -100,16 +100,16 @@ class ChangingCluster(LeaderlessCluster):
         """Log the next step, or the end."""
         assert self.is_confirmed(), {name: unfinished_work(each) for name, each in self.replicas.items()}
         logged = self.logged
-        if logged.step >= ChangeStep.RETIRING:
+        if logged.step >= ReplicaChangeStep.RETIRING:
             self.logged = Configuration(logged.replicas, dead=logged.dead & set(logged.replicas))
             return
-        if logged.step == ChangeStep.PREPARING:
+        if logged.step == ReplicaChangeStep.PREPARING:
             rounds = [each.gc_epochs.collected for name, each in self.replicas.items() if name in self.before]
             logged = logged._replace(floor=max(rounds, default=0))
-        self.logged = logged._replace(after=self.after, step=ChangeStep(logged.step + 1))
+        self.logged = logged._replace(after=self.after, step=ReplicaChangeStep(logged.step + 1))
 
     def cancel(self):
-        self.logged = self.logged._replace(step=ChangeStep.CANCELLING)
+        self.logged = self.logged._replace(step=ReplicaChangeStep.CANCELLING)
 
     def declare_dead(self, name):
         self.logged = self.logged._replace(dead=self.logged.dead | {name})

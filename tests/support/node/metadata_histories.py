@@ -4,7 +4,7 @@ from random import Random
 
 from kvstore.core.ids import ClusterId, NodeId, TimelineId
 from kvstore.core.log_entries import Seal
-from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.apply import apply_command
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
 from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver, BeginHandOver
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
@@ -23,20 +23,20 @@ def _next_stage(state):
 
 
 def handed_over(state, partition, target):
-    state = apply_change(state, BeginHandOver(partition, target))
+    state = apply_command(state, BeginHandOver(partition, target))
     while state.hand_over is not None:
-        state = apply_change(state, _next_stage(state))
+        state = apply_command(state, _next_stage(state))
     return state
 
 
 def history(seed, length=400):
     """Return the changes, and the states before the first one and after each."""
     rng, changes = Random(seed), [FORM]
-    states = [Metadata(), apply_change(Metadata(), changes[0])]
+    states = [Metadata(), apply_command(Metadata(), changes[0])]
     names = [f"k{number}" for number in range(rng.choice([3, 30, 300]))]
     while len(changes) < length:
         changes.append(_next_change(rng, states[-1], rng.choice(names)))
-        states.append(apply_change(states[-1], changes[-1]))
+        states.append(apply_command(states[-1], changes[-1]))
     return changes, states
 
 

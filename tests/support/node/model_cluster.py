@@ -10,11 +10,11 @@ from kvstore.core.ids import METADATA_GROUP, ClusterId, TimelineId
 from kvstore.core.log_entries import Seal
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata import keyspace_planning
-from kvstore.node.metadata.commands.apply import apply_change, decode_change, encode_change
+from kvstore.node.metadata.commands.apply import apply_command, decode_command, encode_command
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel, SetNode
 from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace
-from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange
+from kvstore.node.metadata.commands.replicas import AdvanceReplicaChange, BeginReplicaChange
 from kvstore.node.metadata.commands.splits import AdvanceSplit
 from kvstore.node.metadata.plan_actions import command_for
 from kvstore.node.metadata.plan_executor import PlanExecutor
@@ -83,16 +83,16 @@ class ModelCluster:
 
     def apply(self, command):
         before = self.metadata
-        self.metadata = apply_change(before, decode_change(encode_change(command)))
-        if isinstance(command, BeginChange):
+        self.metadata = apply_command(before, decode_command(encode_command(command)))
+        if isinstance(command, BeginReplicaChange):
             self._check_begin(self.metadata.changes[-1])
         self._check_layout()
 
     def move(self, group, row):
         """Move a group at once, as an operator might."""
-        self.metadata = apply_change(self.metadata, BeginChange(group, row))
+        self.metadata = apply_command(self.metadata, BeginReplicaChange(group, row))
         while changes := self.metadata.changes:
-            self.apply(AdvanceChange(changes[0].number, changes[0].step))
+            self.apply(AdvanceReplicaChange(changes[0].number, changes[0].step))
 
     def plan_split(self, name, partitions=8, **options):
         return plan_split(self.metadata, SplitRequest(name, partitions, **options), self.down, LimitsConfig())
@@ -185,7 +185,7 @@ class ModelCluster:
             self.apply(AdvanceHandOver(hand_over.number, stage, Seal(hand_over.number, 1, 1, 1)))
         for change in self.metadata.changes:
             if self.rng.random() < 0.7 and (change.is_cancelled or self.down.isdisjoint(change.arriving)):
-                self.apply(AdvanceChange(change.number, change.step))
+                self.apply(AdvanceReplicaChange(change.number, change.step))
         down = [node.id for node in self.metadata.nodes if node.is_member and node.id in self.down]
         if (command := self.executor.step(self.now, self.metadata, down)) is not None:
             self.apply(command)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import AlterPartition, PartitionChange, SealPartition, UnsealPartition
+from kvstore.core.log_entries import AlterPartition, ControlCommand, SealPartition, UnsealPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import MetadataView, Stage
@@ -28,9 +28,9 @@ class PartitionChanges:
         self._group = group
         self.metadata = MetadataView()
         self.is_outdated = True
-        """Whether the log may lack changes that the metadata requires."""
+        """Whether the log may lack control commands that the metadata requires."""
         self.end = Index(0)
-        """The index of this leader's last entry with changes."""
+        """The index of this leader's last entry with control commands."""
         self._sealing: PartitionId | None = None
         """The partition that this entry seals."""
         self._to_alter: set[PartitionId] | None = None
@@ -53,7 +53,7 @@ class PartitionChanges:
         self._to_alter = None
 
     def on_applied(self, out: StepOutput) -> None:
-        """Handle that entries were applied while one with changes is in progress."""
+        """Handle that entries were applied while one with control commands is in progress."""
         if not self._is_unapplied:
             self.end = Index(0)
             self.is_outdated |= bool(self._to_alter)  # the entry may have opened, adopted or unsealed one of them
@@ -73,12 +73,12 @@ class PartitionChanges:
         partitions = (each for keyspace in keyspaces if keyspace.revision for each in keyspace.partitions)
         return {each.id for each in partitions if (each.shared_group or each.id) == self._group.id}
 
-    def _missing_settings(self) -> list[PartitionChange]:
-        """Return the changes that give the open partitions the settings of the metadata."""
+    def _missing_settings(self) -> list[ControlCommand]:
+        """Return the commands that give the open partitions the settings of the metadata."""
         if self._to_alter is None:
             self._to_alter = self._altered(self.metadata.keyspaces)
 
-        changes: list[PartitionChange] = []
+        commands: list[ControlCommand] = []
         for partition in sorted(self._to_alter):
             place = self.metadata.keyspaces.place_of(partition)
             state = self._group.state_of(partition)
@@ -87,10 +87,10 @@ class PartitionChanges:
             elif state is not None:
                 revision = place.keyspace.revision
                 new = place.keyspace.settings
-                changes.append(
+                commands.append(
                     AlterPartition(partition, revision, new.history_versions, new.history_seconds, new.value_bytes_max)
                 )
-        return changes
+        return commands
 
     @property
     def _is_unapplied(self) -> bool:
@@ -98,37 +98,37 @@ class PartitionChanges:
         return state is None or state.applied.index < self.end
 
     def propose(self, out: StepOutput) -> bool:
-        """Propose the changes that the log lacks. Return whether it has them, so that writes may follow.
+        """Propose the commands that the log lacks. Return whether it has them, so that writes may follow.
 
-        The state shows what is missing, so the previous entry with changes has to be applied first.
+        The state shows what is missing, so the previous entry with control commands has to be applied first.
         """
         if self._is_unapplied:
             return False
         self.is_outdated = False
-        changes = [*self._missing_settings(), *self._missing(out)]
-        if not changes:
+        commands = [*self._missing_settings(), *self._missing(out)]
+        if not commands:
             return True
-        if not self._group.proposals.propose_entry(out, [], changes):
+        if not self._group.proposals.propose_entry(out, [], commands):
             self.is_outdated = True
             return False
         self.end = self._group.raft.last.index
-        self._sealing = next((change.partition for change in changes if isinstance(change, SealPartition)), None)
+        self._sealing = next((command.partition for command in commands if isinstance(command, SealPartition)), None)
         # This group stops serving the partition, so its waiting requests and locks end as on a change of the leader.
         if self._sealing in self._group.queues.active:
             self._group.queues.active[self._sealing].on_leadership_lost(out)
         return True
 
-    def _missing(self, out: StepOutput) -> list[PartitionChange]:
-        """Return the changes that unseal the partitions of cancelled hand-overs, and seal that of the present one."""
+    def _missing(self, out: StepOutput) -> list[ControlCommand]:
+        """Return the commands that unseal the partitions of cancelled hand-overs, and seal that of the present one."""
         seals = self._group.seals()
         hand_over = self.metadata.hand_over
         cancelled = [each for each, seal in seals.items() if self.metadata.is_over(seal.hand_over) and self._owns(each)]
-        changes: list[PartitionChange] = [UnsealPartition(each, seals[each].hand_over) for each in cancelled]
+        commands: list[ControlCommand] = [UnsealPartition(each, seals[each].hand_over) for each in cancelled]
         if hand_over is not None and hand_over.source == self._group.id and hand_over.stage == Stage.SEALING:
             partition = hand_over.partition
             if partition in cancelled or self._group.state_of(partition) is not None:
-                changes.append(SealPartition(partition, hand_over.number))
-        return changes
+                commands.append(SealPartition(partition, hand_over.number))
+        return commands
 
     def _owns(self, partition: PartitionId) -> bool:
         """Return whether the metadata assigns a partition to this group."""

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
 from kvstore.core.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import Entry, LogPosition, PartitionChange, Seal
+from kvstore.core.log_entries import ControlCommand, Entry, LogPosition, Seal
 from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.group.contradicted_writes import all_keys, written_keys
 from kvstore.node.leader.group.feed_sender import FeedSender
@@ -178,7 +178,7 @@ class PartitionGroup(RaftGroup):
         first_timestamp: Timestamp,
         writes: list[QueuedWrite],
         closed_timestamp: int,
-        changes: Sequence[PartitionChange],
+        control_commands: Sequence[ControlCommand],
     ) -> bytes:
         """Return the payload of a log entry whose writes get consecutive timestamps."""
 
@@ -283,7 +283,7 @@ class PartitionGroup(RaftGroup):
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
 
-        if self.changes.end:  # an entry with changes was proposed
+        if self.changes.end:  # an entry with control commands was proposed
             self.changes.on_applied(out)
         if self.queues.blocked or self.one_phase_commits.blocked:
             self.resume_blocked(out.now.monotonic)

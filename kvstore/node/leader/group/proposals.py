@@ -22,7 +22,7 @@ from kvstore.core.commands import TimestampRun
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Timestamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis, PartitionId, Term
-from kvstore.core.log_entries import Entry, LogPosition, PartitionChange
+from kvstore.core.log_entries import ControlCommand, Entry, LogPosition
 from kvstore.core.ranges import KeyRange, KeySet
 from kvstore.core.transaction_messages import (
     Decision,
@@ -188,7 +188,7 @@ class Proposals:
         self._budget.on_proposed(self._raft.last.index)
 
     def propose_entry(
-        self, out: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
+        self, out: StepOutput, writes: list[QueuedWrite], control_commands: Sequence[ControlCommand] = ()
     ) -> bool:
         """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
         group = self._group
@@ -201,10 +201,10 @@ class Proposals:
         first = self._clock.reserve(out.now.wall, max(1, count))  # an entry without writes carries the log's time
 
         closed = group.closed_timestamps.next_to_close(out.now.wall)
-        payload = group.encode_payload(first, writes, closed, changes)
+        payload = group.encode_payload(first, writes, closed, control_commands)
         acks = [write.acks for write in writes]
         # Unless the entry is awaited on every replica, Raft may send it later to the followers outside the quorum.
-        may_defer = not changes and _ALL not in acks
+        may_defer = not control_commands and _ALL not in acks
         effects = group.step_replica(out, ProposalRequested((payload,), may_defer))
 
         if effects.accepted is not None:

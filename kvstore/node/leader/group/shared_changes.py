@@ -16,9 +16,9 @@ from kvstore.core.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.log_entries import (
     AdoptPartition,
+    ControlCommand,
     DropPartitions,
     OpenPartitions,
-    PartitionChange,
     PartitionSettings,
     RetainFeeds,
 )
@@ -49,7 +49,7 @@ class SharedPartitionChanges(PartitionChanges):
         self._unsettled: set[PartitionId] | None = None
         """At a leader: the partitions in which the log may differ from the metadata. None: any of them."""
         self._opening: set[PartitionId] = set()
-        """The partitions that this leader's last entry with changes opens."""
+        """The partitions that this leader's last entry with control commands opens."""
         self._to_retain: dict[int, Keyspace] = {}
         """At a leader: the keyspaces that have got their first reader, by id."""
         self.adopt_at: Millis | None = None
@@ -96,8 +96,8 @@ class SharedPartitionChanges(PartitionChanges):
             each.id for keyspace in keyspaces for each in keyspace.partitions if each.shared_group == self._group.id
         }
 
-    def _missing(self, out: StepOutput) -> list[PartitionChange]:
-        """Return the changes that give the log the partitions of the metadata."""
+    def _missing(self, out: StepOutput) -> list[ControlCommand]:
+        """Return the commands that give the log the partitions of the metadata."""
         state = self._group.state
         hand_over = self.metadata.hand_over
         assert state is not None, "the leader has applied its log"

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import Entry, GroupEntry, PartitionChange, Seal, Subentry, encode_entry
+from kvstore.core.log_entries import ControlCommand, Entry, GroupEntry, Seal, Subentry, encode_entry
 from kvstore.node.leader.group.apply_waits import ApplyWaits
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
@@ -174,7 +174,7 @@ class SharedGroup(PartitionGroup):
         first_timestamp: Timestamp,
         writes: list[QueuedWrite],
         closed_timestamp: int,
-        changes: Sequence[PartitionChange],
+        control_commands: Sequence[ControlCommand],
     ) -> bytes:
         """Return the entry of a group that carries many partitions."""
         subentries: list[Subentry] = []
@@ -195,7 +195,9 @@ class SharedGroup(PartitionGroup):
                 subentries.append(Subentry(write.partition.id, timestamp, [write.data]))
             timestamp += write.timestamps
 
-        return encode_entry(GroupEntry(first_timestamp, timestamp, closed_timestamp, subentries, list(changes)))
+        return encode_entry(
+            GroupEntry(first_timestamp, timestamp, closed_timestamp, subentries, list(control_commands))
+        )
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         # Committed entries that have waited for their rows may be ready by now.

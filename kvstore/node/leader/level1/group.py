@@ -16,7 +16,7 @@ from kvstore.core.commands import EntryPayload
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_partition
-from kvstore.core.log_entries import GroupEntry, PartitionChange, PartitionSettings, Seal, encode_entry
+from kvstore.core.log_entries import ControlCommand, GroupEntry, PartitionSettings, Seal, encode_entry
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.level1.state import SinglePartitionState
@@ -103,11 +103,13 @@ class SinglePartitionGroup(PartitionGroup):
         first_timestamp: Timestamp,
         writes: list[QueuedWrite],
         closed_timestamp: int,
-        changes: Sequence[PartitionChange],
+        control_commands: Sequence[ControlCommand],
     ) -> bytes:
         """Return the entry of a group with a single partition."""
-        if changes:
-            return encode_entry(GroupEntry(first_timestamp, first_timestamp, closed_timestamp, [], list(changes)))
+        if control_commands:
+            return encode_entry(
+                GroupEntry(first_timestamp, first_timestamp, closed_timestamp, [], list(control_commands))
+            )
         return encode(EntryPayload(first_timestamp, [write.data for write in writes], closed_timestamp))
 
     def discard_outdated_archive(self, batch: DiskBatch) -> None:

@@ -60,12 +60,12 @@ class SinglePartitionState(PartitionState):
         # An entry has changes of the partition, or writes, or nothing for the state machine.
         if is_group_entry(entry.payload):
             content = decode_entry(entry.payload)
-            for change in content.changes:
-                if isinstance(change, AlterPartition):
-                    self.alter(content.first_timestamp, change)
+            for command in content.control_commands:
+                if isinstance(command, AlterPartition):
+                    self.alter(content.first_timestamp, command)
                 else:
-                    assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
-                    self.apply_seal(entry.index, content.first_timestamp, change)
+                    assert isinstance(command, SealPartition | UnsealPartition), "the group has one partition for ever"
+                    self.apply_seal(entry.index, content.first_timestamp, command)
             self.advance(position, content.next_timestamp, max(self.closed_timestamp, content.closed_timestamp))
         elif has_commands(entry.payload):
             payload = decode_payload(entry.payload)

@@ -188,14 +188,14 @@ class PartitionRows:
             self.dirty.sort_keys()
             self._gaps.apply_puts(self.dirty)
 
-    def alter(self, timestamp: int, change: AlterPartition) -> None:
+    def alter(self, timestamp: int, command: AlterPartition) -> None:
         """Change the settings by an entry with this timestamp."""
-        history_from = self.history.complete_from(timestamp, change.history_versions)
+        history_from = self.history.complete_from(timestamp, command.history_versions)
         self.altered = AlteredSettings(
-            change.revision, change.history_versions, change.history_seconds, change.value_bytes_max, history_from
+            command.revision, command.history_versions, command.history_seconds, command.value_bytes_max, history_from
         )
         self.history = self.history.with_settings(self.altered)
-        self.value_bytes_max = change.value_bytes_max
+        self.value_bytes_max = command.value_bytes_max
 
     def freeze(self) -> Flush:
         """Begin a new memory table, and return the flush that writes the present one."""

@@ -176,12 +176,12 @@ class CarriedPartitions:
 
     # ── entries that open and drop partitions ─────────────────────────────────────────────────────────────────────────
 
-    def add(self, change: OpenPartitions) -> None:
-        for partition in map(PartitionId, range(max(change.first, self.opened + 1), change.first + change.count)):
+    def add(self, command: OpenPartitions) -> None:
+        for partition in map(PartitionId, range(max(command.first, self.opened + 1), command.first + command.count)):
             if partition not in self.rows:
-                row = PartitionRow(self._group, self._store.new_storage_id(), change.settings)
+                row = PartitionRow(self._group, self._store.new_storage_id(), command.settings)
                 self.rows[partition] = self.changed_rows[partition] = row
-        self.opened = max(self.opened, change.first + change.count - 1)
+        self.opened = max(self.opened, command.first + command.count - 1)
 
     def drop(self, index: Index, partition: PartitionId) -> None:
         row = self.rows.get(partition)
@@ -218,24 +218,24 @@ class CarriedPartitions:
         row = self.rows[partition] = self.rows[partition].with_data(NO_DATA)
         return row
 
-    def adopt(self, change: AdoptPartition, position: LogPosition, timestamp: int, closed_timestamp: int) -> None:
+    def adopt(self, command: AdoptPartition, position: LogPosition, timestamp: int, closed_timestamp: int) -> None:
         """Take over the sealed rows of a partition. Raises Corruption if this node does not have them."""
-        partition = change.partition
-        seal = change.seal
+        partition = command.partition
+        seal = command.seal
         row = self.rows.get(partition)
         if row is None:
             # This entry gets the position that follows the seal.
             offset = seal.position + 1 - position.index
-            storage_id = self._sealed_rows(change)
-            row = PartitionRow(self._group, storage_id, change.settings, 0, position.index, offset, seal.hand_over)
+            storage_id = self._sealed_rows(command)
+            row = PartitionRow(self._group, storage_id, command.settings, 0, position.index, offset, seal.hand_over)
             state = self._load(row)
             state.adopt(position, timestamp, closed_timestamp)
             self.states[partition] = state
             self.rows[partition] = self.changed_rows[partition] = row
             # A group of format level 1 has not recorded its readers.
-            if state.retains_feed or change.source == level1_group(partition):
+            if state.retains_feed or command.source == level1_group(partition):
                 self.retain_feed(partition)
-            self.adoptions.append((change, state))
+            self.adoptions.append((command, state))
             self.register(partition, state)
         elif row.adopted_at < position.index:
             raise rows_missing(partition)  # this replica is so far behind that it has the partition of an earlier time

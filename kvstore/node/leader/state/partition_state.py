@@ -132,21 +132,21 @@ class PartitionState:
         """The revision of the keyspace whose settings the partition has."""
         return 0 if self.rows.altered is None else self.rows.altered.revision
 
-    def alter(self, timestamp: int, change: AlterPartition) -> bool:
+    def alter(self, timestamp: int, command: AlterPartition) -> bool:
         """Change the settings by an entry with this timestamp. Return whether that had an effect."""
-        if change.revision <= self.revision or self.seal is not None:
+        if command.revision <= self.revision or self.seal is not None:
             return False
-        self.rows.alter(timestamp, change)
+        self.rows.alter(timestamp, command)
         return True
 
     # ── hand-overs ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def apply_seal(self, index: Index, timestamp: int, change: SealPartition | UnsealPartition) -> bool:
+    def apply_seal(self, index: Index, timestamp: int, command: SealPartition | UnsealPartition) -> bool:
         """Seal or unseal the partition by the entry at `index`. Return whether that had an effect."""
         before = self.seal
-        if isinstance(change, SealPartition):
-            self.seal = before or Seal(change.hand_over, index + self.offset, timestamp, self.rows.closed_timestamp)
-        elif before is not None and before.hand_over == change.hand_over:
+        if isinstance(command, SealPartition):
+            self.seal = before or Seal(command.hand_over, index + self.offset, timestamp, self.rows.closed_timestamp)
+        elif before is not None and before.hand_over == command.hand_over:
             self.seal = None
         return self.seal is not before
 

@@ -1,7 +1,6 @@
 """Applies one committed log entry to the partitions of a group. `SharedState.apply` creates an object for each.
 
-An entry has *changes*, which open, drop, alter or hand over partitions, and then subentries with writes. A subentry is
-one of these:
+An entry has control commands, and then subentries with writes. A subentry is one of these:
 
     plain       batches of one partition
     spanning    one batch for several partitions, which its `partition_runs` name
@@ -21,11 +20,11 @@ from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import (
     AdoptPartition,
     AlterPartition,
+    ControlCommand,
     DropPartitions,
     GroupEntry,
     LogPosition,
     OpenPartitions,
-    PartitionChange,
     PartitionRun,
     RetainFeeds,
     SealPartition,
@@ -58,41 +57,41 @@ class SharedEntry:
         self.touched: dict[PartitionId, PartitionState] = {}
         """The partitions that got more than new puts. The caller has to advance them."""
 
-    def apply_change(self, position: LogPosition, entry: GroupEntry, change: PartitionChange) -> None:
-        """Apply a change. A partition that it alters counts as touched, and needs a flush."""
+    def apply_control_command(self, position: LogPosition, entry: GroupEntry, command: ControlCommand) -> None:
+        """Apply a command. A partition that it alters counts as touched, and needs a flush."""
         shared = self._shared
         partitions = shared.partitions
 
-        match change:
+        match command:
             case OpenPartitions():
-                partitions.add(change)
+                partitions.add(command)
 
             case DropPartitions():
-                for partition in map(PartitionId, range(change.first, change.first + change.count)):
+                for partition in map(PartitionId, range(command.first, command.first + command.count)):
                     partitions.drop(position.index, partition)
 
             case SealPartition() | UnsealPartition():
-                state = shared.to_change(change.partition)
-                if state is None or (state.has_applied(position.index) and change.partition not in self.touched):
+                state = shared.to_change(command.partition)
+                if state is None or (state.has_applied(position.index) and command.partition not in self.touched):
                     return
-                if state.apply_seal(position.index, entry.first_timestamp, change):
-                    self.touched[change.partition] = partitions.dirty[change.partition] = state
+                if state.apply_seal(position.index, entry.first_timestamp, command):
+                    self.touched[command.partition] = partitions.dirty[command.partition] = state
 
             case AlterPartition():
-                state = shared.to_change(change.partition)
-                if state is not None and state.alter(entry.first_timestamp, change):
-                    self.touched[change.partition] = partitions.dirty[change.partition] = state
+                state = shared.to_change(command.partition)
+                if state is not None and state.alter(entry.first_timestamp, command):
+                    self.touched[command.partition] = partitions.dirty[command.partition] = state
 
             case RetainFeeds():
-                for partition in map(PartitionId, range(change.first, change.first + change.count)):
+                for partition in map(PartitionId, range(command.first, command.first + command.count)):
                     state = shared.to_change(partition)
                     if state is not None and state.seal is None and not state.has_applied(position.index):
                         partitions.retain_feed(partition)
                         self.touched[partition] = partitions.dirty[partition] = state
 
-            case AdoptPartition() if change.seal.hand_over > partitions.adopted:
+            case AdoptPartition() if command.seal.hand_over > partitions.adopted:
                 closed_timestamp = max(shared.closed_timestamp, entry.closed_timestamp)
-                partitions.adopt(change, position, entry.next_timestamp, closed_timestamp)
+                partitions.adopt(command, position, entry.next_timestamp, closed_timestamp)
 
     def apply_subentries(self, subentries: list[Subentry], batches: Sequence[LogBatch] | None) -> list[Answers | None]:
         """Return the answers by batch. `batches` are the decoded ones, if known."""

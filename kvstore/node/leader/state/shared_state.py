@@ -180,8 +180,8 @@ class SharedState:
         if has_commands(entry.payload):
             content = decode_entry(entry.payload)
             application = SharedEntry(self, entry.index)
-            for change in content.changes:
-                application.apply_change(position, content, change)
+            for command in content.control_commands:
+                application.apply_control_command(position, content, command)
             answers = application.apply_subentries(content.subentries, batches)
             self.timestamp = content.next_timestamp
             self.log_time = Millis(content.next_timestamp >> COUNTER_BITS)

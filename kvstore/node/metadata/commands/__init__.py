@@ -1,6 +1,6 @@
 """The commands in the log of the metadata group, each with the pure function that applies it to the metadata.
 
-    apply.py            the union of all commands, their encoding, and `apply_change`; start here
+    apply.py            the union of all commands, their encoding, and `apply_command`; start here
     cluster.py          founding, nodes, the format level
     keyspaces.py        creating, altering and dropping keyspaces; creating shared groups
     restores.py         switching to the keyspaces that a restore has filled

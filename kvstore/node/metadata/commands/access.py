@@ -25,6 +25,6 @@ def plan_access(state: Metadata, action: AccessAction) -> ChangeAccess:
     return ChangeAccess(action)
 
 
-def with_access(state: Metadata, change: ChangeAccess) -> Metadata:
-    access = apply_action(state.access, change.action)
+def with_access(state: Metadata, command: ChangeAccess) -> Metadata:
+    access = apply_action(state.access, command.action)
     return state if access is state.access else replace(state, epoch=state.epoch + 1, access=access)

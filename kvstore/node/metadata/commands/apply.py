@@ -1,10 +1,10 @@
 """Encodes the commands in the log of the metadata group, and applies them to the metadata.
 
-A `Change` is any such command. The state machine of every node calls `apply_change` for each committed entry, so the
-result must depend on nothing but its two arguments. The leader also calls it to try a command before it proposes it.
+The state machine of every node calls `apply_command` for each committed entry, so the result must depend on nothing but
+its two arguments. The leader also calls it to try a command before it proposes it.
 
 An encoded command is marked with the format level that is needed to read it. To add a command, define it with its
-function in a module of this package, and name it in `Change` and in `_after_change`.
+function in a module of this package, and name it in `MetadataCommand` and in `_after_command`.
 """
 
 from functools import reduce
@@ -52,20 +52,20 @@ from kvstore.node.metadata.commands.offline_leaders import (
 from kvstore.node.metadata.commands.plans import DropGroup, SetPlan, with_plan, without_group
 from kvstore.node.metadata.commands.recovery import Recover, recovered
 from kvstore.node.metadata.commands.replicas import (
-    AdvanceChange,
-    BeginChange,
-    CancelChange,
+    AdvanceReplicaChange,
+    BeginReplicaChange,
+    CancelReplicaChange,
     with_cancellation,
-    with_change,
     with_next_step,
+    with_replica_change,
     with_replicas,
 )
 from kvstore.node.metadata.commands.restores import SwitchKeyspaces, with_switches
-from kvstore.node.metadata.commands.splits import SplitChange, after_split_change, cancelled_split, guard_split
+from kvstore.node.metadata.commands.splits import SplitCommand, after_split_command, cancelled_split, guard_split
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.member_list import updated_list
 
-GroupChange = (
+GroupCommand = (
     CreateGroups
     | CreateInGroups
     | BeginHandOver
@@ -74,16 +74,16 @@ GroupChange = (
     | AlterKeyspace
     | SetTrial
     | SetNode
-    | BeginChange
-    | AdvanceChange
-    | CancelChange
+    | BeginReplicaChange
+    | AdvanceReplicaChange
+    | CancelReplicaChange
     | Recover
     | SetPlan
     | DropGroup
     | ChangeAccess
 )
-"""Changes that need format level 2."""
-Change = (
+"""Commands that need format level 2."""
+MetadataCommand = (
     FormCluster
     | CreateKeyspace
     | DropKeyspace
@@ -91,76 +91,76 @@ Change = (
     | ForgetLeader
     | ChangeHome
     | RaiseLevel
-    | GroupChange
-    | SplitChange
+    | GroupCommand
+    | SplitCommand
     | SwitchKeyspaces
     | EnableTransactions
 )
 _ENCODER = msgspec.msgpack.Encoder()
-_CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
+_COMMANDS: msgspec.msgpack.Decoder[MetadataCommand] = msgspec.msgpack.Decoder(MetadataCommand)
 
 
-def encode_change(change: Change) -> bytes:
-    body = _ENCODER.encode(change)
-    if isinstance(change, CreateKeyspace | CreateInGroups | AlterKeyspace) and change.settings.hash_tags:
+def encode_command(command: MetadataCommand) -> bytes:
+    body = _ENCODER.encode(command)
+    if isinstance(command, CreateKeyspace | CreateInGroups | AlterKeyspace) and command.settings.hash_tags:
         return format_levels.add_level_prefix(Feature.HASH_TAGS.level, body)
-    if isinstance(change, EnableTransactions):
+    if isinstance(command, EnableTransactions):
         return format_levels.add_level_prefix(Feature.LEADERLESS_TRANSACTIONS.level, body)
-    if isinstance(change, SwitchKeyspaces):
+    if isinstance(command, SwitchKeyspaces):
         return format_levels.add_level_prefix(Feature.STAGED_RESTORES.level, body)
-    if isinstance(change, SplitChange):
+    if isinstance(command, SplitCommand):
         return format_levels.add_level_prefix(Feature.SPLITS.level, body)
-    if isinstance(change, GroupChange):
+    if isinstance(command, GroupCommand):
         return format_levels.add_level_prefix(Feature.SHARED_GROUPS.level, body)
-    if isinstance(change, RaiseLevel):
-        return format_levels.add_level_prefix(change.level, body)
+    if isinstance(command, RaiseLevel):
+        return format_levels.add_level_prefix(command.level, body)
     return body
 
 
-def decode_change(payload: bytes) -> Change:
-    """Decode a change. Raises VersionSkew, because a node that skipped a change would differ from the others."""
+def decode_command(payload: bytes) -> MetadataCommand:
+    """Decode a command. Raises VersionSkew, because a node that skipped a command would differ from the others."""
     try:
         _level, body = format_levels.split_level_prefix(payload)
-        return _CHANGES.decode(body)
+        return _COMMANDS.decode(body)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise VersionSkew.of_entry(error) from error
 
 
-def apply_change(state: Metadata, change: Change) -> Metadata:
-    """Return the state after a change. Raises KvError if the change is invalid; then no node changes its state."""
-    after = guard_split(state, _after_change(state, change))
+def apply_command(state: Metadata, command: MetadataCommand) -> Metadata:
+    """Return the state after a command. Raises KvError if the command is invalid; then no node changes its state."""
+    after = guard_split(state, _after_command(state, command))
     if after.nodes is state.nodes or not state.epoch:
         return after
     # The nodes have changed, so the member list, which is derived from them, follows.
-    joined_as = change.joined_as if isinstance(change, SetNode) else Incarnation(0)
+    joined_as = command.joined_as if isinstance(command, SetNode) else Incarnation(0)
     listed = updated_list(state.member_list, state.ring(), after.ring(), joined_as)
     return replace(after, member_list=listed)
 
 
-def _after_change(state: Metadata, change: Change) -> Metadata:
-    match change:
+def _after_command(state: Metadata, command: MetadataCommand) -> Metadata:
+    match command:
         case FormCluster():
-            return state if state.epoch else formed(change)
+            return state if state.epoch else formed(command)
         case SetNode(node=node):
             return with_node(state, node)
         case ChangeAccess():
-            return with_access(state, change)
+            return with_access(state, command)
         case RaiseLevel(level=level):
             return with_level(state, level)
 
         # Keyspaces, and the shared groups that carry their partitions.
         case CreateKeyspace():
-            return with_keyspace(state, change)
+            return with_keyspace(state, command)
         case CreateInGroups():
-            return with_carried_keyspace(state, change)
+            return with_carried_keyspace(state, command)
         case EnableTransactions(owner=owner, intents=intents):
-            return with_carried_keyspace(_after_change(state, owner), intents)
+            return with_carried_keyspace(_after_command(state, owner), intents)
         case AlterKeyspace():
-            return with_settings(state, change)
+            return with_settings(state, command)
         case DropKeyspace():
-            return without_keyspace(state, change)
+            return without_keyspace(state, command)
         case SwitchKeyspaces():
-            return with_switches(state, change)
+            return with_switches(state, command)
         case CreateGroups(plan=plan):
             return replace(with_groups(state, plan), epoch=state.epoch + 1)
         case DropGroup(group=group):
@@ -168,37 +168,37 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
 
         # Hand-overs of partitions between groups.
         case BeginHandOver():
-            return with_hand_over(state, change)
+            return with_hand_over(state, command)
         case AdvanceHandOver():
-            return with_next_stage(state, change)
+            return with_next_stage(state, command)
         case CancelHandOver(number=number):
             return without_hand_over(state, number)
         case SetTrial(trial=trial):
             return with_trial(state, trial)
 
         # Moves of replicas between nodes.
-        case BeginChange():
-            return with_change(state, change)
-        case AdvanceChange():
-            return with_next_step(state, change)
-        case CancelChange(number=number):
+        case BeginReplicaChange():
+            return with_replica_change(state, command)
+        case AdvanceReplicaChange():
+            return with_next_step(state, command)
+        case CancelReplicaChange(number=number):
             return with_cancellation(state, number)
         case SetPlan(nodes=nodes, cancelled=cancelled):
-            parts: list[Change] = [*map(SetNode, nodes), *map(CancelChange, cancelled)]
-            return reduce(_after_change, parts, with_plan(state, change))
+            parts: list[MetadataCommand] = [*map(SetNode, nodes), *map(CancelReplicaChange, cancelled)]
+            return reduce(_after_command, parts, with_plan(state, command))
         case Recover():
-            state = recovered(cancelled_split(state, "the cluster was recovered from a disaster"), change)
-            for replica_set_id, replicas in change.replicas.items():
+            state = recovered(cancelled_split(state, "the cluster was recovered from a disaster"), command)
+            for replica_set_id, replicas in command.replicas.items():
                 state = with_replicas(state, replica_set_id, replicas)
             return state
 
         # Offline leaders.
         case AdmitLeader():
-            return with_leader(state, change)
+            return with_leader(state, command)
         case ForgetLeader():
-            return without_leader(state, change.name)
+            return without_leader(state, command.name)
         case ChangeHome():
-            return with_home(state, change)
+            return with_home(state, command)
 
         case _:
-            return after_split_change(state, change)
+            return after_split_command(state, command)

@@ -1,6 +1,6 @@
 """The metadata commands that found the cluster, describe its nodes and raise its format level.
 
-Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed. The format level says which formats nodes may write; it rises once all nodes
 can read them.
 """
@@ -35,8 +35,8 @@ class RaiseLevel(msgspec.Struct, frozen=True, tag="raise"):
     level: int
 
 
-def formed(change: FormCluster) -> Metadata:
-    return Metadata(epoch=1, cluster=change.cluster, timeline=change.timeline, nodes=change.nodes)
+def formed(command: FormCluster) -> Metadata:
+    return Metadata(epoch=1, cluster=command.cluster, timeline=command.timeline, nodes=command.nodes)
 
 
 def with_node(state: Metadata, node: NodeInfo) -> Metadata:

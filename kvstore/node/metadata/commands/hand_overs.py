@@ -1,6 +1,6 @@
 """The metadata commands that begin, advance and cancel a hand-over.
 
-Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
 `placement/hand_over.py` describes the stages. The step to ADOPTING decides the hand-over, and cannot be undone.
@@ -50,29 +50,29 @@ class SetTrial(msgspec.Struct, frozen=True, tag="trial"):
     trial: SpreadTrial | None
 
 
-def with_hand_over(state: Metadata, change: BeginHandOver) -> Metadata:
-    partition = change.partition
-    place = state.ring().place_of(change.partition)
+def with_hand_over(state: Metadata, command: BeginHandOver) -> Metadata:
+    partition = command.partition
+    place = state.ring().place_of(command.partition)
     assert place is not None and state.hand_over is None, "a change is planned from the state that it changes"
     source = place.partition.shared_group or level1_group(partition)
-    if source == change.target:
+    if source == command.target:
         return state
-    for group in (source, change.target):
+    for group in (source, command.target):
         if (running := change_of(state.changes, group)) is not None:
             raise Unavailable(f"a change of replicas is in progress ({running}): try again")
     number = state.next_hand_over
     settings = partition_settings(place.keyspace)
-    hand_over = HandOver(number, partition, source, change.target, place.partition.replicas, settings)
+    hand_over = HandOver(number, partition, source, command.target, place.partition.replicas, settings)
     return replace(state, epoch=state.epoch + 1, hand_over=hand_over, next_hand_over=number + 1)
 
 
-def with_next_stage(state: Metadata, change: AdvanceHandOver) -> Metadata:
+def with_next_stage(state: Metadata, command: AdvanceHandOver) -> Metadata:
     present = state.hand_over
-    if present is None or (present.number, present.stage) != (change.number, change.stage):
+    if present is None or (present.number, present.stage) != (command.number, command.stage):
         return state
     if present.stage == Stage.ADOPTING:
         return replace(state, epoch=state.epoch + 1, hand_over=None)
-    present = replace(present, stage=Stage(present.stage + 1), seal=change.seal)
+    present = replace(present, stage=Stage(present.stage + 1), seal=command.seal)
     state = replace(state, hand_over=present)
     if present.stage == Stage.SEALING:
         return replace(state, epoch=state.epoch + 1)

@@ -1,6 +1,6 @@
 """The metadata commands that create, alter and drop keyspaces.
 
-Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
 Partitions and groups take their ids from one counter, `next_group`. The *revision* of a keyspace counts the changes of
@@ -65,31 +65,31 @@ class DropKeyspace(msgspec.Struct, frozen=True, tag="drop"):
     name: str
 
 
-def with_keyspace(state: Metadata, change: CreateKeyspace) -> Metadata:
-    if _is_known(state, change):
+def with_keyspace(state: Metadata, command: CreateKeyspace) -> Metadata:
+    if _is_known(state, command):
         return state
-    partitions = (Partition(PartitionId(number), nodes) for number, nodes in enumerate(change.plan, state.next_group))
-    return _add_keyspace(state, change.settings, tuple(partitions), change.home)
+    partitions = (Partition(PartitionId(number), nodes) for number, nodes in enumerate(command.plan, state.next_group))
+    return _add_keyspace(state, command.settings, tuple(partitions), command.home)
 
 
-def with_carried_keyspace(state: Metadata, change: CreateInGroups) -> Metadata:
-    if _is_known(state, change):
+def with_carried_keyspace(state: Metadata, command: CreateInGroups) -> Metadata:
+    if _is_known(state, command):
         return state
     first = state.next_group  # the partitions get their numbers before the new groups
-    grown = with_groups(replace(state, next_group=first + change.settings.partitions), change.new_groups)
+    grown = with_groups(replace(state, next_group=first + command.settings.partitions), command.new_groups)
     nodes = {group.id: group.replicas for group in grown.groups}
-    raft_groups = [group for group, count in change.shares for _ in range(count)]
+    raft_groups = [group for group, count in command.shares for _ in range(count)]
     partitions = (
         Partition(PartitionId(number), nodes[group], group) for number, group in enumerate(raft_groups, first)
     )
-    return _add_keyspace(grown, change.settings, tuple(partitions), None)
+    return _add_keyspace(grown, command.settings, tuple(partitions), None)
 
 
-def _is_known(state: Metadata, change: CreateKeyspace | CreateInGroups) -> bool:
+def _is_known(state: Metadata, command: CreateKeyspace | CreateInGroups) -> bool:
     """Return whether the keyspace exists and that is no error. Raises KeyspaceExists if it is one."""
-    name = change.settings.name
+    name = command.settings.name
     exists = state.keyspaces.get(name) is not None
-    if exists and not change.if_absent:
+    if exists and not command.if_absent:
         raise KeyspaceExists(f"keyspace {quoted(name)} exists already", keyspace=name)
     return exists
 
@@ -124,34 +124,34 @@ def resized_groups(
     return tuple(replace(group, size=group.size + more[group.id]) for group in state.groups)
 
 
-def plan_alteration(state: Metadata, change: AlterKeyspace) -> AlterKeyspace:
+def plan_alteration(state: Metadata, command: AlterKeyspace) -> AlterKeyspace:
     """Check a change of settings. Raises NotYetAvailable, UnknownKeyspace, Unavailable or InvalidRequest."""
     require_level(Feature.ALTERING_KEYSPACES, state.level)
-    if change.settings.hash_tags:
+    if command.settings.hash_tags:
         require_level(Feature.HASH_TAGS, state.level)
     members = [node.id for node in state.nodes if node.is_member]
-    check_alteration(_keyspace_to_alter(state, change), change.settings, members)
-    return change
+    check_alteration(_keyspace_to_alter(state, command), command.settings, members)
+    return command
 
 
-def with_settings(state: Metadata, change: AlterKeyspace) -> Metadata:
-    return replace_keyspace(state, altered(_keyspace_to_alter(state, change), change.settings))
+def with_settings(state: Metadata, command: AlterKeyspace) -> Metadata:
+    return replace_keyspace(state, altered(_keyspace_to_alter(state, command), command.settings))
 
 
-def _keyspace_to_alter(state: Metadata, change: AlterKeyspace) -> Keyspace:
-    name = change.settings.name
-    keyspace = state.keyspaces.by_id(change.keyspace) or state.keyspaces.get(name)
-    if keyspace is None or not keyspace.has_had_id(change.keyspace):
+def _keyspace_to_alter(state: Metadata, command: AlterKeyspace) -> Keyspace:
+    name = command.settings.name
+    keyspace = state.keyspaces.by_id(command.keyspace) or state.keyspaces.get(name)
+    if keyspace is None or not keyspace.has_had_id(command.keyspace):
         raise UnknownKeyspace(f"keyspace {quoted(name)} was dropped", keyspace=name)
-    if keyspace.id != change.keyspace or keyspace.revision != change.revision:
+    if keyspace.id != command.keyspace or keyspace.revision != command.revision:
         raise Unavailable(f"another change of keyspace {quoted(name)} came first: try again")
     return keyspace
 
 
-def without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
-    keyspace = state.keyspaces.get(change.name)
+def without_keyspace(state: Metadata, command: DropKeyspace) -> Metadata:
+    keyspace = state.keyspaces.get(command.name)
     if keyspace is None:
-        raise UnknownKeyspace(f"there is no keyspace {quoted(change.name)}", keyspace=change.name)
+        raise UnknownKeyspace(f"there is no keyspace {quoted(command.name)}", keyspace=command.name)
     if (intents := state.keyspaces.intents_of(keyspace)) is not None:
         state = without_keyspace(state, DropKeyspace(intents.name))
 

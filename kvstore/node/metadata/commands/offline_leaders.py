@@ -1,6 +1,6 @@
 """The metadata commands about offline leaders.
 
-Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
 An *offline leader* is an embedded database, as on a laptop, that accepts writes to a multileader keyspace and
@@ -49,8 +49,8 @@ class ChangeHome(msgspec.Struct, frozen=True, tag="home"):
     home: HomeCluster
 
 
-def with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
-    keyspace = state.ring().keyspace(change.keyspace)
+def with_leader(state: Metadata, command: AdmitLeader) -> Metadata:
+    keyspace = state.ring().keyspace(command.keyspace)
     if keyspace.settings.mode != "multileader" or keyspace.home is not None:
         raise WrongMode(
             f"keyspace {keyspace.name!r} cannot have offline leaders: only multileader keyspaces of a cluster can"
@@ -62,12 +62,12 @@ def with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
         if each is not keyspace
         for leader in each.offline_leaders
     }
-    if change.leader.name in others:
-        raise InvalidRequest(f"{change.leader.name} is an offline leader of another keyspace: choose another name")
+    if command.leader.name in others:
+        raise InvalidRequest(f"{command.leader.name} is an offline leader of another keyspace: choose another name")
 
     advice = JOIN_FROM_EMPTY_FOLDER if keyspace.settings.conflicts == "lww" else REJOIN
     offline_leaders = with_session(
-        keyspace.offline_leaders, change.leader, change.before, state.nodes, advice, state.forgotten_sessions
+        keyspace.offline_leaders, command.leader, command.before, state.nodes, advice, state.forgotten_sessions
     )
     if offline_leaders == keyspace.offline_leaders:
         return state
@@ -88,6 +88,6 @@ def without_leader(state: Metadata, name: NodeId) -> Metadata:
     raise InvalidRequest(f"there is no offline leader {quoted(name)}; known: {known}", node=name)
 
 
-def with_home(state: Metadata, change: ChangeHome) -> Metadata:
-    keyspace = state.ring().keyspace(change.keyspace)
-    return replace_keyspace(state, replace(keyspace, home=change.home))
+def with_home(state: Metadata, command: ChangeHome) -> Metadata:
+    keyspace = state.ring().keyspace(command.keyspace)
+    return replace_keyspace(state, replace(keyspace, home=command.home))

@@ -1,6 +1,6 @@
 """The metadata commands that record planned changes of the cluster, and remove Raft groups that are left empty.
 
-Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
 The *plan* holds what operators have staged and committed, such as that a node leaves. The `size` of a shared group is

@@ -1,7 +1,7 @@
 """The metadata command that lets replica sets continue after they have lost their quorum for good.
 
 `kvstore cluster recover` leads to it (`members/disaster_recovery.py`), and every node applies it through
-`apply_change`. It replaces the members of these replica sets at once, without the steps of an ordinary change.
+`apply_command`. It replaces the members of these replica sets at once, without the steps of an ordinary change.
 
 The *lineage* of a replica set records which change brought each replica; a node discards a replica on its disk that has
 another number. A new *timeline* tells clients that acknowledged writes may be lost. The hand-over of a partition

@@ -1,12 +1,11 @@
 """The metadata commands that begin, advance and cancel a change of replicas.
 
-Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-A *change* moves the replicas of a Raft group, or of a partition in another mode, from the nodes `before` to the nodes
-`after`. It runs in numbered steps that depend on the mode (`placement/replica_change.py`). From the first step that
-`is_switched`, requests are routed to the new nodes. When a change ends, the *lineage* of the replica set records which
-change brought each replica, so that a node can tell it from an earlier replica on its disk.
+A replica change runs in numbered steps that depend on the mode (`placement/replica_change.py`). From the first step
+that `is_switched`, requests are routed to the new nodes. When a change ends, the *lineage* of the replica set records
+which change brought each replica, so that a node can tell it from an earlier replica on its disk.
 """
 
 import msgspec
@@ -21,15 +20,15 @@ from kvstore.placement.keyspaces import REPLICAS_MAX, Partition
 from kvstore.placement.replica_change import KIND_OF_MODE, RAFT_ABANDONED, Kind, ReplicaChange, lineage_after
 
 
-class BeginChange(msgspec.Struct, frozen=True, tag="change"):
+class BeginReplicaChange(msgspec.Struct, frozen=True, tag="change"):
     """Begin to change the members of a replica set."""
 
     replica_set_id: ReplicaSetId = msgspec.field(name="group")
     after: tuple[NodeId, ...]
 
 
-class AdvanceChange(msgspec.Struct, frozen=True, tag="advance change"):
-    """End a step of a change. It has no effect if the change is in another step, or over."""
+class AdvanceReplicaChange(msgspec.Struct, frozen=True, tag="advance change"):
+    """End a step of a replica change. It has no effect if the change is in another step, or over."""
 
     number: int
     step: int
@@ -37,13 +36,13 @@ class AdvanceChange(msgspec.Struct, frozen=True, tag="advance change"):
     """What the nodes have reported in this step for later steps to use."""
 
 
-class CancelChange(msgspec.Struct, frozen=True, tag="cancel change"):
+class CancelReplicaChange(msgspec.Struct, frozen=True, tag="cancel change"):
     """Cancel a change. It has no effect in a step that cannot be cancelled."""
 
     number: int
 
 
-def with_change(state: Metadata, begin: BeginChange) -> Metadata:
+def with_replica_change(state: Metadata, begin: BeginReplicaChange) -> Metadata:
     """Return the state in which a change has begun. Raises InvalidRequest or Unavailable."""
     ring = state.ring()
     replica_set_id = begin.replica_set_id
@@ -79,7 +78,7 @@ def with_change(state: Metadata, begin: BeginChange) -> Metadata:
     return replace(state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1)
 
 
-def with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
+def with_next_step(state: Metadata, advance: AdvanceReplicaChange) -> Metadata:
     """Return the state in which a change is in its next step, or has ended."""
     change = next((each for each in state.changes if (each.number, each.step) == (advance.number, advance.step)), None)
     if change is None:

@@ -30,9 +30,9 @@ def plan_switches(state: Metadata, request: SwitchKeyspacesRequest) -> SwitchKey
     return SwitchKeyspaces(request.switches)
 
 
-def with_switches(state: Metadata, change: SwitchKeyspaces) -> Metadata:
+def with_switches(state: Metadata, command: SwitchKeyspaces) -> Metadata:
     """Raises UnknownKeyspace, KeyspaceExists or Unavailable."""
-    for switch in change.switches:
+    for switch in command.switches:
         staged = _restored_keyspace(state.keyspaces, switch)
         if (replaced := replaced_by(state.keyspaces, switch)) is not None:
             if switch.revision not in (state.keyspaces.decider_of(replaced).revision, None):

@@ -1,6 +1,6 @@
 """The metadata commands that begin, advance and end a split, which gives a keyspace more partitions.
 
-Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed. `placement/split.py` describes the stages.
 
 `guard_split` sees the result of every command. So no command can change a keyspace under its split, even one that
@@ -45,22 +45,22 @@ class CancelSplit(msgspec.Struct, frozen=True, tag="cancel split"):
     reason: str
 
 
-SplitChange = BeginSplit | AdvanceSplit | RetrySplit | CancelSplit
-"""Changes that need format level 3."""
+SplitCommand = BeginSplit | AdvanceSplit | RetrySplit | CancelSplit
+"""Commands that need format level 3."""
 
 
-def after_split_change(state: Metadata, change: SplitChange) -> Metadata:
-    match change:
+def after_split_command(state: Metadata, command: SplitCommand) -> Metadata:
+    match command:
         case BeginSplit(split):
             return _begun(state, split)
         case AdvanceSplit(split) if split == state.split and split.stage is SplitStage.SEALING:
-            return _switched(state, split, change.pause_ms)
+            return _switched(state, split, command.pause_ms)
         case AdvanceSplit(split) if split == state.split:
             return replace(state, epoch=state.epoch + 1, split=replace(split, stage=SplitStage(split.stage + 1)))
         case RetrySplit(split) if split == state.split:
             return _retried(state, split)
         case CancelSplit(number) if state.split is not None and state.split.number == number:
-            return cancelled_split(state, change.reason)
+            return cancelled_split(state, command.reason)
         case _:
             return state
 

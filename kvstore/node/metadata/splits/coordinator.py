@@ -11,8 +11,8 @@ from kvstore.core.ids import Millis, Term
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import LimitsConfig
 from kvstore.node.members.liveness import Liveness
-from kvstore.node.metadata.commands.apply import apply_change
-from kvstore.node.metadata.commands.splits import CancelSplit, SplitChange
+from kvstore.node.metadata.commands.apply import apply_command
+from kvstore.node.metadata.commands.splits import CancelSplit, SplitCommand
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.splits.planning import plan_split
 from kvstore.node.metadata.splits.tracker import Process, Processes, SplitTracker
@@ -106,11 +106,11 @@ class SplitCoordinator:
 
 
 def _propose(
-    out: StepOutput, request_id: int, group: MetadataGroup, command: SplitChange, plan: SplitPlan | None = None
+    out: StepOutput, request_id: int, group: MetadataGroup, command: SplitCommand, plan: SplitPlan | None = None
 ) -> None:
     """Propose a command. Its answer is known already, because no other command can come before it."""
     with before_any_change:
-        after = apply_change(group.metadata, command)
+        after = apply_command(group.metadata, command)
     running = SplitProgress(after.split, plan.name) if after.split and plan else None
     group.propose(
         out, request_id, command, msgspec.json.encode(SplitView(after.epoch, running, after.last_split, plan))

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import Millis, NodeId
-from kvstore.node.metadata.commands.splits import AdvanceSplit, CancelSplit, RetrySplit, SplitChange, keyspace_of
+from kvstore.node.metadata.commands.splits import AdvanceSplit, CancelSplit, RetrySplit, SplitCommand, keyspace_of
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import SplitReport
 from kvstore.placement.keyspaces import Keyspace, Partition
@@ -67,7 +67,7 @@ class SplitTracker:
             self._reports[NodeId(report.node)] = report
             self._heard_at[NodeId(report.node)] = now
 
-    def step(self, now: Millis, metadata: Metadata, up: Processes) -> SplitChange | None:
+    def step(self, now: Millis, metadata: Metadata, up: Processes) -> SplitCommand | None:
         """Return the next command, if one is due."""
         reports = self._valid_reports(up)
         if reason := _obstacle(reports) or self._silence(now, metadata):

@@ -15,7 +15,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts, Exchanged, ExchangeScheduler
-from kvstore.replication.leaderless.configuration import ChangeStep
+from kvstore.replication.leaderless.configuration import ReplicaChangeStep
 from kvstore.replication.leaderless.effects import Compared, Effects, RepairRequested
 from kvstore.replication.leaderless.messages import CompareTrees, Exchange, Record
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
@@ -203,7 +203,10 @@ class AntiEntropyDriver:
     def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Handle that the partition has other replicas."""
         if self._scheduler is not None:
-            if replica.configuration.step != ChangeStep.COPYING and not replica.configuration.replaces_lost_copies:
+            if (
+                replica.configuration.step != ReplicaChangeStep.COPYING
+                and not replica.configuration.replaces_lost_copies
+            ):
                 self._scheduler.cancel_requests(CATCH_UP_TICKET)
             done = self._scheduler.set_peers(now, replica.senders, _scheduled_peers(replica), replica.down)
             self._apply_effects(replica, now, done, out)

@@ -22,11 +22,11 @@ from kvstore.core.commands import (
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Index, PartitionId, Term
 from kvstore.core.log_entries import (
+    ControlCommand,
     DropPartitions,
     Entry,
     GroupEntry,
     OpenPartitions,
-    PartitionChange,
     PartitionRun,
     PartitionSettings,
     SealPartition,
@@ -155,7 +155,7 @@ class Log:
                 model.versions.setdefault(command.key, []).insert(0, (timestamp, command.value, 0))
         return [[model.outcomes[operation]] for model, _, _ in parts]
 
-    def _changes(self) -> list[PartitionChange]:
+    def _changes(self) -> list[ControlCommand]:
         if not self.models or self.rng.random() < 0.1:
             first, count = self.opened + 1, self.rng.randint(1, 3)
             self.opened += count
@@ -306,7 +306,7 @@ def _two_partitions() -> Replica:
     return replica
 
 
-def _apply(replica: Replica, *subentries: Subentry, changes: Sequence[PartitionChange] = ()) -> list[object]:
+def _apply(replica: Replica, *subentries: Subentry, changes: Sequence[ControlCommand] = ()) -> list[object]:
     index = replica.state.applied.index + 1
     stamped = [
         replace(subentry, first_timestamp=index * SECOND + 10 * place) for place, subentry in enumerate(subentries)

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from kvstore.core import format_levels
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
 from kvstore.node.config import LimitsConfig
-from kvstore.node.metadata.commands.apply import encode_change
+from kvstore.node.metadata.commands.apply import encode_command
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, DropKeyspace
 from kvstore.node.metadata.commands.offline_leaders import AdmitLeader
 from kvstore.node.metadata.commands.recovery import Recover
-from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange
+from kvstore.node.metadata.commands.replicas import AdvanceReplicaChange, BeginReplicaChange
 from kvstore.node.metadata.commands.splits import AdvanceSplit, CancelSplit, RetrySplit
 from kvstore.node.metadata.request_planning import plan_request
 from kvstore.node.requests.messages import DropKeyspaceRequest
@@ -43,7 +43,7 @@ def alter(cluster, **settings):
 def begin_move(cluster):
     parent = carts(cluster).partitions[0]
     (other,) = cluster.ring.nodes.keys() - parent.replicas
-    cluster.apply(BeginChange(parent.id, (other, *parent.replicas[1:])))
+    cluster.apply(BeginReplicaChange(parent.id, (other, *parent.replicas[1:])))
 
 
 def admit_laptop(cluster):
@@ -80,7 +80,7 @@ def test_an_impossible_split_raises(cluster, name, partitions, options, words):
 
 def test_splits_need_format_level_3(cluster):
     _, command = cluster.plan_split("carts")
-    assert encode_change(command).startswith(format_levels.add_level_prefix(3, b""))
+    assert encode_command(command).startswith(format_levels.add_level_prefix(3, b""))
     cluster.metadata = replace(cluster.metadata, level=2)
     with pytest.raises(NotYetAvailable):
         cluster.plan_split("carts")
@@ -184,7 +184,7 @@ def test_a_join_ends_the_pause_and_its_moves_follow_the_split(cluster):
 def test_the_switch_replaces_the_keyspace_by_one_on_the_same_nodes(cluster):
     begin_move(cluster)
     while changes := cluster.metadata.changes:
-        cluster.apply(AdvanceChange(changes[0].number, changes[0].step))
+        cluster.apply(AdvanceReplicaChange(changes[0].number, changes[0].step))
     alter(cluster, quota_bytes=5)
     before = carts(cluster)
     cluster.begin_split("carts")
