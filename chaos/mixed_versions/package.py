@@ -33,6 +33,7 @@ FORMER_NAMES: Final = {
     "id": "group",
     "partition_ids_on": "groups_on",
     "raft_group": "raft_host",
+    "replica_lists": "rows",
     "replica_set_id": "group",
     "replicas": "groups",
     "rollback_proof": "behind",

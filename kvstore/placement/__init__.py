@@ -11,8 +11,8 @@ each keyspace:
 - a zone whose loss would end the majority is the same one in all partitions, the *home zone*;
 - a node's number of replicas is its weighted share, rounded; with equal weights and zones that do not force more, no
   node has more than the average rounded up;
-- preferred leaders (the first replica of a row) are spread by weight as fairly as the rows allow; with equal weights no
-  node leads more than the average rounded up, unless zones force uneven replicas;
+- preferred leaders (the first node of a replica list) are spread by weight as fairly as the replica lists allow; with
+  equal weights no node leads more than the average rounded up, unless zones force uneven replicas;
 - a replica moves only if a guarantee above requires it, and the plan lists every move;
 - the same input gives the same plan on every machine.
 

@@ -8,7 +8,7 @@ table that meets both exactly always exists: giving every partition the same fra
 obeys all bounds, and a flow with whole bounds that has a fractional solution has a whole one (Ford and Fulkerson, Flows
 in Networks, 1962).
 
-The *table* has one row of nodes for each partition, and rows stay legal while they change. A row is legal when its
+The *table* has one replica list for each partition, and these stay legal while they change. A list is legal when its
 nodes differ and each zone has between `least` and `most` of them; at most `extras` zones are above their least.
 Replicas and leaders reach their quotas by moving load along a chain of nodes: the augmenting path of Ford and
 Fulkerson, searched among nodes instead of partitions.
@@ -125,23 +125,23 @@ Step = tuple[int, int]  # the partition to change, and the node that takes over
 
 
 class AssignmentTable:
-    """Rows under construction, indexed by partition and by node."""
+    """Replica lists under construction, indexed by partition and by node."""
 
     def __init__(self, zone_of: Sequence[int], spread: ZoneQuota, partitions: int) -> None:
         self.zone_of = zone_of
         self.spread = spread
-        self.rows: list[list[int]] = [[] for _ in range(partitions)]
+        self.replica_lists: list[list[int]] = [[] for _ in range(partitions)]
         # the partitions of each node; a dict keeps their order
         self.held: list[dict[int, None]] = [{} for _ in zone_of]
         self._counts = [[0] * len(spread.least) for _ in range(partitions)]
         self._spare = [spread.extras] * partitions
 
     def load(self, node: int) -> int:
-        """Return the number of rows that contain the node."""
+        """Return the number of replica lists that contain the node."""
         return len(self.held[node])
 
     def may_join(self, partition: int, node: int) -> bool:
-        """Return whether the node may be added to an incomplete row."""
+        """Return whether the node may be added to an incomplete replica list."""
         if partition in self.held[node]:
             return False
         zone = self.zone_of[node]
@@ -149,7 +149,7 @@ class AssignmentTable:
         return count < self.spread.least[zone] or (count < self.spread.most[zone] and self._spare[partition] > 0)
 
     def may_replace(self, partition: int, leaving: int, arriving: int) -> bool:
-        """Return whether one node of a complete row may be replaced by another."""
+        """Return whether one node of a complete replica list may be replaced by another."""
         if partition in self.held[arriving]:
             return False
         counts = self._counts[partition]
@@ -160,34 +160,34 @@ class AssignmentTable:
         return counts[from_zone] > self.spread.least[from_zone] and counts[to_zone] < self.spread.most[to_zone]
 
     def join(self, partition: int, node: int) -> None:
-        """Add a node at the end of a row."""
-        self.rows[partition].append(node)
+        """Add a node at the end of a replica list."""
+        self.replica_lists[partition].append(node)
         self.held[node][partition] = None
         zone = self.zone_of[node]
-        # A replica beyond the least of its zone uses up one of the row's `extras`.
+        # A replica beyond the least of its zone uses up one of the replica list's `extras`.
         self._spare[partition] -= self._counts[partition][zone] >= self.spread.least[zone]
         self._counts[partition][zone] += 1
 
     def replace(self, partition: int, leaving: int, arriving: int) -> None:
-        """Replace one node of a row by another."""
+        """Replace one node of a replica list by another."""
         assert self.may_replace(partition, leaving, arriving), f"p{partition} may not swap {leaving} for {arriving}"
-        row = self.rows[partition]
-        row[row.index(leaving)] = arriving
+        replicas = self.replica_lists[partition]
+        replicas[replicas.index(leaving)] = arriving
         del self.held[leaving][partition]
         self.held[arriving][partition] = None
-        # A complete row has no spare extra, and a legal swap gives back exactly the one it takes.
+        # A complete replica list has no spare extra, and a legal swap gives back exactly the one it takes.
         self._counts[partition][self.zone_of[leaving]] -= 1
         self._counts[partition][self.zone_of[arriving]] += 1
 
     def swaps_from(self, node: int) -> Iterable[Step]:
-        """Yield every legal swap that removes the node from a row, as (partition, arriving node)."""
+        """Yield every legal swap that removes the node from a replica list, as (partition, arriving node)."""
         for partition in self.held[node]:
             for other in range(len(self.held)):
                 if self.may_replace(partition, node, other):
                     yield partition, other
 
     def follow(self, start: int, chain: list[Step]) -> None:
-        """Move one row along a chain: the start ends with one row less and the end with one more."""
+        """Move one replica along a chain: the start ends with one less and the end with one more."""
         leaving = start
         for partition, arriving in chain:
             self.replace(partition, leaving, arriving)
@@ -232,8 +232,8 @@ _TieBreaker = Callable[[int, int], tuple[int, ...]]
 def spread_leaders(
     table: AssignmentTable, weights: Sequence[int], old_leaders: Sequence[int | None], tie: _TieBreaker
 ) -> list[int]:
-    """Return the leading node of every row. An old leader is kept where possible; `tie(partition, node)` orders
-    equals.
+    """Return the leading node of every replica list. An old leader is kept where possible; `tie(partition, node)`
+    orders equals.
     """
     leaders = _Leaders(table, weights)
     leaders.choose(old_leaders, tie)
@@ -249,15 +249,18 @@ class _Leaders:
         self._prices = prices_of(weights)
 
     def choose(self, old_leaders: Sequence[int | None], tie: _TieBreaker) -> None:
-        """Keep old leaders that are still in their row; then give each other row the node with the lowest price."""
-        kept = [old if old in row else None for old, row in zip(old_leaders, self.table.rows, strict=True)]
+        """Keep old leaders that still have a replica; then give each other list the node with the lowest price."""
+        kept = [
+            old if old in replicas else None
+            for old, replicas in zip(old_leaders, self.table.replica_lists, strict=True)
+        ]
         for leader in kept:
             if leader is not None:
                 self.led[leader] += 1
-        for partition, row in enumerate(self.table.rows):
+        for partition, replicas in enumerate(self.table.replica_lists):
             leader = kept[partition]
             if leader is None:
-                leader = min(row, key=lambda node: (self._next_price(node), tie(partition, node)))
+                leader = min(replicas, key=lambda node: (self._next_price(node), tie(partition, node)))
                 self.led[leader] += 1
             self.by_partition.append(leader)
 
@@ -295,7 +298,7 @@ class _Leaders:
         """Yield the nodes that could take over one of this node's leaderships, with the partition."""
         for partition in self.table.held[node]:
             if self.by_partition[partition] == node:
-                for other in self.table.rows[partition]:
+                for other in self.table.replica_lists[partition]:
                     yield partition, other
 
     def _apply_chain(self, start: int, chain: list[Step]) -> None:

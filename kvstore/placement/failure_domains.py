@@ -1,7 +1,7 @@
-"""Machines and zones: how much the replicas of a row depend on each other, and each node's fair share of replicas.
+"""Machines and zones: how much a partition's replicas depend on each other, and each node's fair share of replicas.
 
-A *row* lists the nodes of a partition's replicas. If the replicas do not divide evenly among the zones, a zone gets a
-*surplus* one, preferably the *home* zone (`zones.py`).
+If the replicas do not divide evenly among the zones, a zone gets a *surplus* one, preferably the *home* zone
+(`zones.py`).
 """
 
 from collections import Counter
@@ -43,8 +43,8 @@ class FailureDomains:
         self._nodes = {node.id: node for node in nodes}
         self._overlaps: dict[frozenset[NodeId], Overlap] = {}
 
-    def overlap(self, row: Iterable[NodeId]) -> Overlap:
-        key = frozenset(row)
+    def overlap(self, replicas: Iterable[NodeId]) -> Overlap:
+        key = frozenset(replicas)
         if key not in self._overlaps:
             nodes = [self._nodes[name] for name in key]
             zones = [node.zone for node in nodes]
@@ -58,15 +58,15 @@ class FailureDomains:
         return sum(count > 1 and 2 * count >= len(zones) for count in counts)
 
     def shares(self, names: Collection[NodeId], replicas: int) -> dict[NodeId, float]:
-        """Return the fraction of all rows that each of these nodes should be in. The sum is `replicas`.
+        """Return the fraction of all replica lists that each of these nodes should be in. The sum is `replicas`.
 
-        Shares follow the weights, as far as rows with the least overlap allow.
+        Shares follow the weights, as far as replica lists with the least overlap allow.
         """
         machines: dict[tuple[str, str], list[NodeInfo]] = {}
         for name in sorted(names):
             machines.setdefault(machine_of(self._nodes[name]), []).append(self._nodes[name])
 
-        # The replicas of a row are spread over machines first, which bounds what each zone can have.
+        # A partition's replicas are spread over machines first, which bounds what each zone can have.
         spread = spread_over([len(nodes) for nodes in machines.values()], replicas)
         zones: dict[str, list[tuple[list[NodeInfo], _Bounds]]] = {}
         for nodes, least, most in zip(machines.values(), spread.least, spread.most, strict=True):

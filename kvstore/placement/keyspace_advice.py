@@ -63,7 +63,7 @@ def _is_unspread(keyspace: Keyspace, nodes: int) -> bool:
     """Return whether a keyspace that was split is on no more nodes than it could use before."""
     if not keyspace.ancestors:
         return False
-    used = len({node for row in keyspace.rows() for node in row})
+    used = len({node for replicas in keyspace.replica_lists() for node in replicas})
     return used < nodes and used <= keyspace.ancestors[-1].partitions * keyspace.settings.replicas
 
 

@@ -27,7 +27,7 @@ _FIRST_PARTITION = attrgetter("first_partition")
 
 
 class Place(NamedTuple):
-    """A partition found by its id: its keyspace, its number there, and its row of the table."""
+    """A partition found by its id: its keyspace, its number there, and its replica list."""
 
     keyspace: Keyspace
     number: PartitionNumber

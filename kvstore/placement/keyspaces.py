@@ -251,8 +251,8 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
         """Return the number of the partition of each key."""
         return partitions_of(keys, len(self.partitions), self.settings.hash_tags)
 
-    def rows(self) -> tuple[tuple[NodeId, ...], ...]:
-        """Return the table as the planner reads and writes it: a row of replicas per partition."""
+    def replica_lists(self) -> tuple[tuple[NodeId, ...], ...]:
+        """Return the table as the planner reads and writes it: a replica list per partition."""
         return tuple(partition.replicas for partition in self.partitions)
 
     def __str__(self) -> str:

@@ -7,9 +7,7 @@ three quarters of the data, and each byte is copied once.
 A change adds, removes or replaces one member. Tasks are in order: one may begin when no earlier one concerns any of its
 groups. A group that the plan creates has a negative number until it exists.
 
-A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
-`before` now, and that get the nodes `row`, the leader first. The *overlap* of a row counts its pairs of nodes on one
-machine or in one zone (`failure_domains.py`).
+The *overlap* of a replica list counts its pairs of nodes on one machine or in one zone (`failure_domains.py`).
 """
 
 from collections import Counter
@@ -30,7 +28,7 @@ from kvstore.placement.whole_keyspaces import WholeKeyspaces, groupings_of
 from kvstore.placement.zones import home_zone
 
 VOTERS_MAX: Final = 5
-Row = tuple[NodeId, ...]
+ReplicaList = tuple[NodeId, ...]
 
 
 @dataclass(frozen=True)
@@ -38,7 +36,7 @@ class AddGroup:
     """Create an empty shared group."""
 
     replica_set_id: RaftGroupId
-    replicas: Row
+    replicas: ReplicaList
 
 
 @dataclass(frozen=True)
@@ -55,8 +53,8 @@ class ChangeMembers:
     """Change one member of a replica set, or only its preferred leader."""
 
     replica_set_id: ReplicaSetId
-    before: Row
-    after: Row
+    before: ReplicaList
+    after: ReplicaList
     items: tuple[Item, ...] = ()
     """The partitions that the replica set has by then."""
 
@@ -89,7 +87,7 @@ class MovePlan:
 
     tasks: tuple[Task, ...]
     bundles: tuple[Bundle, ...]
-    voters: Row
+    voters: ReplicaList
     passed_over: frozenset[NodeId] = frozenset()
     """The nodes that would get more if their disks had room."""
     shortfalls: dict[NodeId, int] = field(default_factory=dict)
@@ -135,22 +133,24 @@ def voters_for(nodes: int) -> int:
     return nodes if nodes < 3 else min(VOTERS_MAX, nodes - 1 + nodes % 2)
 
 
-def _target_voters(before: Row, nodes: Sequence[NodeId], goal: Goal, domains: FailureDomains) -> Row:
+def _target_voters(before: ReplicaList, nodes: Sequence[NodeId], goal: Goal, domains: FailureDomains) -> ReplicaList:
     if not nodes:
         return before
     count = voters_for(len(nodes))
-    row = list(dict.fromkeys(node for old in before if (node := goal.successors.get(old, old)) in nodes))
-    while len(row) > count:
-        row.remove(min(reversed(row), key=lambda node: domains.overlap(set(row) - {node})))
-    while len(row) < count:
-        row.append(min((node for node in nodes if node not in row), key=lambda node: domains.overlap([*row, node])))
+    replicas = list(dict.fromkeys(node for old in before if (node := goal.successors.get(old, old)) in nodes))
+    while len(replicas) > count:
+        replicas.remove(min(reversed(replicas), key=lambda node: domains.overlap(set(replicas) - {node})))
+    while len(replicas) < count:
+        replicas.append(
+            min((node for node in nodes if node not in replicas), key=lambda node: domains.overlap([*replicas, node]))
+        )
     while goal.balance:
-        swaps = (_swapped(row, old, new) for old, new in product(reversed(row), nodes) if new not in row)
-        best = min(swaps, key=domains.overlap, default=row)
-        if domains.overlap(best) >= domains.overlap(row):
+        swaps = (_swapped(replicas, old, new) for old, new in product(reversed(replicas), nodes) if new not in replicas)
+        best = min(swaps, key=domains.overlap, default=replicas)
+        if domains.overlap(best) >= domains.overlap(replicas):
             break
-        row = list(best)
-    return tuple(row)
+        replicas = list(best)
+    return tuple(replicas)
 
 
 def fragile_groups(ring: Ring) -> set[RaftGroupId]:
@@ -165,8 +165,8 @@ def fragile_groups(ring: Ring) -> set[RaftGroupId]:
     return {group.id for group in small if len(group.replicas) not in used}
 
 
-def _swapped(row: Sequence[NodeId], leaving: NodeId | None, arriving: NodeId | None) -> Row:
-    replaced = [arriving if node == leaving else node for node in row] if leaving else [*row, arriving]
+def _swapped(replicas: Sequence[NodeId], leaving: NodeId | None, arriving: NodeId | None) -> ReplicaList:
+    replaced = [arriving if node == leaving else node for node in replicas] if leaving else [*replicas, arriving]
     return tuple(filter(None, replaced))
 
 
@@ -183,24 +183,28 @@ class _Tasks:
         self._created = 0
         self.tasks: list[Task] = []
 
-    def change(self, replica_set_id: ReplicaSetId, before: Row, target: Row, items: Sequence[Item]) -> None:
-        """Add the changes that lead from one row to another. The last one also sets the order."""
-        rows = [before, *self._steps(before, target)]
-        if len(rows) > 1:
-            rows[-1] = target
+    def change(
+        self, replica_set_id: ReplicaSetId, before: ReplicaList, target: ReplicaList, items: Sequence[Item]
+    ) -> None:
+        """Add the changes that lead from one replica list to another. The last one also sets the order."""
+        replica_lists = [before, *self._steps(before, target)]
+        if len(replica_lists) > 1:
+            replica_lists[-1] = target
         elif before[0] != target[0]:
-            rows.append(target)
-        self.tasks += [ChangeMembers(replica_set_id, old, new, tuple(items)) for old, new in pairwise(rows)]
+            replica_lists.append(target)
+        self.tasks += [ChangeMembers(replica_set_id, old, new, tuple(items)) for old, new in pairwise(replica_lists)]
 
-    def _steps(self, row: Row, target: Row) -> Iterator[Row]:
-        """Yield rows that differ in one member. Dead members go first: the row tolerates fewer failures with them."""
-        while set(row) != set(target):
-            leaving: list[NodeId | None] = [node for node in row if node not in target]
-            arriving: list[NodeId | None] = [node for node in target if node not in row]
+    def _steps(self, replicas: ReplicaList, target: ReplicaList) -> Iterator[ReplicaList]:
+        """Yield replica lists that differ in one member. Dead members go first: they lower the tolerance
+        of failures.
+        """
+        while set(replicas) != set(target):
+            leaving: list[NodeId | None] = [node for node in replicas if node not in target]
+            arriving: list[NodeId | None] = [node for node in target if node not in replicas]
             dead: list[NodeId | None] = [node for node in leaving if node and not self._ring.nodes[node].is_member]
             swaps = product(dead or leaving or [None], arriving or [None])
-            row = min((_swapped(row, *swap) for swap in swaps), key=self._domains.overlap)
-            yield row
+            replicas = min((_swapped(replicas, *swap) for swap in swaps), key=self._domains.overlap)
+            yield replicas
 
     def place(self, bundles: Sequence[Bundle], merged: dict[Bundle, Bundle]) -> None:
         """Give each bundle a group, change the members of these groups, and merge and remove surplus groups."""
@@ -211,65 +215,68 @@ class _Tasks:
 
         for origin, parts in by_origin.items():
             # The largest part keeps the group, so that the fewest partitions are handed over.
-            parts.sort(key=lambda part: (-len(part.items), tuple(part.row) != part.before))
+            parts.sort(key=lambda part: (-len(part.items), tuple(part.after) != part.before))
             groups[parts[0]] = origin
-            rows = {parts[0]: parts[0].before}
+            replica_lists = {parts[0]: parts[0].before}
             if len(parts) > 1 and self._has_dead_node(parts[0].before):
                 # Its keyspaces need different numbers of replicas. The next plan splits it, when all replicas live.
-                largest = max((tuple(part.row) for part in parts), key=len)
+                largest = max((tuple(part.after) for part in parts), key=len)
                 self.change(origin, parts[0].before, largest, [item for part in parts for item in part.items])
                 continue
 
             for part in parts[1:]:
-                groups[part], rows[part] = self._spare_group(part)
+                groups[part], replica_lists[part] = self._spare_group(part)
                 self.tasks.append(HandPartitions(origin, groups[part], _numbers(part)))
             for part in parts:
-                self.change(groups[part], rows[part], tuple(part.row), part.items)
+                self.change(groups[part], replica_lists[part], tuple(part.after), part.items)
 
         for bundle, sibling in merged.items():
             if bundle in groups and sibling in groups:
                 self.tasks += [HandPartitions(groups[bundle], groups[sibling], _numbers(bundle))]
                 self.tasks += [RemoveGroup(groups[bundle])]
-        self._settle_empty_groups([tuple(each.row) for each in bundles if each.is_shared and each not in merged])
+        self._settle_empty_groups([tuple(each.after) for each in bundles if each.is_shared and each not in merged])
 
-    def _has_dead_node(self, row: Row) -> bool:
-        return not all(self._ring.nodes[node].is_member for node in row)
+    def _has_dead_node(self, replicas: ReplicaList) -> bool:
+        return not all(self._ring.nodes[node].is_member for node in replicas)
 
-    def _spare_group(self, bundle: Bundle) -> tuple[RaftGroupId, Row]:
+    def _spare_group(self, bundle: Bundle) -> tuple[RaftGroupId, ReplicaList]:
         """Return an empty group on the present nodes of a bundle, preferably with its leader; create it if needed."""
-        fitting = [group for group, row in self._empty.items() if set(row) == set(bundle.before)]
+        fitting = [group for group, replicas in self._empty.items() if set(replicas) == set(bundle.before)]
         if fitting:
-            group = min(fitting, key=lambda group: self._empty[group][0] != bundle.row[0])
+            group = min(fitting, key=lambda group: self._empty[group][0] != bundle.after[0])
             return group, self._empty.pop(group)
-        row = tuple(sorted(bundle.before, key=lambda node: node != bundle.row[0]))
-        return self._create(row), row
+        replicas = tuple(sorted(bundle.before, key=lambda node: node != bundle.after[0]))
+        return self._create(replicas), replicas
 
-    def _create(self, row: Row) -> RaftGroupId:
+    def _create(self, replicas: ReplicaList) -> RaftGroupId:
         self._created += 1
-        self.tasks.append(AddGroup(RaftGroupId(-self._created), row))
+        self.tasks.append(AddGroup(RaftGroupId(-self._created), replicas))
         return RaftGroupId(-self._created)
 
-    def _settle_empty_groups(self, rows: list[Row]) -> None:
+    def _settle_empty_groups(self, replica_lists: list[ReplicaList]) -> None:
         """Keep the empty groups that new keyspaces can use: not fragile, on nodes that stay, with a leader that has no
         other group of that size. Where a keyspace is on all nodes, each of them leads a group, so that it can spread.
         """
-        led = Counter((row[0], len(row)) for row in rows)
+        led = Counter((replicas[0], len(replicas)) for replicas in replica_lists)
         fragile = fragile_groups(self._ring)
-        for group, row in self._empty.items():
-            is_usable = group not in fragile and set(row) <= set(self._nodes) and self._is_spread(row)
-            if led[row[0], len(row)] or not is_usable:
+        for group, replicas in self._empty.items():
+            is_usable = group not in fragile and set(replicas) <= set(self._nodes) and self._is_spread(replicas)
+            if led[replicas[0], len(replicas)] or not is_usable:
                 self.tasks.append(RemoveGroup(group))
             else:
-                led[row[0], len(row)] += 1
-        if any(sorted(row) == self._nodes for row in rows):
+                led[replicas[0], len(replicas)] += 1
+        if any(sorted(replicas) == self._nodes for replicas in replica_lists):
             for place, node in enumerate(self._nodes):
                 if not led[node, len(self._nodes)]:
                     self._create((*self._nodes[place:], *self._nodes[:place]))
 
-    def _is_spread(self, row: Row) -> bool:
-        """Return whether no other node would reduce the overlap of a row."""
+    def _is_spread(self, replicas: ReplicaList) -> bool:
+        """Return whether no other node would reduce the overlap of a replica list."""
         overlap = self._domains.overlap
-        return all(overlap(_swapped(row, *swap)) >= overlap(row) for swap in product(row, set(self._nodes) - set(row)))
+        return all(
+            overlap(_swapped(replicas, *swap)) >= overlap(replicas)
+            for swap in product(replicas, set(self._nodes) - set(replicas))
+        )
 
 
 def _numbers(bundle: Bundle) -> tuple[PartitionId, ...]:

@@ -1,7 +1,6 @@
 """Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure).
 
-A plan consists of *bundles*: partitions (`items`) that get the same nodes (`row`). The *receivers* of its `Goal` are
-the nodes that hold replicas in the end (`target_layout.py`).
+The *receivers* of a plan's `Goal` are the nodes that hold replicas in the end (`target_layout.py`).
 """
 
 from collections import Counter
@@ -32,10 +31,10 @@ def shortened_list(lines: Iterable[str]) -> tuple[str, ...]:
 
 def holders(ring: Ring) -> set[NodeId]:
     """Return the nodes that have a replica, are getting one, or vote in group 0."""
-    rows = [ring.voters, *(group.replicas for group in ring.groups)]
-    rows += [change.before + change.after for change in ring.changes]
-    rows += [each.replicas for keyspace in ring.keyspaces.with_own_replicas for each in keyspace.partitions]
-    return {node for row in rows for node in row}
+    replica_lists = [ring.voters, *(group.replicas for group in ring.groups)]
+    replica_lists += [change.before + change.after for change in ring.changes]
+    replica_lists += [each.replicas for keyspace in ring.keyspaces.with_own_replicas for each in keyspace.partitions]
+    return {node for replicas in replica_lists for node in replicas}
 
 
 def too_few_nodes(ring: Ring, goal: Goal) -> list[str]:
@@ -93,15 +92,15 @@ def _partitions_on(ring: Ring, nodes: Collection[NodeId]) -> Iterator[tuple[Keys
 def losses(ring: Ring, dying: Collection[NodeId]) -> list[str]:
     """Return the partitions that lose their quorum or acknowledged writes when these nodes are declared dead."""
 
-    def loss(keyspace: Keyspace, row: tuple[NodeId, ...]) -> str:
-        living = sum(ring.nodes[node].is_member for node in row)
+    def loss(keyspace: Keyspace, replicas: tuple[NodeId, ...]) -> str:
+        living = sum(ring.nodes[node].is_member for node in replicas)
         if not living:
             return "all replicas are lost, and the change ends only after `keyspace drop` or `cluster recover`"
-        if keyspace.settings.mode == "leader" and living < majority_of(len(row)):
+        if keyspace.settings.mode == "leader" and living < majority_of(len(replicas)):
             return "the majority is lost, and only `cluster recover` restores it"
         # A leaderless write may be on only this many replicas, and all of them may be dead.
-        written = min(len(row), keyspace.settings.write_quorum or majority_of(len(row)))
-        if keyspace.settings.mode == "leaderless" and len(row) - living >= written:
+        written = min(len(replicas), keyspace.settings.write_quorum or majority_of(len(replicas)))
+        if keyspace.settings.mode == "leaderless" and len(replicas) - living >= written:
             return "acknowledged writes may be lost"
         return ""
 
@@ -113,9 +112,9 @@ def less_safe(ring: Ring, down: Collection[NodeId]) -> tuple[str, ...]:
     """Return what has fewer replicas that are up than it should have."""
     absent = {*down, *(node.id for node in ring.nodes.values() if not node.is_member)}
 
-    def lack(row: tuple[NodeId, ...]) -> str:
-        missing = [node for node in row if node in absent]
-        return f"{len(row) - len(missing)} of {len(row)} replicas are up, without {format_names(missing)}"
+    def lack(replicas: tuple[NodeId, ...]) -> str:
+        missing = [node for node in replicas if node in absent]
+        return f"{len(replicas) - len(missing)} of {len(replicas)} replicas are up, without {format_names(missing)}"
 
     lines = [f"metadata: {lack(ring.voters)}"] if absent.intersection(ring.voters) else []
     lines += _by_keyspace((keyspace, each, lack(each.replicas)) for keyspace, each in _partitions_on(ring, absent))
@@ -150,9 +149,9 @@ def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
     single: dict[KeyspaceId, None] = {}
     together: dict[KeyspaceId, None] = {}
     for bundle in plan.bundles:
-        if len(bundle.row) == 1 < len(nodes):
+        if len(bundle.after) == 1 < len(nodes):
             single.update(dict.fromkeys(item.keyspace for item in bundle.items))
-        elif domains.overlap(bundle.row).machines:
+        elif domains.overlap(bundle.after).machines:
             together.update(dict.fromkeys(item.keyspace for item in bundle.items))
     if single:
         lines.append(f"only one node has each partition of {_names(ring, single)}: raise the number of replicas")
@@ -170,7 +169,7 @@ def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
 
 def zone_losses_after(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[ZoneLoss, ...]:
     layout = (
-        (keyspace, bundle.row)
+        (keyspace, bundle.after)
         for bundle in plan.bundles
         for number in dict.fromkeys(item.keyspace for item in bundle.items)
         if (keyspace := ring.keyspace_by_id(number)) is not None
@@ -193,7 +192,7 @@ def zone_warnings(ring: Ring, goal: Goal, zones: Sequence[ZoneLoss]) -> list[str
 
 def _missing_replicas(ring: Ring, goal: Goal, plan: MovePlan, nodes: int) -> Iterator[str]:
     """Yield the keyspaces whose partitions keep fewer replicas than they should have, as after `cluster recover`."""
-    sizes = Counter((item.keyspace, len(bundle.row)) for bundle in plan.bundles for item in bundle.items)
+    sizes = Counter((item.keyspace, len(bundle.after)) for bundle in plan.bundles for item in bundle.items)
     for (number, size), partitions in sizes.items():
         keyspace = ring.keyspace_by_id(number)
         if keyspace is not None and size < (needed := goal.replicas.get(number, keyspace.settings.replicas)):
@@ -201,9 +200,11 @@ def _missing_replicas(ring: Ring, goal: Goal, plan: MovePlan, nodes: int) -> Ite
             yield f"keyspace {keyspace.name} has only {size} of {needed} replicas in {partitions} partitions: {advice}"
 
 
-def _server_with_majority(ring: Ring, row: tuple[NodeId, ...]) -> str:
-    machines = [ring.nodes[node].machine for node in row]
-    return next((name for name in machines if name and len(row) - machines.count(name) < majority_of(len(row))), "")
+def _server_with_majority(ring: Ring, replicas: tuple[NodeId, ...]) -> str:
+    machines = [ring.nodes[node].machine for node in replicas]
+    return next(
+        (name for name in machines if name and len(replicas) - machines.count(name) < majority_of(len(replicas))), ""
+    )
 
 
 def _names(ring: Ring, keyspaces: Iterable[KeyspaceId]) -> str:

@@ -1,13 +1,13 @@
 """The planner: creates and rebalances the table partition → ordered replicas of a keyspace, and lists the moves.
 
-A *row* lists the nodes of a partition's replicas, the preferred leader first. A node's *quota* is the
-number of rows that it should be in.
+The first node of a replica list is the preferred leader. A node's *quota* is the number of replica lists that it should
+be in.
 
-A plan has five steps, each of which leaves the rows legal: *keep* replicas that may stay, *fill* gaps with the nodes
-furthest below their quota, *shift* rows from nodes above their quota directly to nodes below, *chain* the rest through
-third nodes, and *lead*: choose a preferred leader per row so that these are spread too. The first three place nearly
-everything; the fourth is complete, so every node ends at its quota, or one off where only a surplus replica is in
-question (`balancing.py` explains why quotas can be met).
+A plan has five steps, each of which leaves the replica lists legal: *keep* replicas that may stay, *fill* gaps with the
+nodes furthest below their quota, *shift* replicas from nodes above their quota directly to nodes below, *chain* the
+rest through third nodes, and *lead*: choose a preferred leader per replica list so that these are spread too. The first
+three place nearly everything; the fourth is complete, so every node ends at its quota, or one off where only a surplus
+replica is in question (`balancing.py` explains why quotas can be met).
 
 The number of moves is small, not proven minimal. A minimum-cost flow would be minimal but take minutes in Python for
 4,096 partitions; the tests allow the fair share of what has to move plus a small slack.
@@ -46,38 +46,38 @@ from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
 
-Rows = Sequence[Sequence[NodeId]]
+ReplicaLists = Sequence[Sequence[NodeId]]
 
 
 class NodeLoad:
     """Replicas and preferred leaderships that nodes have for other keyspaces; it decides between equals."""
 
-    def __init__(self, rows: Rows = ()) -> None:
+    def __init__(self, replica_lists: ReplicaLists = ()) -> None:
         self.replicas: Counter[NodeId] = Counter()
         self.leaders: Counter[NodeId] = Counter()
-        self.add(rows)
+        self.add(replica_lists)
 
-    def add(self, rows: Rows) -> None:
+    def add(self, replica_lists: ReplicaLists) -> None:
         """Add the load of a table."""
-        for row in rows:
-            self.replicas.update(row)
-            self.leaders.update(row[:1])
+        for replicas in replica_lists:
+            self.replicas.update(replicas)
+            self.leaders.update(replicas[:1])
 
     def add_group(self, replicas: Sequence[NodeId], partitions: int) -> None:
-        """Add the load of partitions that have the same row."""
+        """Add the load of partitions that have the same replica list."""
         self.replicas.update(dict.fromkeys(replicas, partitions))
         self.leaders[replicas[0]] += partitions
 
-    def remove(self, rows: Rows) -> None:
+    def remove(self, replica_lists: ReplicaLists) -> None:
         """Subtract the load of a table."""
-        for row in rows:
-            self.replicas.subtract(row)
-            self.leaders.subtract(row[:1])
+        for replicas in replica_lists:
+            self.replicas.subtract(replicas)
+            self.leaders.subtract(replicas[:1])
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaMove:
-    """The move of one replica. `leaving` is None where the row only grows, `arriving` where it only shrinks."""
+    """The move of one replica. `leaving` is None where the list only grows, `arriving` where it only shrinks."""
 
     partition: PartitionNumber
     leaving: NodeId | None
@@ -91,21 +91,24 @@ class ReplicaMove:
 class RingPlan:
     """A table and the changes that lead to it. A new keyspace has no moves."""
 
-    rows: tuple[tuple[NodeId, ...], ...]
+    replica_lists: tuple[tuple[NodeId, ...], ...]
     moves: tuple[ReplicaMove, ...]
     new_leaders: tuple[PartitionNumber, ...]
     """Partitions whose preferred leader changes."""
 
     def __str__(self) -> str:
-        return f"{len(self.rows)} partitions: {len(self.moves)} replicas move, {len(self.new_leaders)} leaders change"
+        return (
+            f"{len(self.replica_lists)} partitions: {len(self.moves)} replicas move, "
+            f"{len(self.new_leaders)} leaders change"
+        )
 
 
-def plan_rows(
+def plan_replica_lists(
     nodes: Iterable[NodeInfo],
     *,
     partitions: int,
     replicas: int,
-    before: Rows = (),
+    before: ReplicaLists = (),
     other_load: NodeLoad | None = None,
     home: str | None = None,
 ) -> RingPlan:
@@ -116,7 +119,7 @@ def plan_rows(
     `partitions` is not a power of two.
     """
     check_partitions(partitions)
-    assert len(before) in (0, partitions), "a table has a row per partition"
+    assert len(before) in (0, partitions), "a table has a replica list per partition"
     usable = sorted((node for node in nodes if node.may_hold_replicas), key=lambda node: node.id)
     if not 1 <= replicas <= len(usable):
         names = ", ".join(node.id for node in usable) or "none"
@@ -134,14 +137,16 @@ def plan_rows(
         planner.chain()
         return _compared(planner.lead(), before)
 
-    # Each zone has a fixed part of every row. So the zones are planned apart, and only the leaders together.
-    rows: list[tuple[NodeId, ...]] = [()] * partitions
+    # Each zone has a fixed part of every replica list. So the zones are planned apart, and only the leaders together.
+    replica_lists: list[tuple[NodeId, ...]] = [()] * partitions
     for zone, count in counts.items():
         members = [node for node in usable if node.zone == zone]
-        part = plan_rows(members, partitions=partitions, replicas=count, before=before, other_load=other_load)
-        rows = [row + more for row, more in zip(rows, part.rows, strict=True)]
-    planner = _Planner(usable, partitions, replicas, rows, other_load)
-    # The first node of these rows was chosen within one zone, so it has no claim to lead.
+        part = plan_replica_lists(members, partitions=partitions, replicas=count, before=before, other_load=other_load)
+        replica_lists = [
+            replica_list + more for replica_list, more in zip(replica_lists, part.replica_lists, strict=True)
+        ]
+    planner = _Planner(usable, partitions, replicas, replica_lists, other_load)
+    # The first node of these replica lists was chosen within one zone, so it has no claim to lead.
     planner.old_leaders = [None] * partitions
     planner.keep()
     planner.fill()  # replaces what would crowd a machine
@@ -149,7 +154,7 @@ def plan_rows(
 
 
 def _replicas_by_zone(nodes: Sequence[NodeInfo], replicas: int, home: str | None) -> dict[str, int] | None:
-    """Return the replicas of a row in each zone; None unless the home zone gets a surplus one."""
+    """Return the nodes of a replica list in each zone; None unless the home zone gets a surplus one."""
     zone_of_machine = {machine_of(node): node.zone for node in nodes}
     has_enough_machines = len(zone_of_machine) >= replicas
     sizes = Counter(zone_of_machine.values() if has_enough_machines else (node.zone for node in nodes))
@@ -161,7 +166,7 @@ def _replicas_by_zone(nodes: Sequence[NodeInfo], replicas: int, home: str | None
 
 
 def _domains(nodes: Sequence[NodeInfo], replicas: int) -> list[tuple[str, str]]:
-    """Return what the replicas of a row are spread over: zones, or machines if zones would put two on one machine."""
+    """Return what a partition's replicas are spread over: zones, or machines if zones would put two on one machine."""
     machines = [machine_of(node) for node in nodes]
     if len({node.zone for node in nodes}) < replicas and len(set(machines)) < len(nodes):
         return machines
@@ -172,7 +177,7 @@ class _Planner:
     """One run for one keyspace. Nodes are numbers: their indexes in the list sorted by id."""
 
     def __init__(
-        self, nodes: list[NodeInfo], partitions: int, replicas: int, before: Rows, other_load: NodeLoad
+        self, nodes: list[NodeInfo], partitions: int, replicas: int, before: ReplicaLists, other_load: NodeLoad
     ) -> None:
         self.nodes = nodes
         self.replicas = replicas
@@ -184,39 +189,41 @@ class _Planner:
         zone_of = [zones[domain] for domain in domains]
         self.spread = spread_over([zone_of.count(zone) for zone in range(len(zones))], replicas)
         self.table = AssignmentTable(zone_of, self.spread, partitions)
-        self.before = [[number[node] for node in row if node in number] for row in before] or [
+        self.before = [[number[node] for node in replica_list if node in number] for replica_list in before] or [
             [] for _ in range(partitions)
         ]
-        self.old_leaders = [number.get(row[0]) for row in before] or [None] * partitions
+        self.old_leaders = [number.get(replica_list[0]) for replica_list in before] or [None] * partitions
         self.prices = prices_of([node.weight for node in nodes])
         self.salts = [key_hash(node.id.encode()) for node in nodes]
         self.quotas: list[int] = []
 
     def keep(self) -> None:
         """Keep replicas that may stay, then compute the quota of each node."""
-        for partition, row in enumerate(self.before):
-            for node in row:
+        for partition, replicas in enumerate(self.before):
+            for node in replicas:
                 if self.table.may_join(partition, node):
                     self.table.join(partition, node)
         candidates = [
             Candidate(self.table.zone_of[i], node.weight, self.table.load(i), self.other_load.replicas[node.id])
             for i, node in enumerate(self.nodes)
         ]
-        self.quotas = quotas(candidates, self.spread, len(self.table.rows))
+        self.quotas = quotas(candidates, self.spread, len(self.table.replica_lists))
 
     def fill(self) -> None:
-        """Complete every row with the nodes furthest below their quota."""
-        for partition, row in enumerate(self.table.rows):
-            while len(row) < self.replicas:
+        """Complete every replica list with the nodes furthest below their quota."""
+        for partition, replicas in enumerate(self.table.replica_lists):
+            while len(replicas) < self.replicas:
                 fitting = (node for node in self.numbers if self.table.may_join(partition, node))
                 self.table.join(partition, min(fitting, key=lambda node: self._fill_order(partition, node)))
 
     def shift(self) -> None:
-        """Move rows of overfull nodes directly to nodes below their quota: newly filled ones first, leaders last."""
+        """Move replicas of overfull nodes directly to nodes below their quota: newly filled ones first,
+        leaders last.
+        """
         for may_stay in (False, True):
-            for partition, row in enumerate(self.table.rows):
+            for partition, replicas in enumerate(self.table.replica_lists):
                 leader = self.old_leaders[partition]
-                for node in sorted(row, key=lambda node: (node == leader, -self._excess(node))):
+                for node in sorted(replicas, key=lambda node: (node == leader, -self._excess(node))):
                     if self._excess(node) > 0 and (may_stay or node not in self.before[partition]):
                         self._shift_one(partition, node)
 
@@ -234,7 +241,9 @@ class _Planner:
             pass
 
     def _move_from_node(self, node: int) -> bool:
-        """Move one row away from an overfull node. A surplus replica stays: among equals one node has to hold it."""
+        """Move one replica away from an overfull node. A surplus replica stays: among equals one node has to
+        hold it.
+        """
         if self._excess(node) <= 0:
             return False
         last_cost = last_price(self.table.load(node), self.prices[node])
@@ -247,18 +256,18 @@ class _Planner:
         return bool(chain)
 
     def lead(self) -> list[tuple[NodeId, ...]]:
-        """Choose the leader of each row; return the rows with the leader first, then the nodes that were there
-        before.
+        """Choose the leader of each replica list; return the lists with the leader first, then the nodes that were
+        there before.
         """
         weights = [node.weight for node in self.nodes]
         leaders = spread_leaders(self.table, weights, self.old_leaders, self._lead_tie)
-        rows = []
-        for partition, (leader, row) in enumerate(zip(leaders, self.table.rows, strict=True)):
+        replica_lists = []
+        for partition, (leader, replicas) in enumerate(zip(leaders, self.table.replica_lists, strict=True)):
             kept = self.before[partition]
-            others = [node for node in row if node != leader]
+            others = [node for node in replicas if node != leader]
             ordered = [leader, *sorted(others, key=lambda node: kept.index(node) if node in kept else len(kept))]
-            rows.append(tuple(self.nodes[node].id for node in ordered))
-        return rows
+            replica_lists.append(tuple(self.nodes[node].id for node in ordered))
+        return replica_lists
 
     def _lead_tie(self, partition: int, node: int) -> tuple[int, ...]:
         """Order equal nodes: those that have the data already first, then those that lead the least of other
@@ -275,21 +284,21 @@ class _Planner:
         return self._excess(node), other_load, self._pair_hash(partition, node)
 
     def _pair_hash(self, partition: int, node: int) -> int:
-        """Return a fixed pseudo-random number per pair, so that equal nodes do not always share the same rows."""
+        """Return a fixed pseudo-random number per pair, so that equal nodes do not always share the same partitions."""
         return (self.salts[node] ^ (partition + 1) * 0x9E3779B97F4A7C15) * 0xBF58476D1CE4E5B9 >> 32 & 0xFFFFFFFF
 
 
-def _compared(rows: list[tuple[NodeId, ...]], before: Rows) -> RingPlan:
+def _compared(replica_lists: list[tuple[NodeId, ...]], before: ReplicaLists) -> RingPlan:
     moves: list[ReplicaMove] = []
     new_leaders: list[PartitionNumber] = []
-    for number, (row, old) in enumerate(zip(rows, before, strict=False)):
+    for number, (replicas, old) in enumerate(zip(replica_lists, before, strict=False)):
         partition = PartitionNumber(number)
-        leaving = [node for node in old if node not in row]
-        arriving = [node for node in row if node not in old]
+        leaving = [node for node in old if node not in replicas]
+        arriving = [node for node in replicas if node not in old]
         moves += [ReplicaMove(partition, old_node, new_node) for old_node, new_node in zip_longest(leaving, arriving)]
-        if row[0] != old[0]:
+        if replicas[0] != old[0]:
             new_leaders.append(partition)
-    return RingPlan(tuple(rows), tuple(moves), tuple(new_leaders))
+    return RingPlan(tuple(replica_lists), tuple(moves), tuple(new_leaders))
 
 
 class SharedGroupInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -380,17 +389,22 @@ def choose_groups(
 def plan_groups(nodes: Collection[NodeInfo], replicas: int, home: str | None = None) -> tuple[tuple[NodeId, ...], ...]:
     """Return the nodes of new groups with this many replicas, one group for each node that can lead.
 
-    Each group is the row of a larger plan, which respects zones, that adds to the nodes with the fewest replicas so
-    far. Raises InvalidRequest if there are fewer nodes than replicas.
+    Each group is the replica list of a larger plan, which respects zones, that adds to the nodes with the fewest
+    replicas so far. Raises InvalidRequest if there are fewer nodes than replicas.
     """
     count = sum(node.may_hold_replicas for node in nodes)
-    # This is a power of two, as `plan_rows` requires, with at least eight rows for each node.
-    rows = plan_rows(nodes, partitions=8 << (count - 1).bit_length(), replicas=replicas, home=home).rows
+    # This is a power of two, as `plan_replica_lists` requires, with at least eight replica lists for each node.
+    replica_lists = plan_replica_lists(
+        nodes, partitions=8 << (count - 1).bit_length(), replicas=replicas, home=home
+    ).replica_lists
     load: Counter[NodeId] = Counter()
     chosen = []
-    for leader in sorted({row[0] for row in rows}):
+    for leader in sorted({replica_list[0] for replica_list in replica_lists}):
         chosen.append(
-            min((row for row in rows if row[0] == leader), key=lambda row: sum(map(load.__getitem__, row[1:])))
+            min(
+                (replica_list for replica_list in replica_lists if replica_list[0] == leader),
+                key=lambda replica_list: sum(map(load.__getitem__, replica_list[1:])),
+            )
         )
         load.update(chosen[-1][1:])
     return tuple(chosen)
@@ -408,7 +422,7 @@ def groups_for(
     idle = up - {group.replicas[0] for group in usable}
     if up and not idle:
         return usable, ()
-    return usable, tuple(row for row in plan_groups(nodes, replicas, home) if row[0] in idle)
+    return usable, tuple(replica_list for replica_list in plan_groups(nodes, replicas, home) if replica_list[0] in idle)
 
 
 def single_partitions(keyspaces: KeyspaceTable) -> Iterator[tuple[Keyspace, Partition]]:

@@ -127,12 +127,12 @@ class Item(NamedTuple):
 
 @dataclass(eq=False)
 class Bundle:
-    """Partitions of the group `origin`, which has the nodes `before`, that get the nodes `row`, the leader first."""
+    """Partitions of the group `origin`, which has the nodes `before`, that get the nodes `after`, the leader first."""
 
     origin: ReplicaSetId
     is_shared: bool
     before: tuple[NodeId, ...]
-    row: list[NodeId]
+    after: list[NodeId]
     items: list[Item]
     cost: int = 0
 
@@ -168,7 +168,7 @@ class Bundle:
 
     def split_off(self, items: list[Item]) -> "Bundle":
         """Move some of the partitions to a new bundle with the same nodes."""
-        part = Bundle(self.origin, self.is_shared, self.before, list(self.row), items)
+        part = Bundle(self.origin, self.is_shared, self.before, list(self.after), items)
         taken = set(items)
         self.items = [item for item in self.items if item not in taken]
         self.cost = self.cost - part.cost
@@ -217,8 +217,10 @@ def present_bundles(ring: Ring, goal: Goal) -> dict[PoolId, list[Bundle]]:
     changing = final_replicas(ring)
     pools: dict[PoolId, list[Bundle]] = {}
     for (replica_set_id, pool), (replicas, items) in found.items():
-        row = changing.get(replica_set_id, replicas)
-        pools.setdefault(pool, []).append(Bundle(replica_set_id, pool.is_shared, row, list(row), items))
+        replica_list = changing.get(replica_set_id, replicas)
+        pools.setdefault(pool, []).append(
+            Bundle(replica_set_id, pool.is_shared, replica_list, list(replica_list), items)
+        )
     return pools
 
 
@@ -235,7 +237,7 @@ def plan_layout(
     total: Counter[NodeId] = Counter()
     for bundles in pools.values():
         for bundle in bundles:
-            total.update(dict.fromkeys(bundle.row, bundle.cost))
+            total.update(dict.fromkeys(bundle.after, bundle.cost))
     for pool_id, bundles in sorted(pools.items()):
         count = pool_id.replicas
         if count <= len(receivers) or (receivers and not is_leaving):
@@ -246,7 +248,7 @@ def plan_layout(
                 pool.balance(prefers_new=not pool_id.keyspace)
         else:
             for bundle in bundles:
-                _add_receivers(ring, bundle.row, receivers, count)
+                _add_receivers(ring, bundle.after, receivers, count)
 
     target = [bundle for bundles in pools.values() for bundle in bundles]
     join_equal_bundles(target)
@@ -257,20 +259,20 @@ def join_equal_bundles(bundles: list[Bundle]) -> None:
     """Undo the splits whose parts have got the same nodes."""
     first: dict[tuple[ReplicaSetId, frozenset[NodeId]], Bundle] = {}
     for bundle in bundles:
-        kept = first.setdefault((bundle.origin, frozenset(bundle.row)), bundle)
+        kept = first.setdefault((bundle.origin, frozenset(bundle.after)), bundle)
         if kept is not bundle:
             kept.items = kept.items + bundle.items
             kept.cost = kept.cost + bundle.cost
     bundles[:] = first.values()
 
 
-def _add_receivers(ring: Ring, row: list[NodeId], receivers: list[NodeId], count: int) -> None:
-    """Put the receivers that a row lacks in the places of dead nodes, and in free places."""
-    for arriving in [node for node in receivers if node not in row]:
-        if dead := [node for node in row if not ring.nodes[node].is_member]:
-            row[row.index(dead[0])] = arriving
-        elif len(row) < count:
-            row.append(arriving)
+def _add_receivers(ring: Ring, replicas: list[NodeId], receivers: list[NodeId], count: int) -> None:
+    """Put the receivers that a replica list lacks in the places of dead nodes, and in free places."""
+    for arriving in [node for node in receivers if node not in replicas]:
+        if dead := [node for node in replicas if not ring.nodes[node].is_member]:
+            replicas[replicas.index(dead[0])] = arriving
+        elif len(replicas) < count:
+            replicas.append(arriving)
 
 
 class _Pool:
@@ -302,7 +304,7 @@ class _Pool:
         self._held: Counter[tuple[KeyspaceId, NodeId]] = Counter()
         """Partitions of each keyspace on each node. Only for bundles of one partition."""
         for bundle in bundles:
-            for node in bundle.row:
+            for node in bundle.after:
                 self._count_in(bundle, node, 1)
 
     def _count_in(self, bundle: Bundle, node: NodeId, sign: int) -> None:
@@ -311,8 +313,8 @@ class _Pool:
             self._held[bundle.items[0].keyspace, node] += sign
 
     def _move(self, bundle: Bundle, leaving: NodeId | None, arriving: NodeId | None) -> None:
-        place = len(bundle.row) if leaving is None else bundle.row.index(leaving)
-        bundle.row[place : place + 1] = [] if arriving is None else [arriving]
+        place = len(bundle.after) if leaving is None else bundle.after.index(leaving)
+        bundle.after[place : place + 1] = [] if arriving is None else [arriving]
         for node, sign in ((leaving, -1), (arriving, 1)):
             if node is not None:
                 self._count_in(bundle, node, sign)
@@ -357,16 +359,16 @@ class _Pool:
 
     def repair(self) -> None:
         """Give each bundle its number of replicas, all on nodes that stay. Bundles with few choices come first."""
-        while todo := [each for each in self._bundles if len(each.row) != self._count or self._departing(each)]:
+        while todo := [each for each in self._bundles if len(each.after) != self._count or self._departing(each)]:
             for bundle in sorted(todo, key=lambda each: (len(self._candidates(each)), -each.cost)):
                 self._repair_one(bundle)
 
     def _departing(self, bundle: Bundle) -> NodeId | None:
-        return next((node for node in bundle.row if node not in self._share), None)
+        return next((node for node in bundle.after if node not in self._share), None)
 
     def _candidates(self, bundle: Bundle) -> list[NodeId]:
         """Return the nodes that can join a bundle with the least overlap, among those with room if there are any."""
-        staying = [node for node in bundle.row if node in self._share]
+        staying = [node for node in bundle.after if node in self._share]
         others = [node for node in self._nodes if node not in staying]
         with_room = [node for node in others if self._within_room(bundle, bundle.items, node)]
         overlaps = {node: self._overlap([*staying, node]) for node in with_room or others}
@@ -378,11 +380,11 @@ class _Pool:
         successor = None if leaving is None else self._goal.successors.get(leaving)
 
         # The cases: a surplus replica on a departing node, another surplus one, a named successor, and any other node.
-        if len(bundle.row) > self._count and leaving is not None:
+        if len(bundle.after) > self._count and leaving is not None:
             self._move(bundle, leaving, None)
-        elif len(bundle.row) > self._count:
-            overlaps = {node: self._overlap(set(bundle.row) - {node}) for node in bundle.row}
-            choices = [node for node in reversed(bundle.row) if overlaps[node] == min(overlaps.values())]
+        elif len(bundle.after) > self._count:
+            overlaps = {node: self._overlap(set(bundle.after) - {node}) for node in bundle.after}
+            choices = [node for node in reversed(bundle.after) if overlaps[node] == min(overlaps.values())]
             leaving = max(choices, key=self._fullness)
             amount = self._excess(leaving) if len(choices) > 1 else bundle.cost
             self._move(self._fitting(bundle, amount, TOLERANCE * self._share[leaving]), leaving, None)
@@ -399,7 +401,7 @@ class _Pool:
                 self._move(self._part(part, items or part.items), leaving, arriving)
 
     def _can_take(self, node: NodeId, bundle: Bundle) -> bool:
-        return node not in bundle.row and self._room.admits(node, bundle.copied_to(node))
+        return node not in bundle.after and self._room.admits(node, bundle.copied_to(node))
 
     # ── moves for safety and balance ─────────────────────────────────────────────────────────────────────────────
 
@@ -412,14 +414,16 @@ class _Pool:
                 self._move(bundle, leaving, arriving)
 
     def _safest_swaps(self, bundle: Bundle) -> list[tuple[NodeId, NodeId]]:
-        row = set(bundle.row)
-        takers = [node for node in self._nodes if node not in row and bundle.copied_to(node) < self._room.left(node)]
+        replicas = set(bundle.after)
+        takers = [
+            node for node in self._nodes if node not in replicas and bundle.copied_to(node) < self._room.left(node)
+        ]
         overlaps = {
-            (leaving, arriving): self._overlap(row - {leaving} | {arriving})
-            for leaving, arriving in product(bundle.row, takers)
+            (leaving, arriving): self._overlap(replicas - {leaving} | {arriving})
+            for leaving, arriving in product(bundle.after, takers)
         }
-        least = min(overlaps.values(), default=self._overlap(row))
-        return [swap for swap, overlap in overlaps.items() if overlap == least < self._overlap(row)]
+        least = min(overlaps.values(), default=self._overlap(replicas))
+        return [swap for swap, overlap in overlaps.items() if overlap == least < self._overlap(replicas)]
 
     def balance(self, *, prefers_new: bool) -> None:
         """Move replicas from the fullest nodes to the emptiest. Each move lowers the sum of the squared loads.
@@ -490,10 +494,10 @@ class _Pool:
 
     def _may_swap(self, bundle: Bundle, giver: NodeId, taker: NodeId) -> bool:
         """A node that receives copies keeps its own, and the reverse. Otherwise more is copied than it gains."""
-        row = bundle.row
+        replicas = bundle.after
         before = bundle.before
-        if giver not in row or taker in row:
+        if giver not in replicas or taker in replicas:
             return False
         if (giver in before and self._copies[giver] > 0) or (taker not in before and self._copies[taker] < 0):
             return False
-        return self._overlap({*row, taker} - {giver}) <= self._overlap(row)
+        return self._overlap({*replicas, taker} - {giver}) <= self._overlap(replicas)

@@ -4,9 +4,8 @@ Groups on the same nodes have different leaders, because a hand-over names its t
 such groups than nodes, the surplus ones are merged into others. Leaders are balanced by the operations of their
 partitions, and between equal nodes by those of their machines.
 
-A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
-`before` now, and that get the nodes `row`, the leader first. *Siblings* are bundles that get the same nodes. The
-*level* of a node is the operations per second that it leads, divided by its weight.
+*Siblings* are bundles that get the same nodes. The *level* of a node is the operations per second that it leads,
+divided by its weight.
 """
 
 from collections import Counter
@@ -24,7 +23,7 @@ IDLE_OPERATIONS: Final = 10
 
 
 class LeaderChoice:
-    """Reorders the rows of bundles in place, and may split bundles so that more nodes lead."""
+    """Reorders the replica lists of bundles in place, and may split bundles so that more nodes lead."""
 
     def __init__(self, ring: Ring, goal: Goal, bundles: list[Bundle]) -> None:
         self._ring = ring
@@ -57,20 +56,20 @@ class LeaderChoice:
 
     def _free(self, bundle: Bundle) -> list[NodeId]:
         """Return the nodes of a bundle that lead no group on the same nodes."""
-        taken = {each.row[0] for each in self._siblings.get(frozenset(bundle.row), ())}
-        return [node for node in bundle.row if node not in taken]
+        taken = {each.after[0] for each in self._siblings.get(frozenset(bundle.after), ())}
+        return [node for node in bundle.after if node not in taken]
 
     def _lead(self, bundle: Bundle, node: NodeId) -> None:
-        bundle.row.insert(0, bundle.row.pop(bundle.row.index(node)))
+        bundle.after.insert(0, bundle.after.pop(bundle.after.index(node)))
         self._led[node] += self._load[bundle]
 
     def _add(self, bundle: Bundle, leader: NodeId) -> None:
         self._lead(bundle, leader)
-        self._siblings.setdefault(frozenset(bundle.row), []).append(bundle)
+        self._siblings.setdefault(frozenset(bundle.after), []).append(bundle)
 
     def choose(self) -> None:
         """Keep the present leaders where that is possible, choose the others, then balance if the goal says so."""
-        ordered = sorted(self._load, key=lambda bundle: (set(bundle.row) != set(bundle.before), -bundle.cost))
+        ordered = sorted(self._load, key=lambda bundle: (set(bundle.after) != set(bundle.before), -bundle.cost))
         rest = []
         kept = set()
         for bundle in ordered:
@@ -84,9 +83,9 @@ class LeaderChoice:
             if free := self._free(bundle):
                 self._add(bundle, self._least_loaded(free, self._load[bundle]))
             else:
-                sibling = self.merged[bundle] = min(self._siblings[frozenset(bundle.row)], key=self._load.__getitem__)
+                sibling = self.merged[bundle] = min(self._siblings[frozenset(bundle.after)], key=self._load.__getitem__)
                 self._load[sibling] += self._load[bundle]
-                self._led[sibling.row[0]] += self._load.pop(bundle)
+                self._led[sibling.after[0]] += self._load.pop(bundle)
         while self._goal.balance and (self._move_one() or self._split_one()):
             pass
 
@@ -95,8 +94,8 @@ class LeaderChoice:
         return node in self._nodes and self._level(node, load) < (1 - self._goal.tolerance) * self._level(leader)
 
     def _move_one(self) -> bool:
-        for bundle in sorted(self._load, key=lambda each: (-self._level(each.row[0]), -self._load[each])):
-            leader = bundle.row[0]
+        for bundle in sorted(self._load, key=lambda each: (-self._level(each.after[0]), -self._load[each])):
+            leader = bundle.after[0]
             load = self._load[bundle]
             if better := [node for node in self._free(bundle) if self._is_better(leader, node, load)]:
                 self._led[leader] -= load
@@ -109,12 +108,12 @@ class LeaderChoice:
 
         A bundle on all nodes is not split: one leader needs the least work (`spreading.py` decides about those).
         """
-        counts = Counter(len(bundle.row) for bundle in self._load)
+        counts = Counter(len(bundle.after) for bundle in self._load)
         average = sum(self._led.values()) / sum(self._ring.nodes[node].weight for node in self._nodes)
 
-        for bundle in sorted(self._load, key=lambda each: (-self._level(each.row[0]), -self._load[each])):
-            leader = bundle.row[0]
-            size = len(bundle.row)
+        for bundle in sorted(self._load, key=lambda each: (-self._level(each.after[0]), -self._load[each])):
+            leader = bundle.after[0]
+            size = len(bundle.after)
             idle = [node for node in self._free(bundle) if self._level(node) < average / 2]
             if not idle or len(bundle.items) < 2 or size >= len(self._nodes) or bundle in self.merged.values():
                 continue

@@ -5,9 +5,8 @@ to a quiet one, and takes idle ones in return if the bytes require that. So the 
 back when the load ends. In a plan that copies anyway, as after a join, the exchanges choose which partitions the new
 nodes get, and add no copy to another node.
 
-A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
-`before` now, and that get the nodes `row`, the leader first. Their `cost` stands for their bytes, and is balanced
-within each *pool* of bundles. The *level* of a node is its load divided by its fair share of the load.
+The `cost` of a bundle (`target_layout.py`) stands for its bytes, and is balanced within its pool. The *level* of a node
+is its load divided by its fair share of the load.
 """
 
 from collections import defaultdict
@@ -55,7 +54,7 @@ class _Pool:
         cost = sum(bundle.cost for bundle in bundles)
         self.excess = {node: -fraction * cost for node, fraction in fractions.items()}
         for bundle in bundles:
-            for node in bundle.row:
+            for node in bundle.after:
                 self.excess[node] += bundle.cost
 
         # Large partitions can leave every node beyond the tolerance. That must not keep small, busy ones together.
@@ -76,7 +75,7 @@ def balance_load(
     if not goal.balance or sum(goal.load.values()) < BUSY_OPERATIONS or ring.changes:
         return bundles
     nodes = set(goal.receivers(ring))
-    if not all({*bundle.before, *bundle.row} <= nodes for bundle in bundles):
+    if not all({*bundle.before, *bundle.after} <= nodes for bundle in bundles):
         return bundles
     return _Exchanges(ring, goal, domains, bundles, room).run()
 
@@ -87,7 +86,7 @@ class _Exchanges:
     def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], room: DiskRoom) -> None:
         self._room = room
         self._nodes = goal.receivers(ring)
-        arriving = {node for bundle in bundles for node in bundle.row if node not in bundle.before}
+        arriving = {node for bundle in bundles for node in bundle.after if node not in bundle.before}
         self._may_copy_to = arriving or set(self._nodes)
         self._rates = goal.partition_rates(ring)
         self._overlap = domains.overlap
@@ -97,7 +96,7 @@ class _Exchanges:
         self._pools: list[_Pool] = []
         by_pool: defaultdict[PoolId, list[Bundle]] = defaultdict(list)
         for bundle in bundles:
-            by_pool[pool_of(ring, goal, bundle, len(bundle.row))].append(bundle)
+            by_pool[pool_of(ring, goal, bundle, len(bundle.after))].append(bundle)
         for pool_id, members in by_pool.items():
             self._add_pool(members, domains.shares(self._nodes, pool_id.replicas))
 
@@ -106,7 +105,7 @@ class _Exchanges:
         for bundle in bundles:
             if rate := self._part(bundle, bundle.items).rate:
                 for node in self._nodes:
-                    self._load[node] += rate * (node in bundle.row)
+                    self._load[node] += rate * (node in bundle.after)
                     self._share[node] += rate * fractions[node]
 
     def run(self) -> list[Bundle]:
@@ -168,9 +167,9 @@ class _Exchanges:
         return max(self._level(giver, -rate), self._level(taker, rate)) < self._level(giver) - TOLERANCE
 
     def _movable(self, pool: _Pool, giver: NodeId, taker: NodeId) -> Iterator[Bundle]:
-        for bundle in [each for each in pool.bundles if giver in each.row and taker not in each.row]:
+        for bundle in [each for each in pool.bundles if giver in each.after and taker not in each.after]:
             may_take = taker in bundle.before or taker in self._may_copy_to
-            if may_take and self._overlap({*bundle.row, taker} - {giver}) <= self._overlap(bundle.row):
+            if may_take and self._overlap({*bundle.after, taker} - {giver}) <= self._overlap(bundle.after):
                 yield bundle
 
     def _part(self, bundle: Bundle, items: list[Item]) -> _Part:
@@ -205,7 +204,7 @@ class _Exchanges:
         bundle = part.bundle
         if len(part.items) < len(bundle.items):
             pool.bundles.append(bundle := bundle.split_off(part.items))
-        bundle.row[bundle.row.index(giver)] = taker
+        bundle.after[bundle.after.index(giver)] = taker
         for node, sign in ((giver, -1), (taker, 1)):
             pool.excess[node] += sign * part.cost
             self._load[node] += sign * part.rate

@@ -6,10 +6,8 @@ So a keyspace stays *whole* if an operator has pinned it, or if it is whole now 
 The planner sees a whole keyspace as one large partition, which it can move but not divide. The partitions of a pinned
 keyspace that are in other groups are *strays*: they move to the nodes of that partition, and are then handed over.
 
-A *bundle* (`target_layout.py`) is a set of partitions, its `items`, that are in the group `origin` on the nodes
-`before` now, and that get the nodes `row`, the leader first. It `is_shared` if that group is a Raft group that can
-carry many partitions. A *pool* is a list of bundles that are balanced together. The *home* of a whole keyspace is the
-bundle that gets its one, *fused* item.
+A *pool* is a list of bundles that are balanced together. The *home* of a whole keyspace is the bundle that gets its
+one, *fused* item.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -131,12 +129,12 @@ class WholeKeyspaces:
         """Restore the partitions. Add the strays to the bundles, and to those that are `merged` into others."""
         for bundle in list(bundles) if self._items else ():
             for stray in [stray for item in bundle.items for stray in self._strays.get(item, ())]:
-                stray.row = list(bundle.row)
+                stray.after = list(bundle.after)
                 bundles.append(stray)
                 # The stray ends in the group of its home, or in the group into which the home itself is merged.
                 merged[stray] = merged.get(bundle, bundle)
                 # A node that is new to the bundle has reserved room for the whole keyspace already.
-                for node in set(bundle.row).intersection(bundle.before):
+                for node in set(bundle.after).intersection(bundle.before):
                     self._room.take(node, stray.copied_to(node))
             bundle.items = [each for item in bundle.items for each in self._items.get(item, [item])]
 

@@ -86,7 +86,7 @@ def test_a_keyspace_survives_the_log_of_group_0() -> None:
 
 
 def test_a_keyspace_knows_its_partitions() -> None:
-    assert CARTS.rows() == (("n1", "n2"), ("n2", "n1"))
+    assert CARTS.replica_lists() == (("n1", "n2"), ("n2", "n1"))
     assert {CARTS.partition_of(key) for key in (b"a", b"b", b"c", b"d")} == {0, 1}
     assert CARTS.partition_of(b"a") == partition_of(b"a", 2, hash_tags=False)
     assert str(CARTS) == "carts mode=leader n=3 partitions=2"

@@ -1,4 +1,4 @@
-"""Preferred leaders are spread as fairly as the rows allow, and stay where they can."""
+"""Preferred leaders are spread as fairly as the replica lists allow, and stay where they can."""
 
 import itertools
 
@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 from kvstore.placement.balancing import AssignmentTable, spread_leaders, spread_over
 
 
-def table(rows: list[list[int]], nodes: int) -> AssignmentTable:
-    built = AssignmentTable([0] * nodes, spread_over([nodes], len(rows[0])), len(rows))
-    for partition, row in enumerate(rows):
-        for node in row:
+def table(replica_lists: list[list[int]], nodes: int) -> AssignmentTable:
+    built = AssignmentTable([0] * nodes, spread_over([nodes], len(replica_lists[0])), len(replica_lists))
+    for partition, replicas in enumerate(replica_lists):
+        for node in replicas:
             built.join(partition, node)
     return built
 
@@ -28,10 +28,10 @@ def led_by(leaders: list[int], nodes: int) -> list[int]:
 def small_tables(draw: st.DrawFn) -> tuple[list[list[int]], int, list[int]]:
     nodes = draw(st.integers(1, 5))
     replicas = draw(st.integers(1, nodes))
-    row = st.permutations(range(nodes)).map(lambda order: list(order[:replicas]))
-    rows = draw(st.lists(row, min_size=1, max_size=6))
+    replica_list = st.permutations(range(nodes)).map(lambda order: list(order[:replicas]))
+    replica_lists = draw(st.lists(replica_list, min_size=1, max_size=6))
     weights = draw(st.lists(st.integers(1, 5), min_size=nodes, max_size=nodes))
-    return rows, nodes, weights
+    return replica_lists, nodes, weights
 
 
 def cost(led: list[int], weights: list[int]) -> float:
@@ -41,31 +41,31 @@ def cost(led: list[int], weights: list[int]) -> float:
 
 @given(small_tables(), st.data())
 def test_no_other_choice_is_fairer(drawn: tuple[list[list[int]], int, list[int]], data: st.DataObject) -> None:
-    rows, nodes, weights = drawn
-    old = [data.draw(st.sampled_from([None, *range(nodes)])) for _ in rows]
-    leaders = spread_leaders(table(rows, nodes), weights, old, tie)
-    assert all(leader in row for leader, row in zip(leaders, rows, strict=True))
-    best = min(cost(led_by(list(choice), nodes), weights) for choice in itertools.product(*rows))
+    replica_lists, nodes, weights = drawn
+    old = [data.draw(st.sampled_from([None, *range(nodes)])) for _ in replica_lists]
+    leaders = spread_leaders(table(replica_lists, nodes), weights, old, tie)
+    assert all(leader in replicas for leader, replicas in zip(leaders, replica_lists, strict=True))
+    best = min(cost(led_by(list(choice), nodes), weights) for choice in itertools.product(*replica_lists))
     assert cost(led_by(leaders, nodes), weights) <= best + 1e-9
 
 
 def test_fair_leaders_stay() -> None:
-    rows = [[0, 1, 2], [0, 1, 2], [0, 1, 2]]
-    assert spread_leaders(table(rows, 3), [1, 1, 1], [2, 0, 1], tie) == [2, 0, 1]
+    replica_lists = [[0, 1, 2], [0, 1, 2], [0, 1, 2]]
+    assert spread_leaders(table(replica_lists, 3), [1, 1, 1], [2, 0, 1], tie) == [2, 0, 1]
 
 
 def test_only_as_many_leaders_change_as_must() -> None:
-    rows = [[0, 1, 2]] * 6
-    leaders = spread_leaders(table(rows, 3), [1, 1, 1], [0] * 6, tie)
+    replica_lists = [[0, 1, 2]] * 6
+    leaders = spread_leaders(table(replica_lists, 3), [1, 1, 1], [0] * 6, tie)
     assert led_by(leaders, 3) == [2, 2, 2]
 
 
 def test_leadership_goes_through_a_third_node_where_there_is_no_direct_way() -> None:
     """Nodes 0 and 2 share no partition: 0 hands one to 1, and 1 hands one to 2."""
-    rows = [[0, 1], [0, 1], [1, 2]]
-    assert led_by(spread_leaders(table(rows, 3), [1, 1, 1], [0, 0, 1], tie), 3) == [1, 1, 1]
+    replica_lists = [[0, 1], [0, 1], [1, 2]]
+    assert led_by(spread_leaders(table(replica_lists, 3), [1, 1, 1], [0, 0, 1], tie), 3) == [1, 1, 1]
 
 
 def test_a_node_twice_as_strong_leads_twice_as_much() -> None:
-    rows = [[0, 1]] * 9
-    assert led_by(spread_leaders(table(rows, 2), [2, 1], [None] * 9, tie), 2) == [6, 3]
+    replica_lists = [[0, 1]] * 9
+    assert led_by(spread_leaders(table(replica_lists, 2), [2, 1], [None] * 9, tie), 2) == [6, 3]

@@ -10,12 +10,12 @@ from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
-ROWS = ((N1, N2), (N2, N3), (N3, N1), (N1, N3))
+REPLICA_LISTS = ((N1, N2), (N2, N3), (N3, N1), (N1, N3))
 
 
 def keyspace(number: int, name: str, first_group: int) -> Keyspace:
-    partitions = tuple(Partition(PartitionId(first_group + i), row) for i, row in enumerate(ROWS))
-    return Keyspace(KeyspaceId(number), Settings(name, replicas=2, partitions=len(ROWS)), partitions)
+    partitions = tuple(Partition(PartitionId(first_group + i), replicas) for i, replicas in enumerate(REPLICA_LISTS))
+    return Keyspace(KeyspaceId(number), Settings(name, replicas=2, partitions=len(REPLICA_LISTS)), partitions)
 
 
 def ring(*keyspaces: Keyspace) -> Ring:
@@ -32,7 +32,7 @@ def test_a_key_has_one_partition_with_its_group_and_replicas() -> None:
         key = str(number).encode()
         p = CARTS.partition_of(key)
         assert RING.partition_of("carts", key) == CARTS.partitions[p]
-        assert RING.replicas_of("carts", key) == ROWS[p]
+        assert RING.replicas_of("carts", key) == REPLICA_LISTS[p]
         assert RING.partition_of("users", key).id == 5 + p
 
 

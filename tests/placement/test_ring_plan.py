@@ -15,7 +15,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import KeyspaceId, NodeId, PartitionId
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.ring_plan import NodeLoad, ReplicaMove, RingPlan, plan_rows
+from kvstore.placement.ring_plan import NodeLoad, ReplicaMove, RingPlan, plan_replica_lists
 
 ROOT = Path(__file__).parents[2]
 POWERS = st.sampled_from([1, 2, 4, 8, 16, 32, 64])
@@ -28,8 +28,8 @@ def cluster(size: int, zones: int = 1, first: int = 1) -> list[NodeInfo]:
 
 def loads(plan: RingPlan, nodes: Sequence[NodeInfo]) -> tuple[list[int], list[int]]:
     """Replicas and leaderships per node, in the order of the nodes."""
-    replicas = Counter(node for row in plan.rows for node in row)
-    leaders = Counter(row[0] for row in plan.rows)
+    replicas = Counter(node for replica_list in plan.replica_lists for node in replica_list)
+    leaders = Counter(replica_list[0] for replica_list in plan.replica_lists)
     return [replicas[node.id] for node in nodes], [leaders[node.id] for node in nodes]
 
 
@@ -46,15 +46,15 @@ def clusters(draw: st.DrawFn, weighted: bool = True) -> tuple[list[NodeInfo], in
     return nodes, draw(st.integers(1, min(5, size)))
 
 
-def check_rows(plan: RingPlan, nodes: list[NodeInfo], partitions: int, replicas: int) -> None:
+def check_replica_lists(plan: RingPlan, nodes: list[NodeInfo], partitions: int, replicas: int) -> None:
     """Check the guarantees that hold for every plan, whatever the previous one was."""
     zone = {node.id: node.zone for node in nodes}
     sizes = Counter(zone.values())
-    assert len(plan.rows) == partitions
-    for row in plan.rows:
-        assert len(row) == len(set(row)) == replicas, "distinct nodes"
-        assert set(row) <= set(zone)
-        counts = Counter(zone[node] for node in row)
+    assert len(plan.replica_lists) == partitions
+    for replica_list in plan.replica_lists:
+        assert len(replica_list) == len(set(replica_list)) == replicas, "distinct nodes"
+        assert set(replica_list) <= set(zone)
+        counts = Counter(zone[node] for node in replica_list)
         assert len(counts) == min(replicas, len(sizes)), "as many zones as possible"
         for name, size in sizes.items():
             others = (count for other, count in counts.items() if other != name)
@@ -64,8 +64,8 @@ def check_rows(plan: RingPlan, nodes: list[NodeInfo], partitions: int, replicas:
 @given(clusters(), POWERS)
 def test_a_first_plan_keeps_the_guarantees(drawn: tuple[list[NodeInfo], int], partitions: int) -> None:
     nodes, replicas = drawn
-    plan = plan_rows(nodes, partitions=partitions, replicas=replicas)
-    check_rows(plan, nodes, partitions, replicas)
+    plan = plan_replica_lists(nodes, partitions=partitions, replicas=replicas)
+    check_replica_lists(plan, nodes, partitions, replicas)
     assert plan.moves == ()
     assert plan.new_leaders == ()
 
@@ -75,7 +75,7 @@ def test_load_is_the_average_rounded(zones: int, each: int, partitions: int, dat
     """With equal weights in zones of equal size, each node has the average load, rounded up or down."""
     nodes = cluster(zones * each, zones)
     replicas = data.draw(st.integers(1, min(5, len(nodes))))
-    held, led = loads(plan_rows(nodes, partitions=partitions, replicas=replicas), nodes)
+    held, led = loads(plan_replica_lists(nodes, partitions=partitions, replicas=replicas), nodes)
     assert max(held) == ceiling(partitions * replicas, len(nodes))
     assert min(held) == partitions * replicas // len(nodes)
     assert max(led) == ceiling(partitions, len(nodes))
@@ -88,22 +88,22 @@ def test_any_change_of_nodes_keeps_the_guarantees(
 ) -> None:
     """From any cluster to any other, with other zones, weights and numbers of replicas."""
     (nodes, replicas), (later, fewer_or_more) = drawn, other
-    before = plan_rows(nodes, partitions=partitions, replicas=replicas).rows
-    plan = plan_rows(later, partitions=partitions, replicas=fewer_or_more, before=before)
-    check_rows(plan, later, partitions, fewer_or_more)
+    before = plan_replica_lists(nodes, partitions=partitions, replicas=replicas).replica_lists
+    plan = plan_replica_lists(later, partitions=partitions, replicas=fewer_or_more, before=before)
+    check_replica_lists(plan, later, partitions, fewer_or_more)
     check_moves(plan, before)
 
 
 @given(st.integers(1, 3), st.integers(1, 3), POWERS, st.data())
 def test_load_is_bounded_whatever_was_before(zones: int, each: int, partitions: int, data: st.DataObject) -> None:
-    """Starts from arbitrary rows, on nodes that are partly gone; afterwards the load is even again."""
+    """Starts from arbitrary replica lists, on nodes that are partly gone; afterwards the load is even again."""
     nodes = cluster(zones * each, zones)
     replicas = data.draw(st.integers(1, min(4, len(nodes))))
     seen = [node.id for node in cluster(zones * each + 2)]
-    row = st.permutations(seen).map(lambda order: tuple(order[: min(replicas, len(order))]))
-    before = data.draw(st.lists(row, min_size=partitions, max_size=partitions))
-    plan = plan_rows(nodes, partitions=partitions, replicas=replicas, before=before)
-    check_rows(plan, nodes, partitions, replicas)
+    replica_list = st.permutations(seen).map(lambda order: tuple(order[: min(replicas, len(order))]))
+    before = data.draw(st.lists(replica_list, min_size=partitions, max_size=partitions))
+    plan = plan_replica_lists(nodes, partitions=partitions, replicas=replicas, before=before)
+    check_replica_lists(plan, nodes, partitions, replicas)
     held, led = loads(plan, nodes)
     assert max(held) == ceiling(partitions * replicas, len(nodes))
     assert min(held) == partitions * replicas // len(nodes)
@@ -111,35 +111,35 @@ def test_load_is_bounded_whatever_was_before(zones: int, each: int, partitions: 
 
 
 def test_load_is_passed_through_third_nodes_where_there_is_no_direct_way() -> None:
-    """n2 has one too few, and no overloaded node has a row that n2 could join: a third node passes one on."""
+    """n2 has one too few, and no overloaded node has a replica list that n2 could join: a third node passes one on."""
     nodes = [NodeInfo(NodeId(f"n{i}"), zone=zone) for i, zone in enumerate("babaa", 1)]
-    rows = ("n1 n3 n4", "n5 gone n4", "n5 n4 n3", "n1 n5 n4")
-    before = [tuple(map(NodeId, row.split())) for row in rows]
-    plan = plan_rows(nodes, partitions=4, replicas=3, before=before)
+    replica_lists = ("n1 n3 n4", "n5 gone n4", "n5 n4 n3", "n1 n5 n4")
+    before = [tuple(map(NodeId, replicas.split())) for replicas in replica_lists]
+    plan = plan_replica_lists(nodes, partitions=4, replicas=3, before=before)
     assert loads(plan, nodes)[0] == [2, 2, 2, 3, 3]
     assert len(plan.moves) == 3
 
 
 def check_moves(plan: RingPlan, before: tuple[tuple[NodeId, ...], ...]) -> None:
     """Check that the reported moves are exactly the difference between the tables."""
-    rows = [set(row) for row in before]
+    replica_lists = [set(replicas) for replicas in before]
     for move in plan.moves:
         assert move.leaving != move.arriving
         if move.leaving is not None:
-            rows[move.partition].remove(move.leaving)
+            replica_lists[move.partition].remove(move.leaving)
         if move.arriving is not None:
-            assert move.arriving not in rows[move.partition]
-            rows[move.partition].add(move.arriving)
-    assert rows == [set(row) for row in plan.rows]
-    changed = [p for p, (old, new) in enumerate(zip(before, plan.rows, strict=True)) if old[0] != new[0]]
+            assert move.arriving not in replica_lists[move.partition]
+            replica_lists[move.partition].add(move.arriving)
+    assert replica_lists == [set(replicas) for replicas in plan.replica_lists]
+    changed = [p for p, (old, new) in enumerate(zip(before, plan.replica_lists, strict=True)) if old[0] != new[0]]
     assert list(plan.new_leaders) == changed
 
 
 @given(clusters(), POWERS)
 def test_nothing_moves_without_a_reason(drawn: tuple[list[NodeInfo], int], partitions: int) -> None:
     nodes, replicas = drawn
-    first = plan_rows(nodes, partitions=partitions, replicas=replicas)
-    again = plan_rows(reversed(nodes), partitions=partitions, replicas=replicas, before=first.rows)
+    first = plan_replica_lists(nodes, partitions=partitions, replicas=replicas)
+    again = plan_replica_lists(reversed(nodes), partitions=partitions, replicas=replicas, before=first.replica_lists)
     assert again == first
 
 
@@ -147,10 +147,10 @@ def test_nothing_moves_without_a_reason(drawn: tuple[list[NodeInfo], int], parti
 def test_a_new_node_takes_its_share_and_nothing_else_moves(size: int, zones: int, partitions: int) -> None:
     """Where zones force nothing new, exactly what the new node gets has moved, and it came from the others' surplus."""
     nodes = cluster(size, zones)
-    before = plan_rows(nodes, partitions=partitions, replicas=3)
-    plan = plan_rows(cluster(size + 1, zones), partitions=partitions, replicas=3, before=before.rows)
+    before = plan_replica_lists(nodes, partitions=partitions, replicas=3)
+    plan = plan_replica_lists(cluster(size + 1, zones), partitions=partitions, replicas=3, before=before.replica_lists)
     newcomer = NodeId(f"n{size + 1}")
-    arrived = sum(newcomer in row for row in plan.rows)
+    arrived = sum(newcomer in replicas for replicas in plan.replica_lists)
     assert arrived <= ceiling(3 * partitions, size + 1) if zones == 1 else arrived <= partitions
     slack = 0 if zones == 1 else 2
     assert len(plan.moves) <= arrived + slack
@@ -161,36 +161,36 @@ def test_a_node_that_leaves_moves_only_what_it_held(
     size: int, zones: int, partitions: int, data: st.DataObject
 ) -> None:
     nodes = cluster(size, zones)
-    before = plan_rows(nodes, partitions=partitions, replicas=3)
+    before = plan_replica_lists(nodes, partitions=partitions, replicas=3)
     gone = data.draw(st.sampled_from(nodes))
     stay = [node for node in nodes if node != gone]
-    plan = plan_rows(stay, partitions=partitions, replicas=3, before=before.rows)
-    held = sum(gone.id in row for row in before.rows)
+    plan = plan_replica_lists(stay, partitions=partitions, replicas=3, before=before.replica_lists)
+    held = sum(gone.id in replicas for replicas in before.replica_lists)
     uneven = zones == 3 and size % 3 != 1  # losing a node of a small zone shifts other zones' shares too
     assert len(plan.moves) <= (3 * partitions if uneven else held + 2)
-    assert all(gone.id not in row for row in plan.rows)
+    assert all(gone.id not in replicas for replicas in plan.replica_lists)
 
 
 def test_moves_where_zones_are_uneven() -> None:
     """What the property above leaves open, as a number: nothing but what the dead node held moves here."""
     nodes = cluster(6, 3)
-    before = plan_rows(nodes, partitions=1024, replicas=3)
-    plan = plan_rows(nodes[1:], partitions=1024, replicas=3, before=before.rows)
-    assert len(plan.moves) == sum(nodes[0].id in row for row in before.rows) == 512
+    before = plan_replica_lists(nodes, partitions=1024, replicas=3)
+    plan = plan_replica_lists(nodes[1:], partitions=1024, replicas=3, before=before.replica_lists)
+    assert len(plan.moves) == sum(nodes[0].id in replicas for replicas in before.replica_lists) == 512
 
 
 def test_leaders_stay_when_a_node_joins() -> None:
     """Only the new node's share of leaderships moves."""
-    before = plan_rows(cluster(5), partitions=1024, replicas=3)
-    plan = plan_rows(cluster(6), partitions=1024, replicas=3, before=before.rows)
+    before = plan_replica_lists(cluster(5), partitions=1024, replicas=3)
+    plan = plan_replica_lists(cluster(6), partitions=1024, replicas=3, before=before.replica_lists)
     assert len(plan.new_leaders) <= ceiling(1024, 6) + 6
     assert max(loads(plan, cluster(6))[1]) == ceiling(1024, 6)
 
 
 def test_replicas_that_stay_keep_their_order() -> None:
-    before = plan_rows(cluster(5), partitions=64, replicas=3).rows
-    plan = plan_rows(cluster(6), partitions=64, replicas=3, before=before)
-    for old, new in zip(before, plan.rows, strict=True):
+    before = plan_replica_lists(cluster(5), partitions=64, replicas=3).replica_lists
+    plan = plan_replica_lists(cluster(6), partitions=64, replicas=3, before=before)
+    for old, new in zip(before, plan.replica_lists, strict=True):
         followers = [node for node in new[1:] if node in old]
         assert followers == [node for node in old if node in followers]
         assert new[1 : 1 + len(followers)] == tuple(followers), "a newcomer stands behind them, unless it leads"
@@ -198,21 +198,21 @@ def test_replicas_that_stay_keep_their_order() -> None:
 
 def test_a_first_plan_for_three_nodes() -> None:
     """The usual case: every node holds every partition and leads a third."""
-    held, led = loads(plan_rows(cluster(3), partitions=8, replicas=3), cluster(3))
+    held, led = loads(plan_replica_lists(cluster(3), partitions=8, replicas=3), cluster(3))
     assert held == [8, 8, 8]
     assert sorted(led) == [2, 3, 3]
 
 
 def test_a_small_zone_holds_every_partition_and_leads_no_more_than_others() -> None:
     nodes = [NodeInfo(NodeId(f"n{i}"), zone=zone) for i, zone in enumerate("abbcc")]
-    held, led = loads(plan_rows(nodes, partitions=64, replicas=3), nodes)
+    held, led = loads(plan_replica_lists(nodes, partitions=64, replicas=3), nodes)
     assert held == [64, 32, 32, 32, 32]
     assert sorted(led) == [12, 13, 13, 13, 13]
 
 
 def test_a_strong_node_holds_and_leads_more() -> None:
     nodes = [NodeInfo(NodeId(f"n{i}"), weight=200 if i == 0 else 100) for i in range(5)]
-    held, led = loads(plan_rows(nodes, partitions=64, replicas=2), nodes)
+    held, led = loads(plan_replica_lists(nodes, partitions=64, replicas=2), nodes)
     assert sum(held) == 128
     assert held[0] in (42, 43), "two sixths of all"
     assert set(held[1:]) <= {21, 22}
@@ -222,16 +222,16 @@ def test_a_strong_node_holds_and_leads_more() -> None:
 
 def test_equal_nodes_do_not_always_meet_in_the_same_rows() -> None:
     """So that the loss of one node is made up for by many."""
-    plan = plan_rows(cluster(10), partitions=256, replicas=3)
-    neighbours = {other for row in plan.rows if "n1" in row for other in row} - {"n1"}
+    plan = plan_replica_lists(cluster(10), partitions=256, replicas=3)
+    neighbours = {other for replicas in plan.replica_lists if "n1" in replicas for other in replicas} - {"n1"}
     assert len(neighbours) == 9
 
 
 def test_other_keyspaces_decide_which_node_gets_the_extra_replica() -> None:
     nodes = cluster(3)
     other_load = NodeLoad([(NodeId("n1"),)] * 4)
-    plan = plan_rows(nodes, partitions=2, replicas=1, other_load=other_load)
-    assert sorted(plan.rows) == [("n2",), ("n3",)], "n1 holds four elsewhere"
+    plan = plan_replica_lists(nodes, partitions=2, replicas=1, other_load=other_load)
+    assert sorted(plan.replica_lists) == [("n2",), ("n3",)], "n1 holds four elsewhere"
     other_load.remove([(NodeId("n1"),)] * 4)
     assert not +other_load.replicas
     assert not +other_load.leaders
@@ -242,34 +242,41 @@ def keyspaces(nodes: list[NodeInfo], count: int, partitions: int = 8) -> list[Ke
     made: list[Keyspace] = []
     other_load = NodeLoad()
     for number in range(count):
-        rows = plan_rows(nodes, partitions=partitions, replicas=3, other_load=other_load).rows
-        other_load.add(rows)
-        made.append(keyspace(number, rows))
+        replica_lists = plan_replica_lists(
+            nodes, partitions=partitions, replicas=3, other_load=other_load
+        ).replica_lists
+        other_load.add(replica_lists)
+        made.append(keyspace(number, replica_lists))
     return made
 
 
-def keyspace(number: int, rows: tuple[tuple[NodeId, ...], ...]) -> Keyspace:
-    partitions = tuple(Partition(PartitionId(1 + number * len(rows) + i), row) for i, row in enumerate(rows))
-    return Keyspace(KeyspaceId(number), Settings(f"k{number}", partitions=len(rows)), partitions)
+def keyspace(number: int, replica_lists: tuple[tuple[NodeId, ...], ...]) -> Keyspace:
+    partitions = tuple(
+        Partition(PartitionId(1 + number * len(replica_lists) + i), replicas)
+        for i, replicas in enumerate(replica_lists)
+    )
+    return Keyspace(KeyspaceId(number), Settings(f"k{number}", partitions=len(replica_lists)), partitions)
 
 
 def test_many_small_keyspaces_are_balanced_together() -> None:
     """8 x 3 replicas on 5 nodes leave an odd one each time; it must not always be the same node's."""
-    other_load = NodeLoad([row for space in keyspaces(cluster(5), 25) for row in space.rows()])
+    other_load = NodeLoad([replicas for space in keyspaces(cluster(5), 25) for replicas in space.replica_lists()])
     assert sorted(other_load.replicas.values()) == [120] * 5
     assert sorted(other_load.leaders.values()) == [40] * 5
 
 
 def replan(spaces, nodes):
     """Plan each keyspace anew, against the load of all others."""
-    other_load = NodeLoad([row for space in spaces for row in space.rows()])
+    other_load = NodeLoad([replica_list for space in spaces for replica_list in space.replica_lists()])
     plans = {}
     for space in spaces:
-        before = space.rows()
+        before = space.replica_lists()
         other_load.remove(before)
         replicas = space.settings.replicas
-        plan = plan_rows(nodes, partitions=len(before), replicas=replicas, before=before, other_load=other_load)
-        other_load.add(plan.rows)
+        plan = plan_replica_lists(
+            nodes, partitions=len(before), replicas=replicas, before=before, other_load=other_load
+        )
+        other_load.add(plan.replica_lists)
         plans[space.id] = plan
     return plans
 
@@ -277,16 +284,16 @@ def replan(spaces, nodes):
 def test_replanning_everything_balances_over_all_keyspaces() -> None:
     spaces = keyspaces(cluster(4), 25)
     plans = replan(spaces, cluster(5))
-    other_load = NodeLoad([row for plan in plans.values() for row in plan.rows])
+    other_load = NodeLoad([replicas for plan in plans.values() for replicas in plan.replica_lists])
     assert max(other_load.replicas.values()) - min(other_load.replicas.values()) <= 10
     assert sum(len(plan.moves) for plan in plans.values()) <= 25 * 24 / 5 + 10
     for plan in plans.values():
-        check_rows(plan, cluster(5), 8, 3)
+        check_replica_lists(plan, cluster(5), 8, 3)
 
 
 def test_the_load_of_a_keyspace_does_not_count_against_itself() -> None:
     (space,) = keyspaces(cluster(4), 1)
-    alone = plan_rows(cluster(5), partitions=8, replicas=3, before=space.rows())
+    alone = plan_replica_lists(cluster(5), partitions=8, replicas=3, before=space.replica_lists())
     assert replan([space], cluster(5)) == {space.id: alone}
 
 
@@ -298,38 +305,42 @@ def test_replanning_without_a_change_moves_nothing() -> None:
 @pytest.mark.parametrize("replicas", [0, 4])
 def test_too_few_nodes_are_named(replicas: int) -> None:
     with pytest.raises(InvalidRequest, match=f"{replicas} replicas need as many nodes that are up.* 3: n1, n2, n3"):
-        plan_rows(cluster(3), partitions=8, replicas=replicas)
+        plan_replica_lists(cluster(3), partitions=8, replicas=replicas)
 
 
 def test_nodes_that_are_not_up_get_nothing() -> None:
     nodes = [*cluster(3), NodeInfo(NodeId("n4"), standing=MembershipState.JOINING)]
-    before = plan_rows(cluster(4), partitions=8, replicas=3).rows
-    assert all("n4" not in row for row in plan_rows(nodes, partitions=8, replicas=3, before=before).rows)
+    before = plan_replica_lists(cluster(4), partitions=8, replicas=3).replica_lists
+    assert all(
+        "n4" not in replicas
+        for replicas in plan_replica_lists(nodes, partitions=8, replicas=3, before=before).replica_lists
+    )
     with pytest.raises(InvalidRequest, match="there are 0: none"):
-        plan_rows(nodes[3:], partitions=8, replicas=1)
+        plan_replica_lists(nodes[3:], partitions=8, replicas=1)
 
 
 def test_partitions_are_a_power_of_two() -> None:
     with pytest.raises(InvalidRequest, match="6 partitions"):
-        plan_rows(cluster(3), partitions=6, replicas=3)
+        plan_replica_lists(cluster(3), partitions=6, replicas=3)
 
 
 def test_a_plan_is_printed_in_one_line() -> None:
-    before = plan_rows(cluster(3), partitions=2, replicas=3).rows
-    plan = plan_rows(cluster(4)[1:], partitions=2, replicas=3, before=before)
+    before = plan_replica_lists(cluster(3), partitions=2, replicas=3).replica_lists
+    plan = plan_replica_lists(cluster(4)[1:], partitions=2, replicas=3, before=before)
     assert plan.moves == (ReplicaMove(plan.moves[0].partition, NodeId("n1"), NodeId("n4")), plan.moves[1])
     assert str(plan.moves[0]) == "p00 n1 → n4"
     assert str(plan) == f"2 partitions: 2 replicas move, {len(plan.new_leaders)} leaders change"
 
 
 def test_the_same_plan_on_every_machine() -> None:
-    """Two interpreters whose sets and dicts of strings are ordered differently agree to the last row."""
+    """Two interpreters whose sets and dicts of strings are ordered differently agree to the last replica list."""
     script = (
         "from kvstore.placement.nodes import NodeInfo as N\n"
-        "from kvstore.placement.ring_plan import plan_rows\n"
+        "from kvstore.placement.ring_plan import plan_replica_lists\n"
         "nodes = [N(f'node-{i}', zone=f'z{i % 4}', weight=50 + i) for i in range(9)]\n"
-        "first = plan_rows(nodes, partitions=64, replicas=3)\n"
-        "print(first, plan_rows(nodes[2:], partitions=64, replicas=3, before=first.rows), first.rows)\n"
+        "first = plan_replica_lists(nodes, partitions=64, replicas=3)\n"
+        "print(first, plan_replica_lists(nodes[2:], partitions=64, replicas=3, before=first.replica_lists), "
+        "first.replica_lists)\n"
     )
     reported = [
         subprocess.run(
@@ -347,7 +358,7 @@ def test_the_same_plan_on_every_machine() -> None:
 def test_the_largest_keyspace_is_planned_and_replanned() -> None:
     """4,096 partitions on 24 nodes take some 0.2 s; the test's time limit would notice anything quadratic."""
     nodes = cluster(24, 4)
-    first = plan_rows(nodes, partitions=4096, replicas=3)
-    second = plan_rows(nodes[1:], partitions=4096, replicas=3, before=first.rows)
-    check_rows(second, nodes[1:], 4096, 3)
-    assert len(second.moves) <= sum("n1" in row for row in first.rows) + 24
+    first = plan_replica_lists(nodes, partitions=4096, replicas=3)
+    second = plan_replica_lists(nodes[1:], partitions=4096, replicas=3, before=first.replica_lists)
+    check_replica_lists(second, nodes[1:], 4096, 3)
+    assert len(second.moves) <= sum("n1" in replicas for replicas in first.replica_lists) + 24

@@ -24,9 +24,19 @@ def with_all_modes(cluster, replicas=3):
 def spare_zones(cluster):
     """Return the zones without which the voters and all partitions keep a majority."""
     ring = cluster.ring
-    rows = [ring.voters, *(row for keyspace in ring.keyspaces for row in keyspace.rows())]
+    replica_lists = [
+        ring.voters,
+        *(replica_list for keyspace in ring.keyspaces for replica_list in keyspace.replica_lists()),
+    ]
     zones = sorted({node.zone for node in ring.nodes.values()})
-    spare = [zone for zone in zones if all(2 * sum(ring.nodes[n].zone == zone for n in row) < len(row) for row in rows)]
+    spare = [
+        zone
+        for zone in zones
+        if all(
+            2 * sum(ring.nodes[n].zone == zone for n in replica_list) < len(replica_list)
+            for replica_list in replica_lists
+        )
+    ]
     assert [loss.zone for loss in present_zone_losses(ring) if not loss.stops] == spare
     return spare
 
@@ -36,7 +46,9 @@ def test_a_cluster_that_is_founded_in_two_zones_can_lose_one(nodes, replicas):
     cluster = with_all_modes(ModelCluster(nodes, zones=2), replicas)
     assert spare_zones(cluster) == ["z1"]
     assert cluster.moves() == []
-    assert {row[0] for row in cluster.ring.keyspace("leader").rows()} == set(cluster.ring.nodes)
+    assert {replica_list[0] for replica_list in cluster.ring.keyspace("leader").replica_lists()} == set(
+        cluster.ring.nodes
+    )
 
     plan = cluster.show()
     assert plan.warnings == ()

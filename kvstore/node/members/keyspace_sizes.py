@@ -130,7 +130,7 @@ class KeyspaceSizes:
         return sizes
 
     def _is_here(self, keyspace: Keyspace) -> bool:
-        return any(self._me in row for row in keyspace.rows())
+        return any(self._me in replicas for replicas in keyspace.replica_lists())
 
     def _read(self, storage_id: int) -> Iterator[tuple[int, int]]:
         for table in (VALUE, HISTORY):

@@ -31,7 +31,7 @@ class SplitCheck:
         if keyspace is None:  # it is so new that this node has nothing of it
             return NodeCheck()
         refusals = self.obstacles(now, keyspace, force=request.force)
-        parents = sum(self._me in row for row in keyspace.rows())
+        parents = sum(self._me in replicas for replicas in keyspace.replica_lists())
         row_bytes = parents * self._sizes.partition_bytes.get(keyspace.id, 0)
         missing_bytes = self._sizes.missing_space(row_bytes)
         if parents and missing_bytes:

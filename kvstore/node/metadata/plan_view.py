@@ -1,9 +1,8 @@
 """Builds what `kvstore cluster plan` shows: the moves that remain, their cost, and each node's data before and after.
 
 `PlanCoordinator` calls `show_plan`, which changes nothing. Changes that an operator has only staged are shown as if
-they were committed. A *bundle* is a set of partitions (its *items*) that move together, and its *row* is the nodes that
-hold it. A *move* copies a replica to another node; a *hand-over* passes a partition to another Raft group without a
-copy.
+they were committed. A *move* copies a replica to another node; a *hand-over* passes a partition to another Raft group
+without a copy.
 """
 
 from collections import Counter
@@ -160,13 +159,13 @@ def _running(ring: Ring, change: ReplicaChange, present: Iterable[Bundle], progr
     )
 
 
-def _load(rows: Iterable[tuple[Sequence[NodeId], Bundle]]) -> tuple[Counter[NodeId], Counter[NodeId]]:
+def _load(replica_lists: Iterable[tuple[Sequence[NodeId], Bundle]]) -> tuple[Counter[NodeId], Counter[NodeId]]:
     """Return the partitions and the bytes on each node."""
     partitions = Counter[NodeId]()
     size = Counter[NodeId]()
-    for row, bundle in rows:
-        partitions.update(dict.fromkeys(row, len(bundle.items)))
-        size.update(dict.fromkeys(row, bytes_of(bundle.items)))
+    for replicas, bundle in replica_lists:
+        partitions.update(dict.fromkeys(replicas, len(bundle.items)))
+        size.update(dict.fromkeys(replicas, bytes_of(bundle.items)))
     return partitions, size
 
 
@@ -176,8 +175,8 @@ def _members(
     # A replica that is being moved counts for the nodes that it had before.
     copying = {change.replica_set_id: change.before for change in ring.changes}
     replicas, size = _load((copying.get(bundle.origin, bundle.before), bundle) for bundle in present)
-    replicas_after, size_after = _load((bundle.row, bundle) for bundle in target)
-    preferred = Counter(row[0] for row in (ring.voters, *(group.replicas for group in ring.groups)))
+    replicas_after, size_after = _load((bundle.after, bundle) for bundle in target)
+    preferred = Counter(replica_list[0] for replica_list in (ring.voters, *(group.replicas for group in ring.groups)))
 
     for name, node in ring.nodes.items():
         is_up = node.is_member and name not in down

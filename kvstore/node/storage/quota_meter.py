@@ -312,8 +312,10 @@ class QuotaMeter:
                 size.reported.combine(out.now.monotonic)
                 self._changed[size] = None
 
-                rows = size.keyspace.rows() + (intents.rows() if intents else ())
-                for node in sorted({node for row in rows for node in row} - {me}) if size.replicas else ():
+                replica_lists = size.keyspace.replica_lists() + (intents.replica_lists() if intents else ())
+                for node in (
+                    sorted({node for replicas in replica_lists for node in replicas} - {me}) if size.replicas else ()
+                ):
                     reports[node].sizes[size.keyspace.id] = own
 
         for node, report in reports.items():

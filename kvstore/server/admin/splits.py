@@ -86,7 +86,7 @@ class SplitCall:
             return plan
 
         count, is_counted = await self._count(keyspace.partitions[0], list(checks))
-        parents = Counter(node for row in keyspace.rows() for node in row)
+        parents = Counter(node for replicas in keyspace.replica_lists() for node in replicas)
         disks = []
         for node in sorted(parents.keys() & checks.keys()):
             copied_bytes = max(parents[node] * count.size_bytes, checks[node].copied_bytes)

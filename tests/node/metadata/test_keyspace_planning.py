@@ -22,7 +22,9 @@ def nodes_of(count):
 
 
 def leaders_by_host(cluster, keyspace):
-    return Counter(cluster.ring.nodes[row[0]].machine for row in cluster.ring.keyspace(keyspace).rows())
+    return Counter(
+        cluster.ring.nodes[replicas[0]].machine for replicas in cluster.ring.keyspace(keyspace).replica_lists()
+    )
 
 
 @pytest.mark.parametrize("mode", MODES)

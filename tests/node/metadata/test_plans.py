@@ -105,7 +105,7 @@ def test_replicas_and_voters_avoid_nodes_of_the_same_machine():
     cluster.settle()
     machines = {node.id: node.machine for node in cluster.metadata.nodes}
     for keyspace in cluster.metadata.keyspaces:
-        assert all(len({machines[node] for node in row}) == 3 for row in keyspace.rows())
+        assert all(len({machines[node] for node in replicas}) == 3 for replicas in keyspace.replica_lists())
     assert sorted(Counter(machines[node] for node in cluster.ring.voters).values()) == [1, 2, 2]
 
 
@@ -266,7 +266,7 @@ def test_a_node_that_is_down_leaves_only_with_force():
 def test_a_loss_needs_force_and_names_the_partitions(settings, loss):
     cluster = ModelCluster(4)
     cluster.create("weak", **settings)
-    numbers = ", ".join(str(n) for n, row in enumerate(cluster.ring.keyspace("weak").rows()) if "n2" in row)
+    numbers = ", ".join(str(n) for n, row in enumerate(cluster.ring.keyspace("weak").replica_lists()) if "n2" in row)
     cluster.down.add("n2")
     with pytest.raises(InvalidRequest, match=f"keyspace weak, partitions {numbers}: {loss}"):
         cluster.commit(Replace("n2", cluster.join()))
@@ -538,7 +538,9 @@ def test_a_busy_keyspace_spreads_over_all_nodes_and_stays_there_at_night(mode, z
     assert len(run_a_day(cluster, busy_by_day)) == 1
     assert set(cluster.held("busy").values()) == set(cluster.held("idle").values()) == {4}
     overlap = FailureDomains(cluster.metadata.nodes).overlap
-    assert {overlap(row).zones for row in cluster.ring.keyspace("busy").rows()} == {0 if zones == 3 else 3}
+    assert {overlap(replicas).zones for replicas in cluster.ring.keyspace("busy").replica_lists()} == {
+        0 if zones == 3 else 3
+    }
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -658,7 +660,7 @@ def test_a_busy_keyspace_in_one_group_gets_more_leaders():
     cluster.load = {cluster.ring.keyspace("a").id: 20_000.0}
     cluster.act(SetBalancing(True))
     cluster.settle()
-    assert len({row[0] for row in cluster.ring.keyspace("a").rows()}) >= 3
+    assert len({replicas[0] for replicas in cluster.ring.keyspace("a").replica_lists()}) >= 3
 
 
 # ── random histories ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -709,7 +711,7 @@ def check_history(seed):
     assert len(cluster.ring.voters) == voters_for(len(up))
     overlap = FailureDomains(cluster.metadata.nodes).overlap
     for keyspace in cluster.metadata.keyspaces:
-        for row in map(set, keyspace.rows()):
+        for row in map(set, keyspace.replica_lists()):
             assert len(row) == keyspace.settings.replicas
             assert all(overlap(row - {old} | {new}) >= overlap(row) for old in row for new in set(up) - row)
     groups = [(group.replicas[0], frozenset(group.replicas)) for group in cluster.metadata.groups]

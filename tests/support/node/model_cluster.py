@@ -145,7 +145,7 @@ class ModelCluster:
     def held(self, keyspace=None):
         """Return the bytes on each node, or its partitions of one keyspace."""
         if keyspace is not None:
-            return Counter(node for row in self.ring.keyspace(keyspace).rows() for node in row)
+            return Counter(node for replicas in self.ring.keyspace(keyspace).replica_lists() for node in replicas)
         return sum((Counter(dict.fromkeys(each.replicas, size)) for each, size in self._partitions()), Counter())
 
     def states(self):

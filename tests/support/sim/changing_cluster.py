@@ -96,7 +96,7 @@ class ChangingCluster:
         return await self.admin.wait(timeout=300)
 
     def held(self, keyspace):
-        return Counter(node for row in self.sim.ring.keyspace(keyspace).rows() for node in row)
+        return Counter(node for replicas in self.sim.ring.keyspace(keyspace).replica_lists() for node in replicas)
 
     def staying(self):
         return [node.id for node in self.sim.ring.nodes.values() if node.may_hold_replicas]

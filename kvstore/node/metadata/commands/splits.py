@@ -159,7 +159,7 @@ def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
     """Return the keyspace after a split. It keeps its revision, which tells that its quorums may have been others."""
     # Each child begins on the nodes of its parent.
     children_each = split.partitions // len(keyspace.partitions)
-    rows = [row for row in keyspace.rows() for _ in range(children_each)]
+    replica_lists = [replicas for replicas in keyspace.replica_lists() for _ in range(children_each)]
 
     ring = state.ring()
     replica_sets = [ring.replica_set(partition.id) for partition in keyspace.partitions]
@@ -172,6 +172,8 @@ def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
         keyspace,
         id=KeyspaceId(state.next_keyspace),
         settings=replace(keyspace.settings, partitions=split.partitions, hash_tags=split.hash_tags),
-        partitions=tuple(Partition(PartitionId(number), row) for number, row in enumerate(rows, state.next_group)),
+        partitions=tuple(
+            Partition(PartitionId(number), replicas) for number, replicas in enumerate(replica_lists, state.next_group)
+        ),
         ancestors=(*keyspace.ancestors, ancestor),
     )

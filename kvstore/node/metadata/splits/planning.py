@@ -61,7 +61,7 @@ def plan_split(
         partitions_before=settings.partitions,
         partitions=split.partitions,
         hash_tags=split.hash_tags,
-        nodes_before=tuple(sorted({node for row in keyspace.rows() for node in row})),
+        nodes_before=tuple(sorted({node for replicas in keyspace.replica_lists() for node in replicas})),
         nodes_usable=min(split.partitions * settings.replicas, sum(node.may_hold_replicas for node in state.nodes)),
         is_balancing=state.plan.is_balancing,
         copied_bytes=sum(check.copied_bytes for check in request.checks.values()),

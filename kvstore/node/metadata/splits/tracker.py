@@ -98,7 +98,7 @@ class SplitTracker:
         keyspace = keyspace_of(metadata, self.split)
         parents = [parent for report in self._reports.values() for parent in report.parents]
         totals = [max(each.rows_total, each.rows_copied) for each in parents if each.rows_total or each.is_done]
-        replicas = sum(len(row) for row in keyspace.rows())
+        replicas = sum(len(replica_list) for replica_list in keyspace.replica_lists())
         return SplitProgress(
             self.split,
             keyspace.name,

@@ -129,5 +129,7 @@ def test_the_children_spread_by_themselves_over_nodes_that_joined_earlier(mode, 
             db.cluster.wait(timeout=200)
         db.alter_keyspace("default", partitions=8)
         db.cluster.wait(timeout=200)
-        assert Counter(node for row in cluster.keyspace.rows() for node in row) == dict.fromkeys(cluster.nodes, 4)
+        assert Counter(node for replicas in cluster.keyspace.replica_lists() for node in replicas) == dict.fromkeys(
+            cluster.nodes, 4
+        )
         cluster.check()

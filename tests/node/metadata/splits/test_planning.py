@@ -198,7 +198,7 @@ def test_the_switch_replaces_the_keyspace_by_one_on_the_same_nodes(cluster):
     assert cluster.ring.keyspace_by_id(before.id) is None
     assert not cluster.metadata.lineages
     for key in (b"%d" % number for number in range(50)):
-        assert after.rows()[after.partition_of(key)] == before.rows()[before.partition_of(key)]
+        assert after.replica_lists()[after.partition_of(key)] == before.replica_lists()[before.partition_of(key)]
 
 
 def test_requests_that_name_the_former_id_do_not_take_the_keyspace_for_dropped(cluster):
