@@ -1,8 +1,8 @@
 """The tasks that lead from the present layout of a cluster to its target (pure).
 
-For example, a fourth node joins three that have one keyspace in one group. The plan has four bundles: it hands three of
-them over to other groups on the old nodes, and then replaces one member in each of these groups. The new node gets
-three quarters of the data, and each byte is copied once.
+For example, a fourth node joins three that have one keyspace in one group. The plan has four placement units: it hands
+three of them over to other groups on the old nodes, and then replaces one member in each of these groups. The new node
+gets three quarters of the data, and each byte is copied once.
 
 A change adds, removes or replaces one member. Tasks are in order: one may begin when no earlier one concerns any of its
 groups. A group that the plan creates has a negative number until it exists.
@@ -21,7 +21,15 @@ from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
-from kvstore.placement.target_layout import Bundle, Goal, Item, bytes_of, final_replicas, plan_layout, present_bundles
+from kvstore.placement.target_layout import (
+    Goal,
+    Item,
+    PlacementUnit,
+    bytes_of,
+    final_replicas,
+    plan_layout,
+    present_units,
+)
 from kvstore.placement.target_leaders import LeaderChoice
 from kvstore.placement.target_load import balance_load
 from kvstore.placement.whole_keyspaces import WholeKeyspaces, groupings_of
@@ -86,7 +94,7 @@ class MovePlan:
     """The tasks, and the layout after them."""
 
     tasks: tuple[Task, ...]
-    bundles: tuple[Bundle, ...]
+    units: tuple[PlacementUnit, ...]
     voters: ReplicaList
     passed_over: frozenset[NodeId] = frozenset()
     """The nodes that would get more if their disks had room."""
@@ -100,16 +108,16 @@ def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     domains = FailureDomains(ring.nodes.values(), home)
     room = DiskRoom(ring, goal.room, goal.size_of)
 
-    pools = present_bundles(ring, goal)
+    pools = present_units(ring, goal)
     whole = WholeKeyspaces(ring, groupings_of(ring, goal), room)
     for pool in pools.values():
         whole.fuse(pool)
 
-    bundles = plan_layout(ring, goal, pools, domains, room)
-    bundles = balance_load(ring, goal, domains, bundles, room)
-    leaders = LeaderChoice(ring, goal, bundles)
+    units = plan_layout(ring, goal, pools, domains, room)
+    units = balance_load(ring, goal, domains, units, room)
+    leaders = LeaderChoice(ring, goal, units)
     leaders.choose()
-    whole.unfuse(bundles, leaders.merged)
+    whole.unfuse(units, leaders.merged)
 
     tasks = _Tasks(ring, goal, domains)
     before = final_replicas(ring).get(METADATA_GROUP, ring.voters)
@@ -119,8 +127,8 @@ def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
         HandPartitions(RaftGroupId(part.origin), RaftGroupId(target), _numbers(part))
         for part, target in whole.hand_overs
     ]
-    tasks.place(bundles, leaders.merged)
-    return MovePlan(tuple(tasks.tasks), tuple(bundles), voters, frozenset(room.passed_over), room.shortfalls())
+    tasks.place(units, leaders.merged)
+    return MovePlan(tuple(tasks.tasks), tuple(units), voters, frozenset(room.passed_over), room.shortfalls())
 
 
 def voters_for(nodes: int) -> int:
@@ -206,12 +214,12 @@ class _Tasks:
             replicas = min((_swapped(replicas, *swap) for swap in swaps), key=self._domains.overlap)
             yield replicas
 
-    def place(self, bundles: Sequence[Bundle], merged: dict[Bundle, Bundle]) -> None:
-        """Give each bundle a group, change the members of these groups, and merge and remove surplus groups."""
-        groups: dict[Bundle, RaftGroupId] = {}
-        by_origin: dict[RaftGroupId, list[Bundle]] = {}
-        for bundle in sorted(bundles, key=lambda each: (not self._has_dead_node(each.before), each.origin)):
-            by_origin.setdefault(RaftGroupId(bundle.origin), []).append(bundle)
+    def place(self, units: Sequence[PlacementUnit], merged: dict[PlacementUnit, PlacementUnit]) -> None:
+        """Give each unit a group, change the members of these groups, and merge and remove surplus groups."""
+        groups: dict[PlacementUnit, RaftGroupId] = {}
+        by_origin: dict[RaftGroupId, list[PlacementUnit]] = {}
+        for unit in sorted(units, key=lambda each: (not self._has_dead_node(each.before), each.origin)):
+            by_origin.setdefault(RaftGroupId(unit.origin), []).append(unit)
 
         for origin, parts in by_origin.items():
             # The largest part keeps the group, so that the fewest partitions are handed over.
@@ -230,22 +238,22 @@ class _Tasks:
             for part in parts:
                 self.change(groups[part], replica_lists[part], tuple(part.after), part.items)
 
-        for bundle, sibling in merged.items():
-            if bundle in groups and sibling in groups:
-                self.tasks += [HandPartitions(groups[bundle], groups[sibling], _numbers(bundle))]
-                self.tasks += [RemoveGroup(groups[bundle])]
-        self._settle_empty_groups([tuple(each.after) for each in bundles if each.is_shared and each not in merged])
+        for unit, sibling in merged.items():
+            if unit in groups and sibling in groups:
+                self.tasks += [HandPartitions(groups[unit], groups[sibling], _numbers(unit))]
+                self.tasks += [RemoveGroup(groups[unit])]
+        self._settle_empty_groups([tuple(each.after) for each in units if each.is_shared and each not in merged])
 
     def _has_dead_node(self, replicas: ReplicaList) -> bool:
         return not all(self._ring.nodes[node].is_member for node in replicas)
 
-    def _spare_group(self, bundle: Bundle) -> tuple[RaftGroupId, ReplicaList]:
-        """Return an empty group on the present nodes of a bundle, preferably with its leader; create it if needed."""
-        fitting = [group for group, replicas in self._empty.items() if set(replicas) == set(bundle.before)]
+    def _spare_group(self, unit: PlacementUnit) -> tuple[RaftGroupId, ReplicaList]:
+        """Return an empty group on the present nodes of a unit, preferably with its leader; create it if needed."""
+        fitting = [group for group, replicas in self._empty.items() if set(replicas) == set(unit.before)]
         if fitting:
-            group = min(fitting, key=lambda group: self._empty[group][0] != bundle.after[0])
+            group = min(fitting, key=lambda group: self._empty[group][0] != unit.after[0])
             return group, self._empty.pop(group)
-        replicas = tuple(sorted(bundle.before, key=lambda node: node != bundle.after[0]))
+        replicas = tuple(sorted(unit.before, key=lambda node: node != unit.after[0]))
         return self._create(replicas), replicas
 
     def _create(self, replicas: ReplicaList) -> RaftGroupId:
@@ -279,5 +287,5 @@ class _Tasks:
         )
 
 
-def _numbers(bundle: Bundle) -> tuple[PartitionId, ...]:
-    return tuple(sorted(item.partition for item in bundle.items))
+def _numbers(unit: PlacementUnit) -> tuple[PartitionId, ...]:
+    return tuple(sorted(item.partition for item in unit.items))

@@ -148,11 +148,11 @@ def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
 
     single: dict[KeyspaceId, None] = {}
     together: dict[KeyspaceId, None] = {}
-    for bundle in plan.bundles:
-        if len(bundle.after) == 1 < len(nodes):
-            single.update(dict.fromkeys(item.keyspace for item in bundle.items))
-        elif domains.overlap(bundle.after).machines:
-            together.update(dict.fromkeys(item.keyspace for item in bundle.items))
+    for unit in plan.units:
+        if len(unit.after) == 1 < len(nodes):
+            single.update(dict.fromkeys(item.keyspace for item in unit.items))
+        elif domains.overlap(unit.after).machines:
+            together.update(dict.fromkeys(item.keyspace for item in unit.items))
     if single:
         lines.append(f"only one node has each partition of {_names(ring, single)}: raise the number of replicas")
     if together:
@@ -169,9 +169,9 @@ def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
 
 def zone_losses_after(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[ZoneLoss, ...]:
     layout = (
-        (keyspace, bundle.after)
-        for bundle in plan.bundles
-        for number in dict.fromkeys(item.keyspace for item in bundle.items)
+        (keyspace, unit.after)
+        for unit in plan.units
+        for number in dict.fromkeys(item.keyspace for item in unit.items)
         if (keyspace := ring.keyspace_by_id(number)) is not None
     )
     return zone_losses(ring, goal.receivers(ring), plan.voters, layout)
@@ -192,7 +192,7 @@ def zone_warnings(ring: Ring, goal: Goal, zones: Sequence[ZoneLoss]) -> list[str
 
 def _missing_replicas(ring: Ring, goal: Goal, plan: MovePlan, nodes: int) -> Iterator[str]:
     """Yield the keyspaces whose partitions keep fewer replicas than they should have, as after `cluster recover`."""
-    sizes = Counter((item.keyspace, len(bundle.after)) for bundle in plan.bundles for item in bundle.items)
+    sizes = Counter((item.keyspace, len(unit.after)) for unit in plan.units for item in unit.items)
     for (number, size), partitions in sizes.items():
         keyspace = ring.keyspace_by_id(number)
         if keyspace is not None and size < (needed := goal.replicas.get(number, keyspace.settings.replicas)):

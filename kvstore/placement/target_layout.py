@@ -1,10 +1,10 @@
 """The layout that a cluster should have: which nodes hold each partition, and which one leads it (pure).
 
-The planner works on *bundles*: partitions that are in one group now, and get the same nodes. A leaderless or
-multileader partition is a bundle of its own. A bundle of a shared group can be split, because a hand-over to another
+The planner works on *placement units*: partitions that are in one group now, and get the same nodes. A leaderless or
+multileader partition is a unit of its own. A unit of a shared group can be split, because a hand-over to another
 group on the same nodes copies nothing.
 
-Bundles of one kind and one number of replicas form a *pool*, in which each node has a fair share
+Units of one kind and one number of replicas form a *pool*, in which each node has a fair share
 (`failure_domains.py`). Replicas only move from nodes above their share directly to nodes below it, so hardly more is
 copied than the latter gain. A partition costs the mean size of its keyspace's partitions, plus `PARTITION_BYTES`. Moves
 take from all keyspaces alike: keys are hashed, so a node that has its share of each keyspace has its share of the load.
@@ -17,7 +17,7 @@ reason, so is a keyspace in one group that an operator wants divided.
 A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has
 it all the same, as a *shortfall*: such a plan cannot be committed, and such a move does not begin.
 
-The *overlap* of a bundle counts the pairs of its nodes on one machine or in one zone.
+The *overlap* of a unit counts the pairs of its nodes on one machine or in one zone.
 """
 
 from collections import Counter
@@ -46,7 +46,7 @@ load, would end on the few nodes that lack a large partition.
 NEW_NODE_SHARE: Final = 0.25
 """A node with less than this fraction of its share counts as new."""
 GROUPS_PER_NODE_MAX: Final = 3
-"""Bundles are not split for balance beyond this number in a pool: every group has a log, which costs CPU."""
+"""Units are not split for balance beyond this number in a pool: every group has a log, which costs CPU."""
 OWN_POOL_REPLICAS_MIN: Final = 2
 """Replicas for each node that a keyspace needs to be a pool of its own. With fewer, its shares would be too uneven."""
 BUSY_OPERATIONS: Final = 1_000
@@ -103,7 +103,7 @@ class Goal:
 
 
 class PoolId(NamedTuple):
-    """What the bundles of a pool have in common."""
+    """What the placement units of a pool have in common."""
 
     is_shared: bool
     replicas: int
@@ -113,7 +113,7 @@ class PoolId(NamedTuple):
 
 
 class Item(NamedTuple):
-    """A partition in a bundle."""
+    """A partition in a placement unit."""
 
     partition: PartitionId
     keyspace: KeyspaceId
@@ -126,7 +126,7 @@ class Item(NamedTuple):
 
 
 @dataclass(eq=False)
-class Bundle:
+class PlacementUnit:
     """Partitions of the group `origin`, which has the nodes `before`, that get the nodes `after`, the leader first."""
 
     origin: ReplicaSetId
@@ -166,9 +166,9 @@ class Bundle:
                 size_bytes -= bytes_of([item])
         return chosen
 
-    def split_off(self, items: list[Item]) -> "Bundle":
-        """Move some of the partitions to a new bundle with the same nodes."""
-        part = Bundle(self.origin, self.is_shared, self.before, list(self.after), items)
+    def split_off(self, items: list[Item]) -> "PlacementUnit":
+        """Move some of the partitions to a new unit with the same nodes."""
+        part = PlacementUnit(self.origin, self.is_shared, self.before, list(self.after), items)
         taken = set(items)
         self.items = [item for item in self.items if item not in taken]
         self.cost = self.cost - part.cost
@@ -188,11 +188,11 @@ def final_replicas(ring: Ring) -> dict[ReplicaSetId, tuple[NodeId, ...]]:
     return {change.replica_set_id: change.before if change.is_cancelled else change.after for change in ring.changes}
 
 
-def pool_of(ring: Ring, goal: Goal, bundle: Bundle, replicas: int) -> PoolId:
-    keyspace = ring.keyspace_by_id(bundle.items[0].keyspace)
+def pool_of(ring: Ring, goal: Goal, unit: PlacementUnit, replicas: int) -> PoolId:
+    keyspace = ring.keyspace_by_id(unit.items[0].keyspace)
     if keyspace is not None and _fills_nodes_after_split(ring, goal, keyspace, replicas):
-        return PoolId(bundle.is_shared, replicas, keyspace.id)
-    return PoolId(bundle.is_shared, replicas, 0)
+        return PoolId(unit.is_shared, replicas, keyspace.id)
+    return PoolId(unit.is_shared, replicas, 0)
 
 
 def _fills_nodes_after_split(ring: Ring, goal: Goal, keyspace: Keyspace, replicas: int) -> bool:
@@ -201,8 +201,8 @@ def _fills_nodes_after_split(ring: Ring, goal: Goal, keyspace: Keyspace, replica
     return len(keyspace.partitions) * replicas >= OWN_POOL_REPLICAS_MIN * len(goal.receivers(ring))
 
 
-def present_bundles(ring: Ring, goal: Goal) -> dict[PoolId, list[Bundle]]:
-    """Return the bundles as they are after the changes in progress, by their pool."""
+def present_units(ring: Ring, goal: Goal) -> dict[PoolId, list[PlacementUnit]]:
+    """Return the units as they are after the changes in progress, by their pool."""
     found: dict[tuple[ReplicaSetId, PoolId], tuple[tuple[NodeId, ...], list[Item]]] = {}
     for keyspace in ring.keyspaces:
         count = goal.replicas.get(keyspace.id, keyspace.settings.replicas)
@@ -215,19 +215,19 @@ def present_bundles(ring: Ring, goal: Goal) -> dict[PoolId, list[Bundle]]:
             found.setdefault(key, (each.replicas, []))[1].append(item)
 
     changing = final_replicas(ring)
-    pools: dict[PoolId, list[Bundle]] = {}
+    pools: dict[PoolId, list[PlacementUnit]] = {}
     for (replica_set_id, pool), (replicas, items) in found.items():
         replica_list = changing.get(replica_set_id, replicas)
         pools.setdefault(pool, []).append(
-            Bundle(replica_set_id, pool.is_shared, replica_list, list(replica_list), items)
+            PlacementUnit(replica_set_id, pool.is_shared, replica_list, list(replica_list), items)
         )
     return pools
 
 
 def plan_layout(
-    ring: Ring, goal: Goal, pools: Mapping[PoolId, list[Bundle]], domains: FailureDomains, room: DiskRoom
-) -> list[Bundle]:
-    """Change the present bundles into those of the target, and return them.
+    ring: Ring, goal: Goal, pools: Mapping[PoolId, list[PlacementUnit]], domains: FailureDomains, room: DiskRoom
+) -> list[PlacementUnit]:
+    """Change the present units into those of the target, and return them.
 
     A pool with more replicas than there are nodes gets a replica on each. While a node is leaving, it only gains
     replicas: the leave would make them fewer.
@@ -235,35 +235,35 @@ def plan_layout(
     is_leaving = any(node.standing is MembershipState.LEAVING for node in ring.nodes.values())
     receivers = goal.receivers(ring)
     total: Counter[NodeId] = Counter()
-    for bundles in pools.values():
-        for bundle in bundles:
-            total.update(dict.fromkeys(bundle.after, bundle.cost))
-    for pool_id, bundles in sorted(pools.items()):
+    for units in pools.values():
+        for unit in units:
+            total.update(dict.fromkeys(unit.after, unit.cost))
+    for pool_id, units in sorted(pools.items()):
         count = pool_id.replicas
         if count <= len(receivers) or (receivers and not is_leaving):
-            pool = _Pool(ring, goal, domains, bundles, min(count, len(receivers)), total, room)
+            pool = _Pool(ring, goal, domains, units, min(count, len(receivers)), total, room)
             pool.repair()
             if goal.balance:
                 pool.spread_over_domains()
                 pool.balance(prefers_new=not pool_id.keyspace)
         else:
-            for bundle in bundles:
-                _add_receivers(ring, bundle.after, receivers, count)
+            for unit in units:
+                _add_receivers(ring, unit.after, receivers, count)
 
-    target = [bundle for bundles in pools.values() for bundle in bundles]
-    join_equal_bundles(target)
+    target = [unit for units in pools.values() for unit in units]
+    join_equal_units(target)
     return target
 
 
-def join_equal_bundles(bundles: list[Bundle]) -> None:
+def join_equal_units(units: list[PlacementUnit]) -> None:
     """Undo the splits whose parts have got the same nodes."""
-    first: dict[tuple[ReplicaSetId, frozenset[NodeId]], Bundle] = {}
-    for bundle in bundles:
-        kept = first.setdefault((bundle.origin, frozenset(bundle.after)), bundle)
-        if kept is not bundle:
-            kept.items = kept.items + bundle.items
-            kept.cost = kept.cost + bundle.cost
-    bundles[:] = first.values()
+    first: dict[tuple[ReplicaSetId, frozenset[NodeId]], PlacementUnit] = {}
+    for unit in units:
+        kept = first.setdefault((unit.origin, frozenset(unit.after)), unit)
+        if kept is not unit:
+            kept.items = kept.items + unit.items
+            kept.cost = kept.cost + unit.cost
+    units[:] = first.values()
 
 
 def _add_receivers(ring: Ring, replicas: list[NodeId], receivers: list[NodeId], count: int) -> None:
@@ -276,14 +276,14 @@ def _add_receivers(ring: Ring, replicas: list[NodeId], receivers: list[NodeId], 
 
 
 class _Pool:
-    """Changes the bundles of one pool in place. `total` is the cost on each node in all pools."""
+    """Changes the placement units of one pool in place. `total` is the cost on each node in all pools."""
 
     def __init__(
         self,
         ring: Ring,
         goal: Goal,
         domains: FailureDomains,
-        bundles: list[Bundle],
+        units: list[PlacementUnit],
         count: int,
         total: Counter[NodeId],
         room: DiskRoom,
@@ -292,35 +292,35 @@ class _Pool:
         self._ring = ring
         self._goal = goal
         self._overlap = domains.overlap
-        self._bundles = bundles
+        self._units = units
         self._count = count
         self._total = total
         self._nodes = goal.receivers(ring)
-        cost = sum(bundle.cost for bundle in bundles)
+        cost = sum(unit.cost for unit in units)
         self._share = {name: max(1.0, share * cost) for name, share in domains.shares(self._nodes, count).items()}
         self._load: Counter[NodeId] = Counter()
         self._copies: Counter[NodeId] = Counter()
         """What each node gains in this plan; negative if it loses."""
         self._held: Counter[tuple[KeyspaceId, NodeId]] = Counter()
-        """Partitions of each keyspace on each node. Only for bundles of one partition."""
-        for bundle in bundles:
-            for node in bundle.after:
-                self._count_in(bundle, node, 1)
+        """Partitions of each keyspace on each node. Only for units of one partition."""
+        for unit in units:
+            for node in unit.after:
+                self._count_in(unit, node, 1)
 
-    def _count_in(self, bundle: Bundle, node: NodeId, sign: int) -> None:
-        self._load[node] += sign * bundle.cost
-        if not bundle.is_shared:
-            self._held[bundle.items[0].keyspace, node] += sign
+    def _count_in(self, unit: PlacementUnit, node: NodeId, sign: int) -> None:
+        self._load[node] += sign * unit.cost
+        if not unit.is_shared:
+            self._held[unit.items[0].keyspace, node] += sign
 
-    def _move(self, bundle: Bundle, leaving: NodeId | None, arriving: NodeId | None) -> None:
-        place = len(bundle.after) if leaving is None else bundle.after.index(leaving)
-        bundle.after[place : place + 1] = [] if arriving is None else [arriving]
+    def _move(self, unit: PlacementUnit, leaving: NodeId | None, arriving: NodeId | None) -> None:
+        place = len(unit.after) if leaving is None else unit.after.index(leaving)
+        unit.after[place : place + 1] = [] if arriving is None else [arriving]
         for node, sign in ((leaving, -1), (arriving, 1)):
             if node is not None:
-                self._count_in(bundle, node, sign)
-                self._total[node] += sign * bundle.cost
-                self._copies[node] += sign * bundle.cost
-                self._room.take(node, sign * bundle.copied_to(node))
+                self._count_in(unit, node, sign)
+                self._total[node] += sign * unit.cost
+                self._copies[node] += sign * unit.cost
+                self._room.take(node, sign * unit.copied_to(node))
 
     def _excess(self, node: NodeId) -> float:
         return self._load[node] - self._share[node]
@@ -332,95 +332,93 @@ class _Pool:
     def _weight(self, node: NodeId) -> int:
         return self._ring.nodes[node].weight
 
-    def _can_split(self, bundle: Bundle) -> bool:
+    def _can_split(self, unit: PlacementUnit) -> bool:
         """A hand-over needs all replicas, so a group with a dead one moves whole."""
-        has_room = len(self._bundles) < GROUPS_PER_NODE_MAX * len(self._nodes)
-        return has_room and len(bundle.items) > 1 and all(self._ring.nodes[node].is_member for node in bundle.before)
+        has_room = len(self._units) < GROUPS_PER_NODE_MAX * len(self._nodes)
+        return has_room and len(unit.items) > 1 and all(self._ring.nodes[node].is_member for node in unit.before)
 
-    def _part(self, bundle: Bundle, items: list[Item]) -> Bundle:
-        """Return a bundle with exactly these partitions of another one."""
-        if len(items) == len(bundle.items):
-            return bundle
-        self._bundles.append(bundle.split_off(items))
-        return self._bundles[-1]
+    def _part(self, unit: PlacementUnit, items: list[Item]) -> PlacementUnit:
+        """Return a unit with exactly these partitions of another one."""
+        if len(items) == len(unit.items):
+            return unit
+        self._units.append(unit.split_off(items))
+        return self._units[-1]
 
-    def _fitting(self, bundle: Bundle, amount: float, slack: float) -> Bundle:
-        """Return a bundle, or a part of it if it exceeds an amount by more than the slack."""
-        is_whole = bundle.cost <= amount + slack or amount <= 0 or not self._can_split(bundle)
-        return bundle if is_whole else self._part(bundle, bundle.choose(amount))
+    def _fitting(self, unit: PlacementUnit, amount: float, slack: float) -> PlacementUnit:
+        """Return a unit, or a part of it if it exceeds an amount by more than the slack."""
+        is_whole = unit.cost <= amount + slack or amount <= 0 or not self._can_split(unit)
+        return unit if is_whole else self._part(unit, unit.choose(amount))
 
-    def _within_room(self, bundle: Bundle, items: list[Item], node: NodeId) -> list[Item]:
-        """Return these partitions of a bundle if a node has room for them; otherwise fewer, or none."""
-        if self._room.admits(node, bundle.copied_to(node, items)):
+    def _within_room(self, unit: PlacementUnit, items: list[Item], node: NodeId) -> list[Item]:
+        """Return these partitions of a unit if a node has room for them; otherwise fewer, or none."""
+        if self._room.admits(node, unit.copied_to(node, items)):
             return items
-        return bundle.choose_within(self._room.left(node)) if self._can_split(bundle) else []
+        return unit.choose_within(self._room.left(node)) if self._can_split(unit) else []
 
     # ── moves that are necessary ─────────────────────────────────────────────────────────────────────────────────
 
     def repair(self) -> None:
-        """Give each bundle its number of replicas, all on nodes that stay. Bundles with few choices come first."""
-        while todo := [each for each in self._bundles if len(each.after) != self._count or self._departing(each)]:
-            for bundle in sorted(todo, key=lambda each: (len(self._candidates(each)), -each.cost)):
-                self._repair_one(bundle)
+        """Give each unit its number of replicas, all on nodes that stay. Units with few choices come first."""
+        while todo := [each for each in self._units if len(each.after) != self._count or self._departing(each)]:
+            for unit in sorted(todo, key=lambda each: (len(self._candidates(each)), -each.cost)):
+                self._repair_one(unit)
 
-    def _departing(self, bundle: Bundle) -> NodeId | None:
-        return next((node for node in bundle.after if node not in self._share), None)
+    def _departing(self, unit: PlacementUnit) -> NodeId | None:
+        return next((node for node in unit.after if node not in self._share), None)
 
-    def _candidates(self, bundle: Bundle) -> list[NodeId]:
-        """Return the nodes that can join a bundle with the least overlap, among those with room if there are any."""
-        staying = [node for node in bundle.after if node in self._share]
+    def _candidates(self, unit: PlacementUnit) -> list[NodeId]:
+        """Return the nodes that can join a unit with the least overlap, among those with room if there are any."""
+        staying = [node for node in unit.after if node in self._share]
         others = [node for node in self._nodes if node not in staying]
-        with_room = [node for node in others if self._within_room(bundle, bundle.items, node)]
+        with_room = [node for node in others if self._within_room(unit, unit.items, node)]
         overlaps = {node: self._overlap([*staying, node]) for node in with_room or others}
         least = min(overlaps.values(), default=None)
         return [node for node, overlap in overlaps.items() if overlap == least]
 
-    def _repair_one(self, bundle: Bundle) -> None:
-        leaving = self._departing(bundle)
+    def _repair_one(self, unit: PlacementUnit) -> None:
+        leaving = self._departing(unit)
         successor = None if leaving is None else self._goal.successors.get(leaving)
 
         # The cases: a surplus replica on a departing node, another surplus one, a named successor, and any other node.
-        if len(bundle.after) > self._count and leaving is not None:
-            self._move(bundle, leaving, None)
-        elif len(bundle.after) > self._count:
-            overlaps = {node: self._overlap(set(bundle.after) - {node}) for node in bundle.after}
-            choices = [node for node in reversed(bundle.after) if overlaps[node] == min(overlaps.values())]
+        if len(unit.after) > self._count and leaving is not None:
+            self._move(unit, leaving, None)
+        elif len(unit.after) > self._count:
+            overlaps = {node: self._overlap(set(unit.after) - {node}) for node in unit.after}
+            choices = [node for node in reversed(unit.after) if overlaps[node] == min(overlaps.values())]
             leaving = max(choices, key=self._fullness)
-            amount = self._excess(leaving) if len(choices) > 1 else bundle.cost
-            self._move(self._fitting(bundle, amount, TOLERANCE * self._share[leaving]), leaving, None)
-        elif successor in self._share and self._can_take(successor, bundle):
-            self._move(bundle, leaving, successor)
+            amount = self._excess(leaving) if len(choices) > 1 else unit.cost
+            self._move(self._fitting(unit, amount, TOLERANCE * self._share[leaving]), leaving, None)
+        elif successor in self._share and self._can_take(successor, unit):
+            self._move(unit, leaving, successor)
         else:
-            choices = self._candidates(bundle)
-            half_unit = min(item.cost for item in bundle.items) / 2
+            choices = self._candidates(unit)
+            half_unit = min(item.cost for item in unit.items) / 2
             arriving = min(choices, key=lambda node: self._fullness(node, half_unit))
-            amount = -self._excess(arriving) if len(choices) > 1 else bundle.cost
-            part = self._fitting(bundle, amount, TOLERANCE * self._share[arriving])
+            amount = -self._excess(arriving) if len(choices) > 1 else unit.cost
+            part = self._fitting(unit, amount, TOLERANCE * self._share[arriving])
             items = self._within_room(part, part.items, arriving)
-            if items or part is bundle:  # otherwise the next round chooses a node for the part
+            if items or part is unit:  # otherwise the next round chooses a node for the part
                 self._move(self._part(part, items or part.items), leaving, arriving)
 
-    def _can_take(self, node: NodeId, bundle: Bundle) -> bool:
-        return node not in bundle.after and self._room.admits(node, bundle.copied_to(node))
+    def _can_take(self, node: NodeId, unit: PlacementUnit) -> bool:
+        return node not in unit.after and self._room.admits(node, unit.copied_to(node))
 
     # ── moves for safety and balance ─────────────────────────────────────────────────────────────────────────────
 
     def spread_over_domains(self) -> None:
-        """Move replicas as long as that reduces the overlap of a bundle."""
-        for bundle in self._bundles:
-            while swaps := self._safest_swaps(bundle):
+        """Move replicas as long as that reduces the overlap of a unit."""
+        for unit in self._units:
+            while swaps := self._safest_swaps(unit):
                 leaving = max((node for node, _ in swaps), key=self._fullness)
                 arriving = min((node for old, node in swaps if old == leaving), key=self._fullness)
-                self._move(bundle, leaving, arriving)
+                self._move(unit, leaving, arriving)
 
-    def _safest_swaps(self, bundle: Bundle) -> list[tuple[NodeId, NodeId]]:
-        replicas = set(bundle.after)
-        takers = [
-            node for node in self._nodes if node not in replicas and bundle.copied_to(node) < self._room.left(node)
-        ]
+    def _safest_swaps(self, unit: PlacementUnit) -> list[tuple[NodeId, NodeId]]:
+        replicas = set(unit.after)
+        takers = [node for node in self._nodes if node not in replicas and unit.copied_to(node) < self._room.left(node)]
         overlaps = {
             (leaving, arriving): self._overlap(replicas - {leaving} | {arriving})
-            for leaving, arriving in product(bundle.after, takers)
+            for leaving, arriving in product(unit.after, takers)
         }
         least = min(overlaps.values(), default=self._overlap(replicas))
         return [swap for swap, overlap in overlaps.items() if overlap == least < self._overlap(replicas)]
@@ -430,8 +428,8 @@ class _Pool:
 
         With `prefers_new`, only new nodes receive if there are any: a join does not also copy between the others.
         """
-        unit = min(item.cost for bundle in self._bundles for item in bundle.items)
-        new = {node for node, share in self._share.items() if share >= unit and self._is_new(node)}
+        least_cost = min(item.cost for unit in self._units for item in unit.items)
+        new = {node for node, share in self._share.items() if share >= least_cost and self._is_new(node)}
         if not (prefers_new and self._fill(new)):
             self._fill(self._share)
 
@@ -464,7 +462,7 @@ class _Pool:
                 yield from ((giver, taker) for giver in givers if giver in uneven or taker in uneven)
 
     def _shift(self, giver: NodeId, taker: NodeId) -> bool:
-        """Move a bundle, or a part of one, between two nodes. Return False if none makes them more even."""
+        """Move a unit, or a part of one, between two nodes. Return False if none makes them more even."""
         give = self._share[giver]
         take = self._share[taker]
         amount = min(self._excess(giver), -self._excess(taker))
@@ -474,28 +472,28 @@ class _Pool:
         limit *= 1 - self._goal.tolerance  # a move that only exchanges the roles gains nothing
         least = min(amount / 2, NEGLIGIBLE * min(give, take))
 
-        def surplus(bundle: Bundle) -> float:
+        def surplus(unit: PlacementUnit) -> float:
             """Return how many more partitions of its keyspace the giver has, for their shares; 0 for a shared group."""
-            keyspace = bundle.items[0].keyspace
+            keyspace = unit.items[0].keyspace
             return self._held[keyspace, giver] / give - self._held[keyspace, taker] / take
 
-        def order(bundle: Bundle) -> tuple[bool, bool, float, int]:
-            return bundle.cost > fitting, giver in bundle.before, -surplus(bundle), -bundle.cost
+        def order(unit: PlacementUnit) -> tuple[bool, bool, float, int]:
+            return unit.cost > fitting, giver in unit.before, -surplus(unit), -unit.cost
 
-        for bundle in sorted((each for each in self._bundles if self._may_swap(each, giver, taker)), key=order):
-            items = bundle.choose(amount) if bundle.cost > fitting and self._can_split(bundle) else bundle.items
-            if _cost_of(items) < least and self._can_split(bundle):
-                items = [max(bundle.items, key=lambda item: item.cost)]
-            is_useful = (least <= _cost_of(items) or surplus(bundle) > 0) and _cost_of(items) < limit
-            if is_useful and (items := self._within_room(bundle, items, taker)) and _cost_of(items) < limit:
-                self._move(self._part(bundle, items), giver, taker)
+        for unit in sorted((each for each in self._units if self._may_swap(each, giver, taker)), key=order):
+            items = unit.choose(amount) if unit.cost > fitting and self._can_split(unit) else unit.items
+            if _cost_of(items) < least and self._can_split(unit):
+                items = [max(unit.items, key=lambda item: item.cost)]
+            is_useful = (least <= _cost_of(items) or surplus(unit) > 0) and _cost_of(items) < limit
+            if is_useful and (items := self._within_room(unit, items, taker)) and _cost_of(items) < limit:
+                self._move(self._part(unit, items), giver, taker)
                 return True
         return False
 
-    def _may_swap(self, bundle: Bundle, giver: NodeId, taker: NodeId) -> bool:
+    def _may_swap(self, unit: PlacementUnit, giver: NodeId, taker: NodeId) -> bool:
         """A node that receives copies keeps its own, and the reverse. Otherwise more is copied than it gains."""
-        replicas = bundle.after
-        before = bundle.before
+        replicas = unit.after
+        before = unit.before
         if giver not in replicas or taker in replicas:
             return False
         if (giver in before and self._copies[giver] > 0) or (taker not in before and self._copies[taker] < 0):

@@ -4,8 +4,8 @@ Groups on the same nodes have different leaders, because a hand-over names its t
 such groups than nodes, the surplus ones are merged into others. Leaders are balanced by the operations of their
 partitions, and between equal nodes by those of their machines.
 
-*Siblings* are bundles that get the same nodes. The *level* of a node is the operations per second that it leads,
-divided by its weight.
+*Siblings* are placement units that get the same nodes. The *level* of a node is the operations per second that it
+leads, divided by its weight.
 """
 
 from collections import Counter
@@ -16,30 +16,30 @@ from typing import Final
 from kvstore.core.ids import NodeId
 from kvstore.placement.failure_domains import machine_of
 from kvstore.placement.ring import Ring
-from kvstore.placement.target_layout import BUSY_OPERATIONS, GROUPS_PER_NODE_MAX, TOLERANCE, Bundle, Goal, Item
+from kvstore.placement.target_layout import BUSY_OPERATIONS, GROUPS_PER_NODE_MAX, TOLERANCE, Goal, Item, PlacementUnit
 
 IDLE_OPERATIONS: Final = 10
 """Operations per second that are added for each partition, so that idle partitions count by their number."""
 
 
 class LeaderChoice:
-    """Reorders the replica lists of bundles in place, and may split bundles so that more nodes lead."""
+    """Reorders the replica lists of placement units in place, and may split units so that more nodes lead."""
 
-    def __init__(self, ring: Ring, goal: Goal, bundles: list[Bundle]) -> None:
+    def __init__(self, ring: Ring, goal: Goal, units: list[PlacementUnit]) -> None:
         self._ring = ring
         self._goal = goal
-        self._all = bundles
+        self._all = units
         self._nodes = goal.receivers(ring)
         self._rates = goal.partition_rates(ring)
-        self._load = {bundle: self._load_of(bundle.items) for bundle in bundles if bundle.is_shared}
+        self._load = {unit: self._load_of(unit.items) for unit in units if unit.is_shared}
         self._led: dict[NodeId, float] = dict.fromkeys(ring.nodes, 0.0)
         self._machines: dict[tuple[str, str], list[NodeId]] = {}
         for node in ring.nodes.values():
             if node.is_member:
                 self._machines.setdefault(machine_of(node), []).append(node.id)
-        self._siblings: dict[frozenset[NodeId], list[Bundle]] = {}
-        self.merged: dict[Bundle, Bundle] = {}
-        """Bundles that join the group of another one in the end."""
+        self._siblings: dict[frozenset[NodeId], list[PlacementUnit]] = {}
+        self.merged: dict[PlacementUnit, PlacementUnit] = {}
+        """Units that join the group of another one in the end."""
 
     def _load_of(self, items: Iterable[Item]) -> float:
         return sum(item.partitions * (IDLE_OPERATIONS + self._rates.get(item.keyspace, 0.0)) for item in items)
@@ -54,38 +54,38 @@ class LeaderChoice:
 
         return min(nodes, key=order)
 
-    def _free(self, bundle: Bundle) -> list[NodeId]:
-        """Return the nodes of a bundle that lead no group on the same nodes."""
-        taken = {each.after[0] for each in self._siblings.get(frozenset(bundle.after), ())}
-        return [node for node in bundle.after if node not in taken]
+    def _free(self, unit: PlacementUnit) -> list[NodeId]:
+        """Return the nodes of a unit that lead no group on the same nodes."""
+        taken = {each.after[0] for each in self._siblings.get(frozenset(unit.after), ())}
+        return [node for node in unit.after if node not in taken]
 
-    def _lead(self, bundle: Bundle, node: NodeId) -> None:
-        bundle.after.insert(0, bundle.after.pop(bundle.after.index(node)))
-        self._led[node] += self._load[bundle]
+    def _lead(self, unit: PlacementUnit, node: NodeId) -> None:
+        unit.after.insert(0, unit.after.pop(unit.after.index(node)))
+        self._led[node] += self._load[unit]
 
-    def _add(self, bundle: Bundle, leader: NodeId) -> None:
-        self._lead(bundle, leader)
-        self._siblings.setdefault(frozenset(bundle.after), []).append(bundle)
+    def _add(self, unit: PlacementUnit, leader: NodeId) -> None:
+        self._lead(unit, leader)
+        self._siblings.setdefault(frozenset(unit.after), []).append(unit)
 
     def choose(self) -> None:
         """Keep the present leaders where that is possible, choose the others, then balance if the goal says so."""
-        ordered = sorted(self._load, key=lambda bundle: (set(bundle.after) != set(bundle.before), -bundle.cost))
+        ordered = sorted(self._load, key=lambda unit: (set(unit.after) != set(unit.before), -unit.cost))
         rest = []
         kept = set()
-        for bundle in ordered:
-            leader = self._goal.successors.get(bundle.before[0], bundle.before[0])
-            if leader in self._free(bundle) and bundle.origin not in kept:
-                self._add(bundle, leader)
-                kept.add(bundle.origin)
+        for unit in ordered:
+            leader = self._goal.successors.get(unit.before[0], unit.before[0])
+            if leader in self._free(unit) and unit.origin not in kept:
+                self._add(unit, leader)
+                kept.add(unit.origin)
             else:
-                rest.append(bundle)
-        for bundle in rest:
-            if free := self._free(bundle):
-                self._add(bundle, self._least_loaded(free, self._load[bundle]))
+                rest.append(unit)
+        for unit in rest:
+            if free := self._free(unit):
+                self._add(unit, self._least_loaded(free, self._load[unit]))
             else:
-                sibling = self.merged[bundle] = min(self._siblings[frozenset(bundle.after)], key=self._load.__getitem__)
-                self._load[sibling] += self._load[bundle]
-                self._led[sibling.after[0]] += self._load.pop(bundle)
+                sibling = self.merged[unit] = min(self._siblings[frozenset(unit.after)], key=self._load.__getitem__)
+                self._load[sibling] += self._load[unit]
+                self._led[sibling.after[0]] += self._load.pop(unit)
         while self._goal.balance and (self._move_one() or self._split_one()):
             pass
 
@@ -94,49 +94,49 @@ class LeaderChoice:
         return node in self._nodes and self._level(node, load) < (1 - self._goal.tolerance) * self._level(leader)
 
     def _move_one(self) -> bool:
-        for bundle in sorted(self._load, key=lambda each: (-self._level(each.after[0]), -self._load[each])):
-            leader = bundle.after[0]
-            load = self._load[bundle]
-            if better := [node for node in self._free(bundle) if self._is_better(leader, node, load)]:
+        for unit in sorted(self._load, key=lambda each: (-self._level(each.after[0]), -self._load[each])):
+            leader = unit.after[0]
+            load = self._load[unit]
+            if better := [node for node in self._free(unit) if self._is_better(leader, node, load)]:
                 self._led[leader] -= load
-                self._lead(bundle, self._least_loaded(better))
+                self._lead(unit, self._least_loaded(better))
                 return True
         return False
 
     def _split_one(self) -> bool:
-        """Give half of a bundle to a node that leads less than half of the average.
+        """Give half of a unit to a node that leads less than half of the average.
 
-        A bundle on all nodes is not split: one leader needs the least work (`spreading.py` decides about those).
+        A unit on all nodes is not split: one leader needs the least work (`spreading.py` decides about those).
         """
-        counts = Counter(len(bundle.after) for bundle in self._load)
+        counts = Counter(len(unit.after) for unit in self._load)
         average = sum(self._led.values()) / sum(self._ring.nodes[node].weight for node in self._nodes)
 
-        for bundle in sorted(self._load, key=lambda each: (-self._level(each.after[0]), -self._load[each])):
-            leader = bundle.after[0]
-            size = len(bundle.after)
-            idle = [node for node in self._free(bundle) if self._level(node) < average / 2]
-            if not idle or len(bundle.items) < 2 or size >= len(self._nodes) or bundle in self.merged.values():
+        for unit in sorted(self._load, key=lambda each: (-self._level(each.after[0]), -self._load[each])):
+            leader = unit.after[0]
+            size = len(unit.after)
+            idle = [node for node in self._free(unit) if self._level(node) < average / 2]
+            if not idle or len(unit.items) < 2 or size >= len(self._nodes) or unit in self.merged.values():
                 continue
-            if counts[size] >= GROUPS_PER_NODE_MAX * len(self._nodes) or self._has_dead_node(bundle):
+            if counts[size] >= GROUPS_PER_NODE_MAX * len(self._nodes) or self._has_dead_node(unit):
                 continue
 
             node = self._least_loaded(idle)
-            items = bundle.choose(bundle.cost / 2)
+            items = unit.choose(unit.cost / 2)
             load = self._load_of(items)
-            if len(items) < len(bundle.items) and self._is_better(leader, node, load) and self._may_split(bundle):
-                part = bundle.split_off(items)
+            if len(items) < len(unit.items) and self._is_better(leader, node, load) and self._may_split(unit):
+                part = unit.split_off(items)
                 self._all.append(part)
                 self._load[part] = load
-                self._load[bundle] -= load
+                self._load[unit] -= load
                 self._led[leader] -= load
                 self._add(part, node)
                 return True
         return False
 
-    def _may_split(self, bundle: Bundle) -> bool:
+    def _may_split(self, unit: PlacementUnit) -> bool:
         """The check for automatic balancing has a wider tolerance. For that, only a busy group is a reason to begin."""
-        measured = self._load[bundle] - IDLE_OPERATIONS * sum(item.partitions for item in bundle.items)
+        measured = self._load[unit] - IDLE_OPERATIONS * sum(item.partitions for item in unit.items)
         return self._goal.tolerance <= TOLERANCE or measured >= BUSY_OPERATIONS
 
-    def _has_dead_node(self, bundle: Bundle) -> bool:
-        return not all(self._ring.nodes[node].is_member for node in bundle.before)
+    def _has_dead_node(self, unit: PlacementUnit) -> bool:
+        return not all(self._ring.nodes[node].is_member for node in unit.before)

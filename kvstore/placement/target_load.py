@@ -5,8 +5,8 @@ to a quiet one, and takes idle ones in return if the bytes require that. So the 
 back when the load ends. In a plan that copies anyway, as after a join, the exchanges choose which partitions the new
 nodes get, and add no copy to another node.
 
-The `cost` of a bundle (`target_layout.py`) stands for its bytes, and is balanced within its pool. The *level* of a node
-is its load divided by its fair share of the load.
+The `cost` of a placement unit (`target_layout.py`) stands for its bytes, and is balanced within its pool. The *level*
+of a node is its load divided by its fair share of the load.
 """
 
 from collections import defaultdict
@@ -23,11 +23,11 @@ from kvstore.placement.target_layout import (
     GROUPS_PER_NODE_MAX,
     NEGLIGIBLE,
     TOLERANCE,
-    Bundle,
     Goal,
     Item,
+    PlacementUnit,
     PoolId,
-    join_equal_bundles,
+    join_equal_units,
     pool_of,
 )
 
@@ -38,24 +38,24 @@ EXCHANGES_PER_NODE_MAX: Final = 8
 
 
 class _Part(NamedTuple):
-    """Partitions of a bundle that could move together."""
+    """Partitions of a placement unit that could move together."""
 
-    bundle: Bundle
+    unit: PlacementUnit
     items: list[Item]
     cost: int
     rate: float
 
 
 class _Pool:
-    """The bundles of one kind and number of replicas, and how far the cost on each node exceeds its share."""
+    """The placement units of one kind and number of replicas, and how far the cost on each node exceeds its share."""
 
-    def __init__(self, bundles: list[Bundle], fractions: dict[NodeId, float]) -> None:
-        self.bundles = bundles
-        cost = sum(bundle.cost for bundle in bundles)
+    def __init__(self, units: list[PlacementUnit], fractions: dict[NodeId, float]) -> None:
+        self.units = units
+        cost = sum(unit.cost for unit in units)
         self.excess = {node: -fraction * cost for node, fraction in fractions.items()}
-        for bundle in bundles:
-            for node in bundle.after:
-                self.excess[node] += bundle.cost
+        for unit in units:
+            for node in unit.after:
+                self.excess[node] += unit.cost
 
         # Large partitions can leave every node beyond the tolerance. That must not keep small, busy ones together.
         self._slack = {
@@ -69,24 +69,26 @@ class _Pool:
 
 
 def balance_load(
-    ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], room: DiskRoom
-) -> list[Bundle]:
-    """Return the bundles after the exchanges. There are none while a node that leaves or is dead has replicas."""
+    ring: Ring, goal: Goal, domains: FailureDomains, units: list[PlacementUnit], room: DiskRoom
+) -> list[PlacementUnit]:
+    """Return the units after the exchanges. There are none while a node that leaves or is dead has replicas."""
     if not goal.balance or sum(goal.load.values()) < BUSY_OPERATIONS or ring.changes:
-        return bundles
+        return units
     nodes = set(goal.receivers(ring))
-    if not all({*bundle.before, *bundle.after} <= nodes for bundle in bundles):
-        return bundles
-    return _Exchanges(ring, goal, domains, bundles, room).run()
+    if not all({*unit.before, *unit.after} <= nodes for unit in units):
+        return units
+    return _Exchanges(ring, goal, domains, units, room).run()
 
 
 class _Exchanges:
-    """Changes bundles in place, and splits those of shared groups."""
+    """Changes placement units in place, and splits those of shared groups."""
 
-    def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], room: DiskRoom) -> None:
+    def __init__(
+        self, ring: Ring, goal: Goal, domains: FailureDomains, units: list[PlacementUnit], room: DiskRoom
+    ) -> None:
         self._room = room
         self._nodes = goal.receivers(ring)
-        arriving = {node for bundle in bundles for node in bundle.after if node not in bundle.before}
+        arriving = {node for unit in units for node in unit.after if node not in unit.before}
         self._may_copy_to = arriving or set(self._nodes)
         self._rates = goal.partition_rates(ring)
         self._overlap = domains.overlap
@@ -94,21 +96,21 @@ class _Exchanges:
         self._load: defaultdict[NodeId, float] = defaultdict(float)
         self._share: defaultdict[NodeId, float] = defaultdict(float)
         self._pools: list[_Pool] = []
-        by_pool: defaultdict[PoolId, list[Bundle]] = defaultdict(list)
-        for bundle in bundles:
-            by_pool[pool_of(ring, goal, bundle, len(bundle.after))].append(bundle)
+        by_pool: defaultdict[PoolId, list[PlacementUnit]] = defaultdict(list)
+        for unit in units:
+            by_pool[pool_of(ring, goal, unit, len(unit.after))].append(unit)
         for pool_id, members in by_pool.items():
             self._add_pool(members, domains.shares(self._nodes, pool_id.replicas))
 
-    def _add_pool(self, bundles: list[Bundle], fractions: dict[NodeId, float]) -> None:
-        self._pools.append(_Pool(bundles, fractions))
-        for bundle in bundles:
-            if rate := self._part(bundle, bundle.items).rate:
+    def _add_pool(self, units: list[PlacementUnit], fractions: dict[NodeId, float]) -> None:
+        self._pools.append(_Pool(units, fractions))
+        for unit in units:
+            if rate := self._part(unit, unit.items).rate:
                 for node in self._nodes:
-                    self._load[node] += rate * (node in bundle.after)
+                    self._load[node] += rate * (node in unit.after)
                     self._share[node] += rate * fractions[node]
 
-    def run(self) -> list[Bundle]:
+    def run(self) -> list[PlacementUnit]:
         failed: set[tuple[NodeId, NodeId]] = set()
         for _ in range(EXCHANGES_PER_NODE_MAX * len(self._nodes)):
             for pair in filterfalse(failed.__contains__, self._uneven_pairs()):
@@ -118,7 +120,7 @@ class _Exchanges:
                 failed.add(pair)
             else:
                 break
-        return [bundle for pool in self._pools for bundle in pool.bundles]
+        return [unit for pool in self._pools for unit in pool.units]
 
     def _level(self, node: NodeId, more: float = 0.0) -> float:
         return (self._load[node] + more) / max(1.0, self._share[node])
@@ -132,8 +134,8 @@ class _Exchanges:
     def _exchange(self, pool: _Pool, giver: NodeId, taker: NodeId) -> bool:
         """Move load between two nodes, with the fewest bytes for each operation. Return False if that is impossible."""
         amount = min(self._load[giver] - self._share[giver], self._share[taker] - self._load[taker])
-        bundles = (each for each in self._movable(pool, giver, taker) if any(map(self._rate, each.items)))
-        parts = _distinct(self._busy_part(pool, each, amount) for each in bundles)
+        units = (each for each in self._movable(pool, giver, taker) if any(map(self._rate, each.items)))
+        parts = _distinct(self._busy_part(pool, each, amount) for each in units)
         useful = (part for part in parts if self._level(giver, -part.rate) < self._level(giver) - TOLERANCE)
 
         for busy in sorted(useful, key=lambda part: part.cost / part.rate):
@@ -149,12 +151,12 @@ class _Exchanges:
                     self._move(pool, busy, giver, taker)
                     if idle:
                         self._move(pool, idle, taker, giver)
-                    join_equal_bundles(pool.bundles)
+                    join_equal_units(pool.units)
                     return True
         return False
 
     def _fits(self, part: _Part | None, node: NodeId) -> bool:
-        return part is None or self._room.admits(node, part.bundle.copied_to(node, part.items))
+        return part is None or self._room.admits(node, part.unit.copied_to(node, part.items))
 
     def _returns(self, pool: _Pool, busy: _Part, giver: NodeId, taker: NodeId) -> Iterator[_Part | None]:
         """Yield what the giver could get for a part: nothing first, then parts with ever more operations."""
@@ -166,49 +168,49 @@ class _Exchanges:
         """Return whether both nodes end clearly below the present level of the giver."""
         return max(self._level(giver, -rate), self._level(taker, rate)) < self._level(giver) - TOLERANCE
 
-    def _movable(self, pool: _Pool, giver: NodeId, taker: NodeId) -> Iterator[Bundle]:
-        for bundle in [each for each in pool.bundles if giver in each.after and taker not in each.after]:
-            may_take = taker in bundle.before or taker in self._may_copy_to
-            if may_take and self._overlap({*bundle.after, taker} - {giver}) <= self._overlap(bundle.after):
-                yield bundle
+    def _movable(self, pool: _Pool, giver: NodeId, taker: NodeId) -> Iterator[PlacementUnit]:
+        for unit in [each for each in pool.units if giver in each.after and taker not in each.after]:
+            may_take = taker in unit.before or taker in self._may_copy_to
+            if may_take and self._overlap({*unit.after, taker} - {giver}) <= self._overlap(unit.after):
+                yield unit
 
-    def _part(self, bundle: Bundle, items: list[Item]) -> _Part:
-        return _Part(bundle, items, sum(item.cost for item in items), sum(map(self._rate, items)))
+    def _part(self, unit: PlacementUnit, items: list[Item]) -> _Part:
+        return _Part(unit, items, sum(item.cost for item in items), sum(map(self._rate, items)))
 
     def _rate(self, item: Item) -> float:
         return item.partitions * self._rates.get(item.keyspace, 0.0)
 
-    def _can_split(self, pool: _Pool, bundle: Bundle) -> bool:
-        return len(bundle.items) > 1 and len(pool.bundles) + 2 <= GROUPS_PER_NODE_MAX * len(self._nodes)
+    def _can_split(self, pool: _Pool, unit: PlacementUnit) -> bool:
+        return len(unit.items) > 1 and len(pool.units) + 2 <= GROUPS_PER_NODE_MAX * len(self._nodes)
 
-    def _busy_part(self, pool: _Pool, bundle: Bundle, amount: float) -> _Part:
-        """Return the busiest partitions of a bundle, with about this many operations together."""
-        if not self._can_split(pool, bundle):
-            return self._part(bundle, bundle.items)
+    def _busy_part(self, pool: _Pool, unit: PlacementUnit, amount: float) -> _Part:
+        """Return the busiest partitions of a unit, with about this many operations together."""
+        if not self._can_split(pool, unit):
+            return self._part(unit, unit.items)
         chosen: list[Item] = []
-        for item in sorted(filter(self._rate, bundle.items), key=self._rate, reverse=True):
+        for item in sorted(filter(self._rate, unit.items), key=self._rate, reverse=True):
             if chosen and self._rate(item) / 2 > amount:
                 break
             chosen.append(item)
             amount -= self._rate(item)
-        return self._part(bundle, chosen)
+        return self._part(unit, chosen)
 
-    def _idle_part(self, pool: _Pool, bundle: Bundle, busy: _Part) -> _Part:
-        """Return partitions of a bundle that cost about as much as a busy part, and have far fewer operations."""
-        idle = [item for item in bundle.items if 2 * self._rate(item) / item.cost < busy.rate / busy.cost]
-        if not idle or not self._can_split(pool, bundle):
-            return self._part(bundle, bundle.items)
-        return self._part(bundle, Bundle(bundle.origin, True, bundle.before, [], idle).choose(busy.cost))
+    def _idle_part(self, pool: _Pool, unit: PlacementUnit, busy: _Part) -> _Part:
+        """Return partitions of a unit that cost about as much as a busy part, and have far fewer operations."""
+        idle = [item for item in unit.items if 2 * self._rate(item) / item.cost < busy.rate / busy.cost]
+        if not idle or not self._can_split(pool, unit):
+            return self._part(unit, unit.items)
+        return self._part(unit, PlacementUnit(unit.origin, True, unit.before, [], idle).choose(busy.cost))
 
     def _move(self, pool: _Pool, part: _Part, giver: NodeId, taker: NodeId) -> None:
-        bundle = part.bundle
-        if len(part.items) < len(bundle.items):
-            pool.bundles.append(bundle := bundle.split_off(part.items))
-        bundle.after[bundle.after.index(giver)] = taker
+        unit = part.unit
+        if len(part.items) < len(unit.items):
+            pool.units.append(unit := unit.split_off(part.items))
+        unit.after[unit.after.index(giver)] = taker
         for node, sign in ((giver, -1), (taker, 1)):
             pool.excess[node] += sign * part.cost
             self._load[node] += sign * part.rate
-            self._room.take(node, sign * bundle.copied_to(node))
+            self._room.take(node, sign * unit.copied_to(node))
 
 
 def _distinct(parts: Iterable[_Part]) -> Iterable[_Part]:

@@ -6,8 +6,8 @@ So a keyspace stays *whole* if an operator has pinned it, or if it is whole now 
 The planner sees a whole keyspace as one large partition, which it can move but not divide. The partitions of a pinned
 keyspace that are in other groups are *strays*: they move to the nodes of that partition, and are then handed over.
 
-A *pool* is a list of bundles that are balanced together. The *home* of a whole keyspace is the bundle that gets its
-one, *fused* item.
+A *pool* is a list of placement units that are balanced together. The *home* of a whole keyspace is the unit that gets
+its one, *fused* item.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -22,7 +22,7 @@ from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.ring import Ring
 from kvstore.placement.spreading import CallMix
-from kvstore.placement.target_layout import BUSY_OPERATIONS, Bundle, Goal, Item, bytes_of
+from kvstore.placement.target_layout import BUSY_OPERATIONS, Goal, Item, PlacementUnit, bytes_of
 
 SPANNING_CALLS_MIN: Final = 50
 """Fewer calls, such as those that fill a new keyspace, say nothing about its load."""
@@ -66,7 +66,7 @@ def _needs_room(keyspace: Keyspace, goal: Goal) -> bool:
 
 
 class WholeKeyspaces:
-    """Changes the bundles of one plan: `fuse` before the layout is planned, `unfuse` after the leaders are chosen."""
+    """Changes the units of one plan: `fuse` before the layout is planned, `unfuse` after the leaders are chosen."""
 
     def __init__(self, ring: Ring, groupings: Mapping[KeyspaceId, Grouping], room: DiskRoom) -> None:
         self._ring = ring
@@ -74,28 +74,28 @@ class WholeKeyspaces:
         self._whole = {number for number, grouping in groupings.items() if grouping is not Grouping.DIVIDED}
         self._items: dict[Item, list[Item]] = {}
         """For each fused item: the partitions that are on its nodes already."""
-        self._strays: dict[Item, list[Bundle]] = {}
-        self.hand_overs: list[tuple[Bundle, ReplicaSetId]] = []
+        self._strays: dict[Item, list[PlacementUnit]] = {}
+        self.hand_overs: list[tuple[PlacementUnit, ReplicaSetId]] = []
         """Partitions that are on the right nodes in another group, and their target. They are handed over first."""
 
-    def fuse(self, bundles: list[Bundle]) -> None:
+    def fuse(self, units: list[PlacementUnit]) -> None:
         """Replace the partitions of each whole keyspace in a pool by one item."""
-        parts: dict[KeyspaceId, dict[Bundle, list[Item]]] = {}
-        for bundle in bundles if self._whole else ():
-            for item in bundle.items:
-                if bundle.is_shared and item.keyspace in self._whole:
-                    parts.setdefault(item.keyspace, {}).setdefault(bundle, []).append(item)
+        parts: dict[KeyspaceId, dict[PlacementUnit, list[Item]]] = {}
+        for unit in units if self._whole else ():
+            for item in unit.items:
+                if unit.is_shared and item.keyspace in self._whole:
+                    parts.setdefault(item.keyspace, {}).setdefault(unit, []).append(item)
 
         for found in parts.values():
             # A hand-over needs all replicas. So the keyspace is gathered only after its dead ones are replaced.
-            has_dead_node = not all(self._ring.nodes[node].is_member for bundle in found for node in bundle.before)
-            for together in [{bundle: items} for bundle, items in found.items()] if has_dead_node else [found]:
+            has_dead_node = not all(self._ring.nodes[node].is_member for unit in found for node in unit.before)
+            for together in [{unit: items} for unit, items in found.items()] if has_dead_node else [found]:
                 self._fuse_keyspace(together)
-        bundles[:] = [bundle for bundle in bundles if bundle.items]
+        units[:] = [unit for unit in units if unit.items]
 
-    def _fuse_keyspace(self, found: Mapping[Bundle, list[Item]]) -> None:
+    def _fuse_keyspace(self, found: Mapping[PlacementUnit, list[Item]]) -> None:
         home = self._choose_home(found)
-        parts = [bundle.split_off(items) for bundle, items in found.items()]
+        parts = [unit.split_off(items) for unit, items in found.items()]
         on_same_nodes = [part for part in parts if set(part.before) == set(home.before)]
 
         items = [item for part in parts for item in part.items]
@@ -110,33 +110,33 @@ class WholeKeyspaces:
         self._strays[fused] = [part for part in parts if part not in on_same_nodes]
         self.hand_overs += [(part, home.origin) for part in on_same_nodes if part.origin != home.origin]
 
-    def _choose_home(self, found: Mapping[Bundle, list[Item]]) -> Bundle:
-        """Return the bundle whose nodes have room for the keyspace, and need the fewest copies."""
+    def _choose_home(self, found: Mapping[PlacementUnit, list[Item]]) -> PlacementUnit:
+        """Return the unit whose nodes have room for the keyspace, and need the fewest copies."""
 
         def lacked_by(node: NodeId) -> list[Item]:
-            return [item for bundle, items in found.items() if node not in bundle.before for item in items]
+            return [item for unit, items in found.items() if node not in unit.before for item in items]
 
-        lacking = {node: lacked_by(node) for bundle in found for node in bundle.before}
+        lacking = {node: lacked_by(node) for unit in found for node in unit.before}
 
-        def order(bundle: Bundle) -> tuple[bool, int, int, ReplicaSetId]:
-            lacks_room = any(bytes_of(lacking[node]) > self._room.left(node) for node in bundle.before)
-            copies = sum(len(lacking[node]) for node in bundle.before)
-            return lacks_room, copies, -len(found[bundle]), bundle.origin
+        def order(unit: PlacementUnit) -> tuple[bool, int, int, ReplicaSetId]:
+            lacks_room = any(bytes_of(lacking[node]) > self._room.left(node) for node in unit.before)
+            copies = sum(len(lacking[node]) for node in unit.before)
+            return lacks_room, copies, -len(found[unit]), unit.origin
 
         return min(found, key=order)
 
-    def unfuse(self, bundles: list[Bundle], merged: dict[Bundle, Bundle]) -> None:
-        """Restore the partitions. Add the strays to the bundles, and to those that are `merged` into others."""
-        for bundle in list(bundles) if self._items else ():
-            for stray in [stray for item in bundle.items for stray in self._strays.get(item, ())]:
-                stray.after = list(bundle.after)
-                bundles.append(stray)
+    def unfuse(self, units: list[PlacementUnit], merged: dict[PlacementUnit, PlacementUnit]) -> None:
+        """Restore the partitions. Add the strays to the units, and to those that are `merged` into others."""
+        for unit in list(units) if self._items else ():
+            for stray in [stray for item in unit.items for stray in self._strays.get(item, ())]:
+                stray.after = list(unit.after)
+                units.append(stray)
                 # The stray ends in the group of its home, or in the group into which the home itself is merged.
-                merged[stray] = merged.get(bundle, bundle)
-                # A node that is new to the bundle has reserved room for the whole keyspace already.
-                for node in set(bundle.after).intersection(bundle.before):
+                merged[stray] = merged.get(unit, unit)
+                # A node that is new to the unit has reserved room for the whole keyspace already.
+                for node in set(unit.after).intersection(unit.before):
                     self._room.take(node, stray.copied_to(node))
-            bundle.items = [each for item in bundle.items for each in self._items.get(item, [item])]
+            unit.items = [each for item in unit.items for each in self._items.get(item, [item])]
 
 
 def whole_keyspace_advice(ring: Ring, goal: Goal) -> Iterator[Advice]:

@@ -25,7 +25,7 @@ from kvstore.placement.move_plan import ChangeMembers, HandPartitions, MovePlan,
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.replica_change import ReplicaChange
 from kvstore.placement.ring import Ring
-from kvstore.placement.target_layout import Bundle, Goal, Item, bytes_of, present_bundles
+from kvstore.placement.target_layout import Goal, Item, PlacementUnit, bytes_of, present_units
 from kvstore.placement.whole_keyspaces import whole_keyspace_advice
 
 MOVE_SECONDS: Final = 1.0
@@ -58,7 +58,7 @@ def show_plan(
     )
     goal = replace_fields(goal, sizes=sizes_after_splits(goal.sizes, metadata.keyspaces))
     ring = future.ring()
-    present = [bundle for pool in present_bundles(ring, goal).values() for bundle in pool]
+    present = [unit for pool in present_units(ring, goal).values() for unit in pool]
     tasks: Sequence[Task]
     if commit is None and executor.tasks is not None and state.activity and executor.is_current(metadata):
         target = executor.tasks.plan
@@ -92,7 +92,7 @@ def show_plan(
     )
     return ClusterPlan(
         version=state.version,
-        members=tuple(_members(metadata.ring(), executor, down, present, target.bundles)),
+        members=tuple(_members(metadata.ring(), executor, down, present, target.units)),
         staged=state.staged,
         committed=state.committed,
         running=running,
@@ -113,9 +113,9 @@ def show_plan(
     )
 
 
-def _passed_over(ring: Ring, goal: Goal, present: Iterable[Bundle]) -> frozenset[NodeId]:
+def _passed_over(ring: Ring, goal: Goal, present: Iterable[PlacementUnit]) -> frozenset[NodeId]:
     """Return the nodes of a settled cluster to which balancing would give more if they had room."""
-    all_bytes = sum(bytes_of(bundle.items) for bundle in present)
+    all_bytes = sum(bytes_of(unit.items) for unit in present)
     if all(room >= all_bytes for room in goal.room.values()):
         return frozenset()
     return plan_cluster(ring, replace_fields(goal, balance=True)).passed_over
@@ -146,8 +146,10 @@ def _move(ring: Ring, task: ChangeMembers) -> Move:
     )
 
 
-def _running(ring: Ring, change: ReplicaChange, present: Iterable[Bundle], progress: MoveProgress) -> RunningMove:
-    items: list[Item] = [item for bundle in present if bundle.origin == change.replica_set_id for item in bundle.items]
+def _running(
+    ring: Ring, change: ReplicaChange, present: Iterable[PlacementUnit], progress: MoveProgress
+) -> RunningMove:
+    items: list[Item] = [item for unit in present if unit.origin == change.replica_set_id for item in unit.items]
     return RunningMove(
         move=_move(ring, ChangeMembers(change.replica_set_id, change.before, change.after, tuple(items))),
         number=change.number,
@@ -159,23 +161,27 @@ def _running(ring: Ring, change: ReplicaChange, present: Iterable[Bundle], progr
     )
 
 
-def _load(replica_lists: Iterable[tuple[Sequence[NodeId], Bundle]]) -> tuple[Counter[NodeId], Counter[NodeId]]:
+def _load(replica_lists: Iterable[tuple[Sequence[NodeId], PlacementUnit]]) -> tuple[Counter[NodeId], Counter[NodeId]]:
     """Return the partitions and the bytes on each node."""
     partitions = Counter[NodeId]()
     size = Counter[NodeId]()
-    for replicas, bundle in replica_lists:
-        partitions.update(dict.fromkeys(replicas, len(bundle.items)))
-        size.update(dict.fromkeys(replicas, bytes_of(bundle.items)))
+    for replicas, unit in replica_lists:
+        partitions.update(dict.fromkeys(replicas, len(unit.items)))
+        size.update(dict.fromkeys(replicas, bytes_of(unit.items)))
     return partitions, size
 
 
 def _members(
-    ring: Ring, executor: PlanExecutor, down: Collection[NodeId], present: Iterable[Bundle], target: Iterable[Bundle]
+    ring: Ring,
+    executor: PlanExecutor,
+    down: Collection[NodeId],
+    present: Iterable[PlacementUnit],
+    target: Iterable[PlacementUnit],
 ) -> Iterator[Member]:
     # A replica that is being moved counts for the nodes that it had before.
     copying = {change.replica_set_id: change.before for change in ring.changes}
-    replicas, size = _load((copying.get(bundle.origin, bundle.before), bundle) for bundle in present)
-    replicas_after, size_after = _load((bundle.after, bundle) for bundle in target)
+    replicas, size = _load((copying.get(unit.origin, unit.before), unit) for unit in present)
+    replicas_after, size_after = _load((unit.after, unit) for unit in target)
     preferred = Counter(replica_list[0] for replica_list in (ring.voters, *(group.replicas for group in ring.groups)))
 
     for name, node in ring.nodes.items():

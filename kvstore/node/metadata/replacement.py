@@ -214,6 +214,6 @@ def _weak_result(metadata: Metadata, node: NodeId, measure: Measure) -> str:
 
 def _shared_domains(ring: Ring, node: NodeId, plan: MovePlan) -> str:
     overlap = FailureDomains(ring.nodes.values()).overlap
-    if all(overlap(bundle.after) <= overlap(bundle.before) for bundle in plan.bundles):
+    if all(overlap(unit.after) <= overlap(unit.before) for unit in plan.units):
         return ""
     return f"replicas would share a zone or a machine; add a node with enough room in zone {ring.nodes[node].zone}"
