@@ -81,7 +81,7 @@ RULES = (
     _rule(
         "moving-writes-need-both",
         "While replicas change, a write needs a quorum of the old and one of the new replicas.",
-        replace_with(writes, "second_quorum", _no_quorum),
+        replace_with(writes, "pending_quorum", _no_quorum),
     ),
     _rule(
         "moving-quorums-count-apart",
@@ -91,7 +91,7 @@ RULES = (
     _rule(
         "moving-reads-store-on-both",
         "While replicas change, the result of a read is stored on quorums of the old and the new replicas.",
-        replace_with(reads, "second_quorum", _no_quorum),
+        replace_with(reads, "pending_quorum", _no_quorum),
     ),
     _rule(
         "open-writes-follow-the-step",

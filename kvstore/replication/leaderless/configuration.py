@@ -12,6 +12,8 @@ coordinators are at most one step apart, and the quorums of neighbouring steps i
     retiring    after         after                                 old replicas still answer other coordinators
     cancelling  before        before                                may follow one of the first three
 
+The replicas that get the writes, but that reads do not query, are the *pending replicas*.
+
 When copying begins, every later write reaches a quorum of `after` by itself, and every earlier one is on the old
 replicas, which the new ones read. Cassandra's "pending ranges" also send writes to both sets; the steps for reads are
 those of its transactional cluster metadata (CEP-21). Storing the result of a read on both sets keeps reads monotonic,
@@ -79,7 +81,7 @@ class Configuration(NamedTuple):
         return self.after if self.is_switched else self.before
 
     @property
-    def second_set(self) -> tuple[NodeId, ...]:
+    def pending_replicas(self) -> tuple[NodeId, ...]:
         """The replicas of which a write needs a second quorum; empty if one quorum is enough."""
         if self.step == ReplicaChangeStep.SWITCHING:
             return self.before
@@ -88,7 +90,7 @@ class Configuration(NamedTuple):
     @property
     def written(self) -> tuple[NodeId, ...]:
         """The replicas that get each write."""
-        return tuple(dict.fromkeys(self.replicas + self.second_set))
+        return tuple(dict.fromkeys(self.replicas + self.pending_replicas))
 
     @property
     def nodes(self) -> tuple[NodeId, ...]:
@@ -110,13 +112,13 @@ def count_among(holders: Collection[NodeId], replicas: tuple[NodeId, ...]) -> in
     return sum(node in holders for node in replicas)
 
 
-def second_quorum(configuration: Configuration, requested: int) -> int:
-    """Return how many of the second set a request needs; 0 if there is none."""
-    second = configuration.second_set
-    return quorum_of(requested, len(second)) if second else 0
+def pending_quorum(configuration: Configuration, requested: int) -> int:
+    """Return how many of the pending replicas a request needs; 0 if there are none."""
+    pending = configuration.pending_replicas
+    return quorum_of(requested, len(pending)) if pending else 0
 
 
 def copies_in_both(configuration: Configuration, copies: int, holders: Collection[NodeId]) -> int:
     """Return the number of copies for a receipt, which holds whether the change ends or is cancelled."""
-    second = count_among(holders, configuration.second_set)
-    return copies if second == len(configuration.second_set) else min(copies, second)
+    pending = count_among(holders, configuration.pending_replicas)
+    return copies if pending == len(configuration.pending_replicas) else min(copies, pending)

@@ -5,7 +5,7 @@ the client gets its answer only when the repaired replicas have the merged recor
 no later read can miss them, so reads never go back in time.
 
 A read repairs only the replicas that it has queried. Hints and anti-entropy repair the others. While the replicas
-change, a quorum of the second set may have to store the result as well, even if all responses were equal
+change, a quorum of the pending replicas may have to store the result as well, even if all responses were equal
 (`configuration.py`).
 
 `tests/scripts/leaderless/read_repair.txt` shows a repair message by message.
@@ -100,15 +100,15 @@ def _repair(
     repair = ReadRepair(read, must_store={replica.me, *lacking})
     targets = tuple(lacking)
 
-    if read.second_quorum:
+    if read.pending_quorum:
         repair.holders = [peer for peer in read.responders if peer not in lacking]
         found = {key: record for key, record in zip(read.keys, read.records, strict=True) if record}
         if not found:
-            read.second_quorum = 0  # there is nothing to store
+            read.pending_quorum = 0  # there is nothing to store
         elif not repair.is_stored_on(replica, repair.must_store):
-            # The rest of the second set has not responded, so it may lack any of the records.
+            # The other pending replicas have not responded, so they may lack any of the records.
             records = found
-            targets += tuple(node for node in replica.second_set if node not in (replica.me, *read.responders))
+            targets += tuple(node for node in replica.pending_replicas if node not in (replica.me, *read.responders))
 
     replica.write_replicator.begin(replica, now, list(records.items()), targets, repair, out)
 
@@ -124,7 +124,7 @@ class ReadRepair:
         self.must_store = must_store
         """Replicas that must have the merged records on disk before the answer."""
         self.holders: Collection[NodeId] = ()
-        """The replicas that had them already; only if there is a second quorum."""
+        """The replicas that had them already; only if there are pending replicas."""
 
     def request_ids(self) -> list[int]:
         """See `write_acks.Waiter`."""
@@ -138,7 +138,7 @@ class ReadRepair:
         if not replica.reads.is_open(read):
             return True
         if self.is_stored_on(replica, replicated.stored):
-            if read.second_quorum:
+            if read.pending_quorum:
                 holders = self._holders_with(replica, replicated.stored)
                 read.answered_by = copies_in_both(replica.configuration, read.answered_by, holders)
             replica.reads.finish(read, out)
@@ -158,9 +158,9 @@ class ReadRepair:
         """Return whether the read may be answered if these replicas have acknowledged the result."""
         if not self.must_store <= stored:
             return False
-        if not self.read.second_quorum:
+        if not self.read.pending_quorum:
             return True
-        return count_among(self._holders_with(replica, stored), replica.second_set) >= self.read.second_quorum
+        return count_among(self._holders_with(replica, stored), replica.pending_replicas) >= self.read.pending_quorum
 
     def _holders_with(self, replica: "LeaderlessReplica", stored: set[NodeId]) -> set[NodeId]:
         """Return all replicas with the result. The coordinator does not store it unless its own records count."""

@@ -20,11 +20,11 @@ class Read:
         "keys",
         "needed",
         "number",
+        "pending_quorum",
         "records",
         "repaired",
         "requested",
         "requests",
-        "second_quorum",
         "sent_at",
     )
 
@@ -61,8 +61,8 @@ class Read:
         self.answered_by = 0
         """The number of replicas that the result is from; 0 until enough have responded."""
         self.repaired: tuple[NodeId, ...] = ()
-        self.second_quorum = 0
-        """How many of the second set must have the result on disk before the answer."""
+        self.pending_quorum = 0
+        """How many of the pending replicas must have the result on disk before the answer."""
 
     @property
     def responders(self) -> list[NodeId]:

@@ -39,7 +39,7 @@ def reconfigure(replica: "LeaderlessReplica", now: Instant, event: Reconfigured,
     plan_recovery(replica, old if old.is_current else None)
 
     # Open reads have chosen their replicas for the old quorums, so they begin again. Open writes continue.
-    has_other_quorums = (old.replicas, old.second_set, old.dead) != (new.replicas, new.second_set, new.dead)
+    has_other_quorums = (old.replicas, old.pending_replicas, old.dead) != (new.replicas, new.pending_replicas, new.dead)
     reads: list[ReadRequested | PageRequested] = []
     if has_other_quorums:
         reads = [*replica.reads.take_requests(), *replica.pages.take_requests()]
