@@ -83,10 +83,10 @@ class BenchReplica:
         return self._counted.is_complete
 
     @property
-    def tag(self) -> int:
+    def gc_epoch(self) -> int:
         return 0
 
-    def accepts(self, tag: int) -> bool:
+    def accepts(self, gc_epoch: int) -> bool:
         """Always true: no tombstones are collected here."""
         return True
 

@@ -23,7 +23,7 @@ are adjacent.
     c ledger timestamp operation a value that was dropped then (see `node/causal/conflict_ledger.py`)
     i ledger operation           the timestamp of that row
     t ledger                     the number of these values, and their bytes
-    f                            the recovery floor of a node that once lost its disk (see `node/metadata/group.py`)
+    f                            the recovery index of a node that once lost its disk (see `node/metadata/group.py`)
     j                            the last journal record that this file contains (see `journal.py`)
     p, ps                        the disk's write sequence, and the starts that wrote it (see `disk_history.py`)
     u                            present while the format level is held back here (see `node/metadata/level_raise.py`)
@@ -53,7 +53,7 @@ VALUE = b"v"
 HISTORY = b"h"
 OUTCOME = b"o"
 DELETING = b"d"
-FLOOR = b"f"
+RECOVERY_INDEX = b"f"
 JOURNAL_POSITION = b"j"
 EXPIRY = b"e"
 TRANSACTION = b"x"

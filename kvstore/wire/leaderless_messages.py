@@ -19,7 +19,7 @@ from kvstore.wire.fields import Codec, derive_codec, put_records, read_records
 def _put_store(to: pb.Store, message: Store) -> None:
     to.id = message.id
     to.owner = message.owner
-    to.tag = message.tag
+    to.tag = message.gc_epoch
     put_records(to, message.records)
     if message.replaced is not None:
         _put_replaced(to.replaced, message.replaced)

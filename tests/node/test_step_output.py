@@ -15,7 +15,6 @@ from kvstore.storage.keys import (
     DELETING,
     EDIT_REPLY,
     EXPIRY,
-    FLOOR,
     HARD_STATE,
     HISTORY,
     JOURNAL_POSITION,
@@ -24,6 +23,7 @@ from kvstore.storage.keys import (
     OUTCOME,
     OUTCOME_RUNS,
     PARTITION,
+    RECOVERY_INDEX,
     REPLICA_METADATA,
     TRANSACTION,
     VALUE,
@@ -142,7 +142,16 @@ def test_a_node_never_misses_what_is_in_the_journal() -> None:
     hot = ({HARD_STATE}, {LOG}, {HARD_STATE, LOG}, {COMMITS[:1]})
     assert ways["journal"] <= {frozenset({*tables, WRITE_SEQUENCE}) for tables in hot}
     assert not [tables for tables in ways["data file"] if tables <= {HARD_STATE, LOG, WRITE_SEQUENCE}]
-    assert not [tables for tables in ways["rows"] if tables & {REPLICA_METADATA, FLOOR, JOURNAL_POSITION}]
+    assert not [tables for tables in ways["rows"] if tables & {REPLICA_METADATA, RECOVERY_INDEX, JOURNAL_POSITION}]
     everything = {table for kinds in ways.values() for tables in kinds for table in tables}
     states = {META, VALUE, HISTORY, OUTCOME, OUTCOME_RUNS, DELETING, EXPIRY, TRANSACTION, EDIT_REPLY}
-    assert everything == {HARD_STATE, REPLICA_METADATA, LOG, FLOOR, WRITE_SEQUENCE, PARTITION, ARCHIVE, *states}
+    assert everything == {
+        HARD_STATE,
+        REPLICA_METADATA,
+        LOG,
+        RECOVERY_INDEX,
+        WRITE_SEQUENCE,
+        PARTITION,
+        ARCHIVE,
+        *states,
+    }

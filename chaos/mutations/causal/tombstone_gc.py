@@ -17,7 +17,7 @@ from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneColle
 from kvstore.replication.leaderless.write_acks import ReplicatedRecords
 
 
-def _accept_old_records(self: GcEpochs, tag: int) -> bool:
+def _accept_old_records(self: GcEpochs, gc_epoch: int) -> bool:
     return not self.needs_floor
 
 
@@ -37,13 +37,13 @@ def _skip_floor(init: Callable[..., None]) -> Callable[..., None]:
 
 
 def _keep_old_records(self: ReplicatedRecords, replica: LeaderlessReplica) -> None:
-    self.tag = replica.gc_epochs.tag
+    self.gc_epoch = replica.gc_epochs.voted_on_disk
 
 
-def _renew_tag_only(send: Callable[..., None]) -> Callable[..., None]:
+def _renew_gc_epoch_only(send: Callable[..., None]) -> Callable[..., None]:
     def broken(self: ExchangeScheduler, now: Any, exchange: Any, request: Any, out: Any) -> None:
         if isinstance(request, Repair):
-            request = msgspec.structs.replace(request, tag=self._ours.tag)
+            request = msgspec.structs.replace(request, gc_epoch=self._ours.gc_epoch)
         send(self, now, exchange, request, out)
 
     return broken
@@ -84,8 +84,8 @@ RULES = (
     ),
     _leaderless_rule(
         "repeated-repairs-are-checked",
-        "A repair that is repeated with a newer tag has only records that are still current.",
-        wrap_with(ExchangeScheduler, "_send_request", _renew_tag_only),
+        "A repair that is repeated with a newer GC epoch has only records that are still current.",
+        wrap_with(ExchangeScheduler, "_send_request", _renew_gc_epoch_only),
     ),
     _leaderless_rule(
         "repairs-are-read-late",

@@ -3,7 +3,7 @@
 Partitions and hint stores call this whenever the metadata changes. A `ReplicaSet` has the nodes with a replica, and the
 replica change in progress, if there is one. Replicas confirm each step of a replica change, and can attach a *value*.
 With the first step, each old replica sends the last round of tombstone removal (GC) that it has completed. The largest
-becomes the *floor*: no replica accepts records from before that round, which could bring deleted values back.
+becomes the GC floor, so that no replica accepts records from before that round, which could bring deleted values back.
 """
 
 from kvstore.core.ids import NodeId
@@ -23,9 +23,11 @@ def configuration_of(replicas: ReplicaSet) -> Configuration:
     change = replicas.change
     if change is None:
         return settled
-    floor = max((int.from_bytes(value, "big") for value in change.values.values()), default=0)
+    gc_floor = max((int.from_bytes(value, "big") for value in change.values.values()), default=0)
     step = ReplicaChangeStep(change.step)
-    return settled._replace(before=change.before, after=change.after, step=step, floor=floor, number=change.number)
+    return settled._replace(
+        before=change.before, after=change.after, step=step, gc_floor=gc_floor, number=change.number
+    )
 
 
 def encode_round(number: int) -> bytes:

@@ -1,10 +1,10 @@
 """Finds out which intents can never be published again, so that the tombstones of their keys may be collected.
 
-A publication has no tag that would stop it (`replication/leaderless/tombstone_gc.py`). Without the tombstone, a late
-one would bring back a deleted value. So the node of a collector scans the keyspace of intents from time to time. Each
-partition has a *floor*, the timestamp up to which all its intents are deleted.
+A publication has no GC epoch that would stop it (`replication/leaderless/tombstone_gc.py`). Without the tombstone, a
+late one would bring back a deleted value. So the node of a collector scans the keyspace of intents from time to time.
+For each partition, that gives the timestamp up to which all its intents are deleted.
 
-The collectors get the floors `SETTLING_MS` later. By then, every publication of such an intent has expired
+The collectors get these timestamps `SETTLING_MS` later. By then, every publication of such an intent has expired
 (`publisher.py`). Every transaction that needs the tombstone to notice a later commit has ended, too. This depends on
 the rates of monotonic clocks, but not on wall clocks.
 """
@@ -36,16 +36,16 @@ class _Scan:
     """One pass over a keyspace of intents, a page at each heartbeat."""
 
     intents: Keyspace
-    floors: list[int] = field(default_factory=list)
+    by_partition: list[int] = field(default_factory=list)
     """Of the partitions that it has passed."""
     cursor: bytes = b""
-    floor: int = TIMESTAMP_MAX
+    deleted_up_to: int = TIMESTAMP_MAX
     """Of the present partition, so far."""
     is_reading: bool = False
     ended_at: int | None = None
 
     def is_settled(self, key: bytes, commit: int) -> bool:
-        return commit <= self.floors[self.intents.partition_of(key)]
+        return commit <= self.by_partition[self.intents.partition_of(key)]
 
 
 class SettledIntents:
@@ -85,8 +85,8 @@ class SettledIntents:
         return found
 
     def _read_page(self, out: StepOutput, scan: _Scan) -> None:
-        partition_id = scan.intents.partitions[len(scan.floors)].id
-        # The state of a former leader is good enough: it has a lower floor.
+        partition_id = scan.intents.partitions[len(scan.by_partition)].id
+        # The state of a former leader is good enough: it gives an earlier timestamp.
         page = PageRequest(
             partition_id, scan.cursor, limit=PAGE_ROWS, keys_only=True, level=ReadLevel.LEADER, may_be_empty=True
         )
@@ -100,13 +100,13 @@ def _on_page(scan: _Scan, out: StepOutput, answer: Answer) -> None:
         return  # the next heartbeat asks again
 
     rows = _ROWS.decode(answer.rows)
-    scan.floor = min(scan.floor, answer.receipt.stamp, *(row.stamp - 1 for row in rows))
+    scan.deleted_up_to = min(scan.deleted_up_to, answer.receipt.stamp, *(row.stamp - 1 for row in rows))
     if answer.more:
         scan.cursor = rows[-1].key + b"\0" if rows else answer.resume
         return
 
-    scan.floors.append(scan.floor)
+    scan.by_partition.append(scan.deleted_up_to)
     scan.cursor = b""
-    scan.floor = TIMESTAMP_MAX
-    if len(scan.floors) == len(scan.intents.partitions):
+    scan.deleted_up_to = TIMESTAMP_MAX
+    if len(scan.by_partition) == len(scan.intents.partitions):
         scan.ended_at = out.now.monotonic

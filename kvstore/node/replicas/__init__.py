@@ -6,7 +6,7 @@ replica_lifecycle.py  opens and closes them as the metadata assigns them
 replica_factory.py    creates them from their rows
 closed_replicas.py    those that are on disk but not open, and their deletion
 kept_replicas.py      those of a disk that was rolled back
-recovery_floor.py     which ones may have been on a lost disk
+recovery_index.py     which ones may have been on a lost disk
 raft_group.py         the base of all Raft replicas
 log_compaction.py     when a Raft replica cuts its log
 member_changes.py     how a Raft leader changes the members of its group

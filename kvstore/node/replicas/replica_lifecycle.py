@@ -45,7 +45,7 @@ from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.kept_replicas import KeptReplicas
 from kvstore.node.replicas.kinds import AnyReplica, CausalReplica
-from kvstore.node.replicas.recovery_floor import load_floor, put_floor
+from kvstore.node.replicas.recovery_index import load_recovery_index, put_recovery_index
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.split.copies import SplitCopies
 from kvstore.node.split.unsealed_parents import set_aside
@@ -87,7 +87,7 @@ class ReplicaLifecycle:
         self._factory = replicas.factory
         self._closed = replicas.closed
         self._sealed_rows = Level1SealedRows(engine, self._snapshots, self._partition_group, self._close_emptied)
-        self._recovery_floor: Index | None = None
+        self._recovery_index: Index | None = None
         """After the loss of a disk: replicas from before this index of group 0 may have been on it."""
         self._kept = KeptReplicas(replicas)
         self._unopened: dict[ReplicaSetId, ReplicaMetadata] | None = None
@@ -111,7 +111,7 @@ class ReplicaLifecycle:
         for replica_set_id, row in _take(found, VoterStatus.EMPTIED).items():
             self._sealed_rows.emptied[RaftGroupId(replica_set_id)] = row.storage_id
 
-        self._recovery_floor = load_floor(self._engine)
+        self._recovery_index = load_recovery_index(self._engine)
         self._discard_broken_snapshots(batch, found)
 
         if METADATA_GROUP not in found:
@@ -454,8 +454,8 @@ class ReplicaLifecycle:
         If the disk was lost, the replica may have been on it, unless its replica set is certainly younger.
         """
         recovering = self._replicas.metadata_group.replica_metadata.voter_status == VoterStatus.RECOVERING
-        may_be_old = self._recovery_floor is not None and (
-            notified_up_to is None or notified_up_to < self._recovery_floor
+        may_be_old = self._recovery_index is not None and (
+            notified_up_to is None or notified_up_to < self._recovery_index
         )
         return VoterStatus.RECOVERING if recovering or may_be_old else VoterStatus.VOTER
 
@@ -529,7 +529,7 @@ class ReplicaLifecycle:
         metadata_group = self._replicas.metadata_group
         if metadata_group.replica_metadata.is_recovering or metadata_group.state is None:
             return False
-        return metadata_group.state.applied.index >= (self._recovery_floor or 0)
+        return metadata_group.state.applied.index >= (self._recovery_index or 0)
 
     def _activate(self, out: StepOutput) -> None:
         """Let the inactive replicas take part once the metadata is current."""
@@ -551,8 +551,8 @@ class ReplicaLifecycle:
         metadata_group = self._replicas.metadata_group
         if metadata_group.has_recovered:
             metadata_group.has_recovered = False
-            self._recovery_floor = metadata_group.raft.last.index
-            put_floor(out.batch, self._recovery_floor)
+            self._recovery_index = metadata_group.raft.last.index
+            put_recovery_index(out.batch, self._recovery_index)
         if metadata_group.state is not None:
             self._closed.delete_dropped(out.batch, metadata_group.state.flushed.index)
         if self._inactive:

@@ -46,7 +46,7 @@ class Configuration(NamedTuple):
     before: tuple[NodeId, ...]
     after: tuple[NodeId, ...] = ()
     step: ReplicaChangeStep = ReplicaChangeStep.NONE
-    floor: int = 0
+    gc_floor: int = 0
     """From the joint step on: the last GC round that an old replica has completed (`tombstone_gc.py`)."""
     dead: frozenset[NodeId] = frozenset()
     """Replicas that the operator has declared lost. They count as down for ever."""
@@ -66,8 +66,8 @@ class Configuration(NamedTuple):
         return self.step in (ReplicaChangeStep.SWITCHING, ReplicaChangeStep.RETIRING)
 
     @property
-    def has_floor(self) -> bool:
-        """Whether `floor` is known."""
+    def has_gc_floor(self) -> bool:
+        """Whether `gc_floor` is known."""
         return ReplicaChangeStep.JOINT <= self.step <= ReplicaChangeStep.RETIRING
 
     @property

@@ -13,9 +13,8 @@ merging them changes nothing.
 
 Hints for a node that is dead, or no replica any more, become hints for all other replicas.
 
-The `tag` of records is the last round of tombstone collection in which their sender had voted when it read them
-(`tombstone_gc.py`). An owner drops records whose tag is too old, so hints that are merged or sent together get the
-smallest of their tags.
+`tombstone_gc.py` explains the GC epoch of records. An owner drops records whose GC epoch is too old, so hints that are
+merged or sent together get the smallest of their GC epochs.
 """
 
 from collections import Counter
@@ -45,11 +44,11 @@ _ENCODER = msgspec.msgpack.Encoder()
 
 
 class HintRecord(msgspec.Struct, array_like=True, frozen=True):
-    """Hints for one node in a log entry. For `tag` see `kvstore/replication/leaderless/tombstone_gc.py`."""
+    """Hints for one node in a log entry. For `gc_epoch` see `kvstore/replication/leaderless/tombstone_gc.py`."""
 
     owner: NodeId
     records: list[Record]
-    tag: int = 0
+    gc_epoch: int = 0
 
 
 _DECODER = msgspec.msgpack.Decoder(list[HintRecord])
@@ -88,7 +87,7 @@ class Hint(NamedTuple):
 
     record: bytes
     entry: Index
-    tag: int
+    gc_epoch: int
 
 
 class HintsInFlight(NamedTuple):
@@ -170,14 +169,14 @@ class HintStore:
     def _pass_on_orphans(self, out: HintStoreEffects) -> None:
         """Turn the hints for nodes that will not take them into hints for all heirs."""
         for owner in [owner for owner in self._hints if owner not in self.heirs] if self.heirs else ():
-            by_tag: dict[int, list[Record]] = {}
+            by_gc_epoch: dict[int, list[Record]] = {}
             for key, hint in list(self._hints[owner].items()):
-                by_tag.setdefault(hint.tag, []).append((key, hint.record))
+                by_gc_epoch.setdefault(hint.gc_epoch, []).append((key, hint.record))
                 self._remove(owner, key)
             self._unacknowledged.pop(owner, None)
             for heir in self.heirs:
-                for tag, records in by_tag.items():
-                    self._store(heir, self._merge(heir, records), tag, out)
+                for gc_epoch, records in by_gc_epoch.items():
+                    self._store(heir, self._merge(heir, records), gc_epoch, out)
 
     # ── log ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -191,20 +190,20 @@ class HintStore:
         self._record_entry_size(entry)
         for hints in hint_records:
             for key, record in hints.records:
-                self._put(hints.owner, key, Hint(record, entry.index, hints.tag))
+                self._put(hints.owner, key, Hint(record, entry.index, hints.gc_epoch))
 
     def _record_entry_size(self, entry: Entry) -> None:
         self._entry_bytes[entry.index] = len(entry.payload)
         self._log_bytes += len(entry.payload)
 
-    def _append(self, owner: NodeId, records: list[Record], tag: int, out: HintStoreEffects) -> None:
+    def _append(self, owner: NodeId, records: list[Record], gc_epoch: int, out: HintStoreEffects) -> None:
         """Store these hints and append them to the log."""
         self.last = Index(self.last + 1)
-        entry = Entry(LOG_TERM, self.last, _ENCODER.encode([HintRecord(owner, records, tag)]))
+        entry = Entry(LOG_TERM, self.last, _ENCODER.encode([HintRecord(owner, records, gc_epoch)]))
         out.append.append(entry)
         self._record_entry_size(entry)
         for key, record in records:
-            self._put(owner, key, Hint(record, self.last, tag))
+            self._put(owner, key, Hint(record, self.last, gc_epoch))
 
     def _put(self, owner: NodeId, key: bytes, hint: Hint) -> None:
         hints = self._hints.setdefault(owner, {})
@@ -289,15 +288,15 @@ class HintStore:
             return
 
         self._budget.accepted += len(changed)
-        self._store(owner, changed, message.tag, out)
+        self._store(owner, changed, message.gc_epoch, out)
         out.send_after_fsync.append((sender, Stored(message.id)))
 
-    def _store(self, owner: NodeId, changed: dict[bytes, bytes], tag: int, out: HintStoreEffects) -> None:
+    def _store(self, owner: NodeId, changed: dict[bytes, bytes], gc_epoch: int, out: HintStoreEffects) -> None:
         """Store records that were merged with the hints for their owner."""
         if changed:
             kept = self._hints.get(owner, {})
-            tag = min([tag, *(kept[key].tag for key in changed if key in kept)])
-            self._append(owner, list(changed.items()), tag, out)
+            gc_epoch = min([gc_epoch, *(kept[key].gc_epoch for key in changed if key in kept)])
+            self._append(owner, list(changed.items()), gc_epoch, out)
 
     def _refuse(self, sender: NodeId, message: Store, why: str, out: HintStoreEffects) -> None:
         self._budget.refused += len(message.records)
@@ -376,8 +375,8 @@ class HintStore:
         repeat_at = Millis(now.monotonic + self.settings.store_timeout_ms)
         self._unacknowledged[owner] = HintsInFlight(number, batch, now.monotonic, repeat_at)
         self._throttle.charge(now.monotonic, len(batch), size)
-        tag = min(hint.tag for hint in batch.values())
-        out.send.append((owner, Store(number, [(key, hint.record) for key, hint in batch.items()], tag=tag)))
+        gc_epoch = min(hint.gc_epoch for hint in batch.values())
+        out.send.append((owner, Store(number, [(key, hint.record) for key, hint in batch.items()], gc_epoch=gc_epoch)))
 
     # ── truncating the log ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -395,13 +394,13 @@ class HintStore:
         owner, _, _ = min(self._oldest_hints(), key=lambda oldest: oldest[2].entry)
         batch: list[Record] = []
         size = 0
-        tag = self._hints[owner][next(iter(self._hints[owner]))].tag
+        gc_epoch = self._hints[owner][next(iter(self._hints[owner]))].gc_epoch
         for key, hint in self._hints[owner].items():
-            if size >= self.settings.batch_bytes_max or hint.tag != tag:
+            if size >= self.settings.batch_bytes_max or hint.gc_epoch != gc_epoch:
                 break
             batch.append((key, hint.record))
             size += _size(key, hint.record)
-        self._append(owner, batch, tag, out)
+        self._append(owner, batch, gc_epoch, out)
 
     def _compact(self, out: HintStoreEffects) -> None:
         """Truncate the log before the first entry that is needed, or that is not on disk yet."""

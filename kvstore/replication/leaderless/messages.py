@@ -2,8 +2,8 @@
 
 Records travel as (key, versions). `versions` are the bytes of `kvstore.core.causality.encode`, encoded once by the
 replica that merged them; empty if the sender has no record of the key. Every request has an `id` that its sender never
-uses twice in one incarnation; the response repeats it. Messages with records carry a `tag`, which shows how new the
-records are (`tombstone_gc.py`).
+uses twice in one incarnation; the response repeats it. Messages with records carry a `gc_epoch`, which shows how new
+the records are (`tombstone_gc.py`).
 """
 
 import msgspec
@@ -43,7 +43,7 @@ class Store(msgspec.Struct, frozen=True, gc=False):
     id: int
     records: list[Record]
     owner: NodeId = NodeId("")
-    tag: int = 0
+    gc_epoch: int = msgspec.field(default=0, name="tag")
     replaced: Superseded | None = None
 
 
@@ -83,7 +83,7 @@ class Fetched(msgspec.Struct, frozen=True, gc=False):
     id: int
     answers: list[bytes]
     recovering: bool = False
-    tag: int = 0
+    gc_epoch: int = msgspec.field(default=0, name="tag")
 
 
 class FetchPage(msgspec.Struct, frozen=True, gc=False):
@@ -107,7 +107,7 @@ class PageFetched(msgspec.Struct, frozen=True, gc=False):
     records: list[Record]
     upto: bytes
     recovering: bool = False
-    tag: int = 0
+    gc_epoch: int = msgspec.field(default=0, name="tag")
 
 
 class FetchOperations(msgspec.Struct, frozen=True, gc=False):
@@ -217,7 +217,7 @@ class Pulled(msgspec.Struct, frozen=True, gc=False):
 
     id: int
     records: list[bytes]
-    tag: int = 0
+    gc_epoch: int = msgspec.field(default=0, name="tag")
 
 
 class Repair(msgspec.Struct, frozen=True, gc=False):
@@ -225,7 +225,7 @@ class Repair(msgspec.Struct, frozen=True, gc=False):
 
     id: int
     records: list[Record]
-    tag: int = 0
+    gc_epoch: int = msgspec.field(default=0, name="tag")
 
 
 class Repaired(msgspec.Struct, frozen=True, gc=False):
@@ -285,7 +285,7 @@ class Collected(msgspec.Struct, frozen=True, gc=False):
 
 
 class GcFloorRequest(msgspec.Struct, frozen=True, gc=False):
-    """Request of a replica that lost its disk: records with a tag below which round must it reject?"""
+    """Request of a replica that lost its disk: records with a GC epoch below which round must it reject?"""
 
     id: int
 

@@ -60,10 +60,10 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
     new = replica.configuration
     if not new.is_current:
         return
-    if new.has_floor:
+    if new.has_gc_floor:
         # Records from before the last completed round of tombstone collection are refused from now on. The vote skips
         # all round numbers that were used before this change (`tombstone_gc.py`).
-        replica.gc_epochs.set_floor(new.floor)
+        replica.gc_epochs.set_floor(new.gc_floor)
         replica.gc_epochs.vote(new.number << CHANGE_ROUND_BITS)
 
     if new.replaces_lost_copies:

@@ -13,7 +13,7 @@ class LocalReads:
         self._changed: dict[bytes, Index] = {}
         self._steps: deque[tuple[Index, list[bytes]]] = deque()
         self._waiting: list[tuple[Index, int, Answer]] = []
-        self._floor = Index(0)
+        self._index_min = Index(0)
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -23,7 +23,7 @@ class LocalReads:
 
     def delay_until(self, index: Index) -> None:
         """Delay all reads until this entry is on disk: a crash before that would restart the state transfer."""
-        self._floor = index
+        self._index_min = index
 
     def on_changed(self, index: Index, keys: list[bytes]) -> None:
         """Record that this log entry changes these keys."""
@@ -34,7 +34,7 @@ class LocalReads:
         """Answer a read when all changes of its keys are on disk."""
         changed = self._changed
         index = max((changed[key] for key in keys if key in changed), default=Index(0)) if changed else Index(0)
-        self.answer_after(max(index, self._floor), request_id, answer, out)
+        self.answer_after(max(index, self._index_min), request_id, answer, out)
 
     def answer_after(self, index: Index, request_id: int, answer: Answer, out: Effects) -> None:
         """Answer a read when this entry is on disk."""

@@ -58,9 +58,9 @@ class TombstoneCollector:
         """What all leaders have applied, and no older write is in transit to this one."""
         self._last_tried = (self._stable, self.rounds.confirmed_until)
         """What was stable and confirmed at the last attempt."""
-        self._floor: Context = {}
-        self._floor_requires: Context | None = None
-        """When this leader has applied this, `_floor` is stable."""
+        self._candidate: Context = {}
+        self._candidate_requires: Context | None = None
+        """When this leader has applied this, `_candidate` is stable."""
         self.collected_timestamp = 0
         """The largest timestamp that was collected here, or at the source of a state transfer (`kept_log.py`)."""
 
@@ -224,7 +224,7 @@ class TombstoneCollector:
 
     def require_new_vectors(self, replica: "MultileaderReplica") -> None:
         """Handle the end of a change of leaders: earlier vectors may lack the last writes of a dead leader."""
-        self._floor_requires = None
+        self._candidate_requires = None
         self.rounds.forget_answers()
         for link in replica.links.values():
             link.has_sent_vector = False
@@ -234,26 +234,26 @@ class TombstoneCollector:
         """Handle that a leader was removed, or may have lost its disk. Writes that it announced may never arrive.
         Others may have reached a leader after that one's last vector; those of an offline leader only reach the nodes.
         """
-        self._floor_requires = None
+        self._candidate_requires = None
         self.rounds.forget_answers()
         for link in replica.links.values():
             if link is not ended and (link.offline_relation is None or ended.offline_relation is None):
                 link.require_new_vector(replica)
 
     def _update_stable(self, replica: "MultileaderReplica") -> None:
-        # The floor is what all leaders had applied at one time. It is kept until it becomes stable, because under load
-        # this leader might never have applied all of the latest vectors.
-        if self._floor_requires is not None and descends(replica.vector, self._floor_requires):
-            self._stable, self._floor_requires = self._floor, None
-        if self._floor_requires is None:
+        # The candidate is what all leaders had applied at one time. It is kept until it becomes stable, because under
+        # load this leader might never have applied all of the latest vectors.
+        if self._candidate_requires is not None and descends(replica.vector, self._candidate_requires):
+            self._stable, self._candidate_requires = self._candidate, None
+        if self._candidate_requires is None:
             vectors = [replica.vector, *(link.vector for link in replica.links.values())]
             actors = set.intersection(*map(set, vectors))
-            self._floor = {actor: min(vector[actor] for vector in vectors) for actor in actors}
-            self._floor_requires = {}
+            self._candidate = {actor: min(vector[actor] for vector in vectors) for actor in actors}
+            self._candidate_requires = {}
             for vector in vectors:
-                self._floor_requires = joined(self._floor_requires, vector)
-            if descends(replica.vector, self._floor_requires):
-                self._stable, self._floor_requires = self._floor, None
+                self._candidate_requires = joined(self._candidate_requires, vector)
+            if descends(replica.vector, self._candidate_requires):
+                self._stable, self._candidate_requires = self._candidate, None
 
     def objections(self, replica: "MultileaderReplica", key: bytes) -> dict[NodeId, str]:
         """Return the leaders that prevent the removal of a deleted key's row, with the reasons. Raise Corruption."""

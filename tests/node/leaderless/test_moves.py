@@ -270,7 +270,7 @@ def test_a_collector_that_lost_its_disk_does_not_repeat_the_number_of_a_round():
         moving.db.delete("k")
         cluster.kill(other)
         cluster.sleep(5)
-        assert f"{other} is down" in str(moving.db.why_not_gc("k"))  # hints may have this round as their tag
+        assert f"{other} is down" in str(moving.db.why_not_gc("k"))  # hints may have this round as their GC epoch
         lost_round = moving.host(collector).replica.gc_epochs.voted
         cluster.start(other)
         cluster.kill(collector)

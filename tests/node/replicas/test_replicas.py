@@ -8,7 +8,7 @@ from kvstore.core.ids import METADATA_GROUP, Index, PartitionId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.metadata.state_machine import MetadataState
-from kvstore.node.replicas.recovery_floor import put_floor
+from kvstore.node.replicas.recovery_index import put_recovery_index
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage import replica_metadata
@@ -69,14 +69,14 @@ def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_after
 
 
 def test_a_group_that_may_be_older_than_a_disk_loss_recovers_even_if_newer_changes_arrive_with_it() -> None:
-    """The change that created it and one after the recovery floor arrive together."""
+    """The change that created it and one after the recovery index arrive together."""
     cluster = SteppedCluster(single_groups=True)
     cluster.run(FOUNDED_MS)
     name, other, _ = cluster.names
     host = cluster.nodes[name].replicas.get(METADATA_GROUP)
     assert host is not None
     floor = DiskBatch()
-    put_floor(floor, Index(host.raft.last.index + 1))
+    put_recovery_index(floor, Index(host.raft.last.index + 1))
     cluster.crash(name)
     cluster.engines[name].commit(floor)
     cluster.run(2_000)

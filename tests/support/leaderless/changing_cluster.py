@@ -105,7 +105,7 @@ class ChangingCluster(LeaderlessCluster):
             return
         if logged.step == ReplicaChangeStep.PREPARING:
             rounds = [each.gc_epochs.collected for name, each in self.replicas.items() if name in self.before]
-            logged = logged._replace(floor=max(rounds, default=0))
+            logged = logged._replace(gc_floor=max(rounds, default=0))
         self.logged = logged._replace(after=self.after, step=ReplicaChangeStep(logged.step + 1))
 
     def cancel(self):

@@ -38,10 +38,10 @@ class Map:
         self.recovering = False
         self.is_complete = True
         self.records: dict[bytes, bytes] = {}
-        self.tag = self.collected = 0
+        self.gc_epoch = self.collected = 0
 
-    def accepts(self, tag: int) -> bool:
-        return tag >= self.collected
+    def accepts(self, gc_epoch: int) -> bool:
+        return gc_epoch >= self.collected
 
     def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
         return True

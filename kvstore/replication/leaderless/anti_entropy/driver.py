@@ -77,11 +77,11 @@ class ReplicaViewAdapter:
         return self._replica.is_recovering
 
     @property
-    def tag(self) -> int:
-        return self._replica.gc_epochs.tag
+    def gc_epoch(self) -> int:
+        return self._replica.gc_epochs.voted_on_disk
 
-    def accepts(self, tag: int) -> bool:
-        return self._replica.gc_epochs.accepts(tag)
+    def accepts(self, gc_epoch: int) -> bool:
+        return self._replica.gc_epochs.accepts(gc_epoch)
 
     def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
         return self._counted.is_page_loaded(reader, start, limit)

@@ -72,11 +72,11 @@ class ReplicaView(Protocol):
         """Whether the disk was lost and is not rebuilt from the other replicas yet."""
 
     @property
-    def tag(self) -> int:
+    def gc_epoch(self) -> int:
         """The GC epoch of the records, sent with them (`kvstore/replication/leaderless/tombstone_gc.py`)."""
 
-    def accepts(self, tag: int) -> bool:
-        """Return whether records with this tag may be merged."""
+    def accepts(self, gc_epoch: int) -> bool:
+        """Return whether records with this GC epoch may be merged."""
 
     def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
         """Return whether a page is in memory. If not, it is being loaded for this reader."""
@@ -369,7 +369,7 @@ class Comparison:
                 yield from self._send(batch)
                 batch = []
                 size = 0
-                record = self._ours.record(key)  # the next tag is valid only for what is read after the wait
+                record = self._ours.record(key)  # the next GC epoch is valid only for what is read after the wait
             if not record or is_young(record, self.wall, self._settings.settle_ms):
                 self.outcome.skipped += not self._recovering
                 continue
@@ -379,7 +379,7 @@ class Comparison:
             yield from self._send(batch)
 
     def _send(self, records: list[Record]) -> Steps[None]:
-        repaired = yield from _request(Repair(0, records, self._ours.tag), Repaired)
+        repaired = yield from _request(Repair(0, records, self._ours.gc_epoch), Repaired)
         if repaired.changed > len(records):
             raise InvalidExchangeReply(f"{repaired.changed} of {len(records)} records repaired")
         self.cost += len(records)

@@ -94,7 +94,7 @@ def _pull(request: Pull, ours: ReplicaView, settings: ExchangeSettings, wall: Mi
             break
         records.append(record)
         size += len(record)
-    return Pulled(request.id, records, ours.tag)
+    return Pulled(request.id, records, ours.gc_epoch)
 
 
 def _repair(request: Repair, ours: ReplicaView) -> Repaired:

@@ -185,7 +185,7 @@ class ExchangeScheduler:
         out = Exchanged()
         if sender not in self._peers:
             self.counts.refused += 1
-        elif isinstance(message, Pulled | Repair) and not self._ours.accepts(message.tag):
+        elif isinstance(message, Pulled | Repair) and not self._ours.accepts(message.gc_epoch):
             self.counts.refused += 1  # older than a removed tombstone; the request is repeated
         elif isinstance(message, CompareTrees | FetchHashes | ListLeaves | Pull | Repair):
             self._on_request(now, sender, message, out)
@@ -372,11 +372,11 @@ class ExchangeScheduler:
         return True
 
     def _send_request(self, now: Instant, exchange: _ActiveExchange, request: Question, out: Exchanged) -> None:
-        if isinstance(request, Repair) and request.tag != self._ours.tag:
-            # A round of tombstone collection has passed during the wait, so the peer would refuse the old tag.
+        if isinstance(request, Repair) and request.gc_epoch != self._ours.gc_epoch:
+            # A round of tombstone collection has passed during the wait, so the peer would refuse the old GC epoch.
             records = [(key, record) for key, record in request.records if self._ours.record(key) == record]
             exchange.outcome.skipped += len(request.records) - len(records)
-            exchange.request = request = Repair(request.id, records, self._ours.tag)
+            exchange.request = request = Repair(request.id, records, self._ours.gc_epoch)
         exchange.tries += 1
         exchange.sent_at = now.monotonic
         exchange.wake_at = Millis(now.monotonic + self._settings.timeout_ms)

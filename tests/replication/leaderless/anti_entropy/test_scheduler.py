@@ -352,7 +352,7 @@ def test_a_repeated_repair_has_the_present_tag_and_no_record_that_was_removed():
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
     while not cluster.exchangers[N2].counts.refused:
         cluster.one()
-    ours.tag = 1
+    ours.gc_epoch = 1
     del ours.records[key(0)]
     cluster.run(2 * cluster.settings.timeout_ms)
     assert list(theirs.records) == [key(1)] and not cluster.exchangers[N1].counts.given_up
@@ -366,7 +366,7 @@ def test_a_record_that_is_removed_while_the_batch_before_it_is_sent_is_not_sent(
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
     while not theirs.records:
         cluster.one()
-    ours.tag = theirs.collected = 1
+    ours.gc_epoch = theirs.collected = 1
     del ours.records[key(1)]
     cluster.run(2 * cluster.settings.timeout_ms)
     assert list(theirs.records) == [key(0)]

@@ -16,18 +16,18 @@ def test_a_vote_is_cast_once_and_in_no_round_below() -> None:
 
 def test_records_pass_as_read_after_a_vote_once_that_is_on_disk() -> None:
     rounds = GcEpochs(4, 3, needs_floor=False)
-    assert rounds.tag == 4
+    assert rounds.voted_on_disk == 4
     for number, index in ((5, 10), (6, 12)):
         rounds.vote(number)
         assert rounds.changed
         rounds.on_logged(Index(index))
         assert not rounds.changed
     rounds.on_persisted(Index(9))
-    assert rounds.tag == 4
+    assert rounds.voted_on_disk == 4
     rounds.on_persisted(Index(11))
-    assert rounds.tag == 5
+    assert rounds.voted_on_disk == 5
     rounds.on_persisted(Index(12))
-    assert rounds.tag == 6
+    assert rounds.voted_on_disk == 6
 
 
 @pytest.mark.detects("old-records-are-dropped")

@@ -210,9 +210,9 @@ def test_a_vote_that_was_lost_in_a_crash_does_not_make_records_new() -> None:
     cluster = deleted()
     replica = cluster.replicas[N2]
     cluster.handle_event(N2, Received(N1, Propose(5, 9, [], [])))
-    assert (replica.gc_epochs.voted, replica.gc_epochs.tag) == (9, 0)
+    assert (replica.gc_epochs.voted, replica.gc_epochs.voted_on_disk) == (9, 0)
     cluster.sync(N2)
-    assert replica.gc_epochs.tag == 9
+    assert replica.gc_epochs.voted_on_disk == 9
 
 
 def test_a_replica_that_lost_its_disk_accepts_nothing_before_it_has_a_floor() -> None:
@@ -289,10 +289,10 @@ def test_a_waiting_write_is_resent_with_the_current_record() -> None:
     cluster.drop(to=N3)
     cluster.write(N2, KEY, b"x", needed=1)
     cluster.settle()
-    cluster.replicas[N1].gc_epochs.tag = 7  # as if we had voted since
+    cluster.replicas[N1].gc_epochs.voted_on_disk = 7  # as if we had voted since
     cluster.replicas[N1].table.remove(KEY)
     storing.renew(cluster.replicas[N1])
-    assert (storing.tag, storing.records) == (7, [])
+    assert (storing.gc_epoch, storing.records) == (7, [])
 
 
 def test_a_record_that_cannot_be_read_again_is_resent_with_its_old_tag() -> None:
@@ -300,10 +300,10 @@ def test_a_record_that_cannot_be_read_again_is_resent_with_its_old_tag() -> None
     cluster.write(N1, KEY, b"old", needed=3)
     storing = next(iter(cluster.replicas[N1].write_replicator._open.values()))
     before = storing.records
-    cluster.replicas[N1].gc_epochs.tag = 7
+    cluster.replicas[N1].gc_epochs.voted_on_disk = 7
     cluster.tables[N1].damaged.add(KEY)
     storing.renew(cluster.replicas[N1])
-    assert (storing.tag, storing.records) == (0, before)
+    assert (storing.gc_epoch, storing.records) == (0, before)
 
 
 def pass_on(cluster: LeaderlessCluster, sender: NodeId, to: NodeId, kind: type[Message]) -> None:
@@ -392,7 +392,7 @@ def test_a_fallback_node_is_sent_nothing_older_than_the_last_vote() -> None:
     assert not any(to == N4 for _, to, _ in cluster.in_flight), "the vote is not on our disk"
     cluster.run(500)
     assert cluster.wrote(early).sloppy and cluster.wrote(late).sloppy
-    assert [hint.tag for hint in cluster.fallback_nodes[N4]._hints[N3].values()] == [9, 9]
+    assert [hint.gc_epoch for hint in cluster.fallback_nodes[N4]._hints[N3].values()] == [9, 9]
 
 
 def test_a_fallback_node_keeps_a_hint_that_it_cannot_return() -> None:
