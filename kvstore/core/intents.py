@@ -20,9 +20,6 @@ from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.limits import TTL_MS_MAX, VALUE_BYTES_MAX
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 
-SERIALIZABLE: Final = "serializable"
-"""The setting `transactions` of an owner."""
-
 PUBLISHED: Final = b"published"
 """The `context` in the result of a commit whose intents were published before it was answered."""
 

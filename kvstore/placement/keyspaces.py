@@ -9,7 +9,6 @@ import msgspec
 from kvstore.core.crdt.updates import VERBS, Type
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import KeyspaceId, NodeId, PartitionId, PartitionNumber, RaftGroupId
-from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, TTL_MS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
 from kvstore.core.staged_names import SEPARATOR, is_intents, owner_name
@@ -34,6 +33,8 @@ REPLICAS_MAX: Final = 9
 HISTORY_VERSIONS_MAX: Final = 1_000_000
 HISTORY_SECONDS_MAX: Final = 10 * 365 * 86_400
 QUOTA_BYTES_MAX: Final = 1 << 60
+SERIALIZABLE: Final = "serializable"
+"""The setting `transactions` of a leaderless keyspace that has them (`core/intents.py`)."""
 STRATEGIES: Final = ("optimistic", "pessimistic")
 """Strategies of transactions; see `client/transactions`."""
 REDIS_CHANNELS: Final = "redis-channels"

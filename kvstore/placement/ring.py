@@ -9,6 +9,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
+import msgspec
+
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import (
@@ -18,6 +20,7 @@ from kvstore.core.ids import (
     KeyspaceId,
     NodeId,
     PartitionId,
+    RaftGroupId,
     ReplicaSetId,
     TimelineId,
 )
@@ -28,7 +31,14 @@ from kvstore.placement.keyspace_table import KeyspaceTable, Place
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.replica_change import NO_CHANGES, Lineage, ReplicaChange, ReplicaSet, change_of
-from kvstore.placement.ring_plan import SharedGroupInfo
+
+
+class SharedGroupInfo(msgspec.Struct, frozen=True, array_like=True):
+    """A Raft group, its nodes (the preferred leader first), and the number of partitions that it carries."""
+
+    id: RaftGroupId
+    replicas: tuple[NodeId, ...]
+    size: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

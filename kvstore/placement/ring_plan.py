@@ -23,10 +23,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
 
-import msgspec
-
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import NodeId, PartitionNumber, RaftGroupId
+from kvstore.core.ids import NodeId, PartitionNumber
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT
 from kvstore.placement.balancing import (
     AssignmentTable,
@@ -45,6 +43,7 @@ from kvstore.placement.hashing import check_partitions, key_hash
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.ring import SharedGroupInfo
 
 ReplicaLists = Sequence[Sequence[NodeId]]
 
@@ -299,14 +298,6 @@ def _compared(replica_lists: list[tuple[NodeId, ...]], before: ReplicaLists) -> 
         if replicas[0] != old[0]:
             new_leaders.append(partition)
     return RingPlan(tuple(replica_lists), tuple(moves), tuple(new_leaders))
-
-
-class SharedGroupInfo(msgspec.Struct, frozen=True, array_like=True):
-    """A Raft group, its nodes (the preferred leader first), and the number of partitions that it carries."""
-
-    id: RaftGroupId
-    replicas: tuple[NodeId, ...]
-    size: int = 0
 
 
 def divide(total: int, parts: int) -> list[int]:

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, Protocol
 from msgspec.structs import replace
 
 from kvstore.core.causality import Context, Sibling, Versions, context_for_writer, decode_context, encode_context
-from kvstore.core.commands import Command, Kind, Status, fingerprints_differ
+from kvstore.core.commands import Command, Kind, fingerprints_differ
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.crdt.updates import INTEGER_MAX
 from kvstore.core.dropped_values import DroppedValue, Reason
@@ -25,6 +25,7 @@ from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
 from kvstore.core.hybrid_clock import HybridClock, Timestamp, wall_of
 from kvstore.core.ids import Instant, Millis
 from kvstore.core.renewals import renewed_values, with_renewals
+from kvstore.core.write_status import Status
 from kvstore.replication.attempts import Attempt
 
 Result = tuple[int, int, int, bytes]

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import Result, Status
+from kvstore.core.commands import Result
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict
 from kvstore.core.ids import PartitionId
 from kvstore.core.transaction_messages import (
@@ -31,6 +31,7 @@ from kvstore.core.transaction_messages import (
     check_size,
     decode_any,
 )
+from kvstore.core.write_status import Status
 from kvstore.txn.locks import TransactionId
 
 _WRITTEN = Status.WRITTEN.value

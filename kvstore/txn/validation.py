@@ -13,11 +13,12 @@ partition has decided it.
 from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol
 
-from kvstore.core.commands import Command, Kind, Status
+from kvstore.core.commands import Command, Kind
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import Check, PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.txn.locks import PreparedLocks
 
 BRANCH_BYTES_MAX: Final = 2 * REQUEST_BYTES_MAX

@@ -4,9 +4,10 @@ import msgspec
 import pytest
 
 from kvstore.core.causality import decode, encode_context, fully_expired_at
-from kvstore.core.commands import Command, Condition, Kind, Status, decode_results
+from kvstore.core.commands import Command, Condition, Kind, decode_results
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import TTL_MS_MAX
+from kvstore.core.write_status import Status
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state.partition_state import PartitionState

@@ -3,9 +3,10 @@
 import msgspec
 import pytest
 
-from kvstore.core.commands import Command, Condition, Kind, Status, decode_results
+from kvstore.core.commands import Command, Condition, Kind, decode_results
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis
 from kvstore.core.voter_status import VoterStatus
+from kvstore.core.write_status import Status
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
 from kvstore.node.effects import NODE_LEVEL, FrameArrived, LinkLost
 from kvstore.node.requests.messages import (

@@ -8,10 +8,11 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.client.transactions import attempt, requests
 from kvstore.client.transactions.requests import SharedCall, TransactionEnd
-from kvstore.core.commands import Result, Status, StoredValue
+from kvstore.core.commands import Result, StoredValue
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import PartitionId
 from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.group.proposals import Proposals
 from kvstore.node.leader.rows.mvcc_store import PartitionRows

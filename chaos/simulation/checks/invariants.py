@@ -33,7 +33,7 @@ from chaos.simulation.checks.read_invariants import SnapshotReadInvariants, chec
 from chaos.simulation.checks.spanning import by_partition, by_transaction
 from chaos.simulation.checks.split_invariants import check_sealed_copies
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
-from kvstore.core.commands import Status, decode_results
+from kvstore.core.commands import decode_results
 from kvstore.core.errors import Corruption, RequestFailed
 from kvstore.core.ids import METADATA_GROUP, Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId, level1_partition
 from kvstore.core.log_entries import Entry
@@ -49,6 +49,7 @@ from kvstore.core.transaction_messages import (
     decode_any,
 )
 from kvstore.core.voter_status import VoterStatus
+from kvstore.core.write_status import Status
 from kvstore.faults.units import MILLI, TRUE_RATE, Micros
 from kvstore.node.effects import Effects
 from kvstore.node.leader.rows.meta_rows import load_meta

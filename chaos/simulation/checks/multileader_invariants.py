@@ -24,12 +24,13 @@ from chaos.simulation.checks.spanning import batch_of
 from chaos.simulation.checks.split_invariants import Child
 from kvstore.core.causal_commits import DIGEST_BYTES
 from kvstore.core.causality import Context, Dot, Sibling, Versions, covers, decode, includes, joined, write_order
-from kvstore.core.commands import Status, decode_results
+from kvstore.core.commands import decode_results
 from kvstore.core.crdt.deltas import EMPTY_CONTEXT, without
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.maps import Fields, merged_fields
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import ClientId, Index, NodeId, OperationId, PartitionId
+from kvstore.core.write_status import Status
 from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition

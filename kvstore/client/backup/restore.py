@@ -52,12 +52,11 @@ from kvstore.core.errors import (
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Millis, PartitionId
-from kvstore.core.intents import SERIALIZABLE
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.core.vector_clocks import draw_node_actor
 from kvstore.placement.hashing import check_partitions
-from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, majority_of
+from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, SERIALIZABLE, majority_of
 from kvstore.replication.leaderless.configuration import quorum_of
 from kvstore.v1 import admin_pb2 as pb
 

@@ -40,7 +40,7 @@ from kvstore.client.transactions.requests import (
     release_locks,
     validate_reads,
 )
-from kvstore.core.commands import Command, Kind, Result, Status, StoredValue
+from kvstore.core.commands import Command, Kind, Result, StoredValue
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -62,6 +62,7 @@ from kvstore.core.intents import PUBLISHED
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, Branches, LockRequest, PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.v1 import kv_pb2 as pb
 
 DURATION_S_MAX: Final = DURATION_MS_MAX / 1000

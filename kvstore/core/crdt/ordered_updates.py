@@ -6,10 +6,10 @@ leaderless keyspace with one node.
 
 from typing import Final
 
-from kvstore.core.commands import Status
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.state import EMPTY_STATE, Refusal, apply_and_encode, decode, would_change
 from kvstore.core.errors import Corruption
+from kvstore.core.write_status import Status
 
 LEADER: Final = 1
 """The only actor."""

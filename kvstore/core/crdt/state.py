@@ -18,7 +18,6 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from kvstore.core.causality import Context, Sibling, Versions, joined
-from kvstore.core.commands import Status
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.branches import ordered
 from kvstore.core.crdt.data_types import EMPTY_STORE, BoundsExceeded, Dot
@@ -34,6 +33,7 @@ from kvstore.core.crdt.maps import (
 from kvstore.core.crdt.updates import INTEGER_MAX, Type, Update
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, ValueTooLarge, WrongType
 from kvstore.core.text_format import quoted
+from kvstore.core.write_status import Status
 
 MAGIC: Final = b"\xc1crdt\x01"
 """The last byte is the version of the encoding."""

@@ -15,7 +15,7 @@ from typing import Final
 from kvstore.client.aio.leaderless_conditions import check_one_condition
 from kvstore.client.options import Level, Quorum
 from kvstore.core.causality import EMPTY_VERSIONS, encode_context
-from kvstore.core.commands import Command, Kind, Result, Status, encode
+from kvstore.core.commands import Command, Kind, Result, encode
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId
@@ -31,6 +31,7 @@ from kvstore.core.transaction_messages import (
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core.versions import CausalVersion, Version
+from kvstore.core.write_status import Status
 from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import fingerprint_for

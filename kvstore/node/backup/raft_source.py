@@ -18,13 +18,14 @@ from msgspec.msgpack import encode
 
 from kvstore.core.backup_data import BackupAnswer, LoggedWrite
 from kvstore.core.causality import encode_context
-from kvstore.core.commands import Command, Kind, Status
+from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import FeedCompacted, NotReady
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
+from kvstore.core.write_status import Status
 from kvstore.node.backup.sources import LOG_STEPS_MAX, PAGE_BYTES, Source, catching_up
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.log_reader import LogReader, StretchEnd

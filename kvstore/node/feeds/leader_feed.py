@@ -21,7 +21,7 @@ from msgspec import Raw
 
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, UNKNOWN_CHANGE, ChangeBatch, FeedChange, encode_row, log_position
-from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch
+from kvstore.core.commands import Command, Condition, Kind, WriteBatch
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
 from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
@@ -36,6 +36,7 @@ from kvstore.core.transaction_messages import (
     decode_logged,
     keys_written,
 )
+from kvstore.core.write_status import Status
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.feed import LogOffset
 from kvstore.node.feeds.later_removals import LaterRemovals, SearchPaused

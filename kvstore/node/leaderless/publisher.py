@@ -22,7 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core import causality
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Result, Status, StoredRow, StoredValue, encode
+from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Result, StoredRow, StoredValue, encode
 from kvstore.core.errors import Corruption, NotReady
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import Instant, Millis, PartitionId
@@ -37,6 +37,7 @@ from kvstore.core.transaction_messages import (
     decode_any,
     decode_commit_results,
 )
+from kvstore.core.write_status import Status
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.txn.transaction_coordinator import OnAnswers, TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas

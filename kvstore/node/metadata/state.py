@@ -16,8 +16,7 @@ from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.member_list import MemberList
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.replica_change import Lineage, ReplicaChange
-from kvstore.placement.ring import Ring
-from kvstore.placement.ring_plan import SharedGroupInfo
+from kvstore.placement.ring import Ring, SharedGroupInfo
 from kvstore.placement.split import EndedSplit, Split
 from kvstore.placement.spreading import SpreadTrial
 

@@ -13,7 +13,8 @@ from heapq import merge
 from operator import itemgetter
 from typing import Final
 
-from kvstore.core.commands import Status, TimestampRun
+from kvstore.core.commands import TimestampRun
+from kvstore.core.write_status import Status
 from kvstore.node.storage.amortized import DeferredFree
 
 Answer = tuple[int, ...]

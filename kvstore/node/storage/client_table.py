@@ -51,11 +51,12 @@ from operator import itemgetter
 from struct import Struct
 
 from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.core.commands import SEQUENCE_MAX, Status, fingerprints_differ
+from kvstore.core.commands import SEQUENCE_MAX, fingerprints_differ
 from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
+from kvstore.core.write_status import Status
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, TIMESTAMP, Answer, AnswerRun, Part, Recent, Window
 from kvstore.placement.hashing import key_hash

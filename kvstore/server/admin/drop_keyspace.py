@@ -18,12 +18,13 @@ from typing import Final
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import Status, decode_results
+from kvstore.core.commands import decode_results
 from kvstore.core.errors import ChangeIncomplete, KvError, MalformedFrame, Unavailable, UnknownKeyspace, reason_of
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import DecisionForgotten
+from kvstore.core.write_status import Status
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import Acks, Failure, Request, WriteRequest, Written
 from kvstore.placement.alteration import altered

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.workloads.crdt import value_in
 from kvstore.core.causality import Context, encode_context
-from kvstore.core.commands import Command, Kind, Status
+from kvstore.core.commands import Command, Kind
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.causal_records import content_at
 from kvstore.core.crdt.ordered_updates import LEADER
@@ -15,6 +15,7 @@ from kvstore.core.crdt.state import State, encode, merge_states, value_of
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis, NodeId
+from kvstore.core.write_status import Status
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested
 from tests.support.leaderless.cluster import LeaderlessCluster

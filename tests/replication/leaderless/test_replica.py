@@ -3,9 +3,9 @@
 import pytest
 
 from kvstore.core.causality import decode_context
-from kvstore.core.commands import Status
 from kvstore.core.errors import QuorumNotMet, QuorumUnreachable, RequestTooLarge
 from kvstore.core.ids import Millis, NodeId
+from kvstore.core.write_status import Status
 from kvstore.replication.events import PeerDown, PeerUp, TimePassed
 from kvstore.replication.leaderless.effects import PageDone, ReadRequested, Refused
 from kvstore.replication.leaderless.messages import Fetched

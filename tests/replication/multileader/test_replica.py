@@ -3,9 +3,10 @@
 import pytest
 
 from kvstore.core.causality import decode, encode_context
-from kvstore.core.commands import Command, Kind, Status
+from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet, QuorumUnreachable
 from kvstore.core.ids import Index, Millis, NodeId
+from kvstore.core.write_status import Status
 from kvstore.replication.events import Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.change_sets import Change, ChangeSet, decode_change_set, encode_change_set
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS

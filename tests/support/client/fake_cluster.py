@@ -13,9 +13,10 @@ from itertools import count
 import msgspec
 
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.commands import Command, Condition, Kind, Result, Status, TimestampRun, decode_batch, encode
+from kvstore.core.commands import Command, Condition, Kind, Result, TimestampRun, decode_batch, encode
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
 from kvstore.core.transaction_messages import Release, decode_any
+from kvstore.core.write_status import Status
 from kvstore.placement.hashing import partition_of
 from kvstore.placement.split import SplitView
 from kvstore.server.admin.api import CALLS

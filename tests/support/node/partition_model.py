@@ -2,12 +2,13 @@
 
 from itertools import takewhile
 
-from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch, decode_batch, decode_payload
+from kvstore.core.commands import Command, Condition, Kind, WriteBatch, decode_batch, decode_payload
 from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry
+from kvstore.core.write_status import Status
 from kvstore.node.leader.rows.mvcc_store import PageRow, Row
 from kvstore.node.leader.rows.row_format import Version
 from kvstore.node.storage.answers import Answer

@@ -20,7 +20,7 @@ from itertools import chain, groupby, islice, takewhile
 from typing import Final
 
 from kvstore.core.checksummed import verified_body
-from kvstore.core.commands import Command, Kind, PutBatch, Status, command_for
+from kvstore.core.commands import Command, Kind, PutBatch, command_for
 from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.crdt.updates import keeps_expiry
@@ -30,6 +30,7 @@ from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import AlterPartition
 from kvstore.core.transaction_messages import digest_of
+from kvstore.core.write_status import Status
 from kvstore.node.leader.rows.expiry import TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.rows.flat_merge import check_first_values, newest_versions_of
 from kvstore.node.leader.rows.flush import Flush

@@ -10,10 +10,10 @@ another transaction has locked what it writes. (What is prepared refuses it, too
 
 from typing import Final
 
-from kvstore.core.commands import Status
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import Millis
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, keys_written
+from kvstore.core.write_status import Status
 from kvstore.node.storage.answers import STATUS, Answers
 from kvstore.txn.locks import LockTable, PreparedLocks, TransactionId
 

@@ -13,11 +13,12 @@ searched `ENTRY_BYTES_MAX`. It refuses the others with Overloaded, and their cli
 from typing import Final
 
 from kvstore.core import edits
-from kvstore.core.commands import Command, CommandBatch, Kind, Status, command_for, edits_unavailable
+from kvstore.core.commands import Command, CommandBatch, Kind, command_for, edits_unavailable
 from kvstore.core.errors import Corruption, InvalidRequest, OperationExpired, Overloaded
 from kvstore.core.format_levels import Feature
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.transaction_messages import AnyBatch, PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
 from kvstore.node.leader.state.edit_replies import KeptReply
 from kvstore.node.leader.state.partition_state import PartitionState

@@ -11,9 +11,10 @@ from itertools import repeat
 
 import msgspec
 
-from kvstore.core.commands import Command, Status
+from kvstore.core.commands import Command
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.transaction_messages import PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.transactions import (
     earlier_answer,

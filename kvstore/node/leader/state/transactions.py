@@ -26,8 +26,9 @@ After a crash during a flush, entries are applied again (*redone*): their answer
 may be in the rows. A write is repeated if the row is older.
 """
 
-from kvstore.core.commands import Command, Status, fingerprints_differ
+from kvstore.core.commands import Command, fingerprints_differ
 from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.node.leader.state.open_transactions import Decided
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import DECIDED, STATUS, Answer

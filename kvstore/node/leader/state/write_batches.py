@@ -7,9 +7,10 @@ answers in that client's *window*, and a retry gets the recorded one. An answer 
 detail, and the command's timestamp.
 """
 
-from kvstore.core.commands import Command, Condition, Kind, PutBatch, Status, WriteBatch
+from kvstore.core.commands import Command, Condition, Kind, PutBatch, WriteBatch
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, LogBatch, PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.node.leader.state.edit_commands import apply_edit, redo_edit, with_reply
 from kvstore.node.leader.state.fast_paths import apply_put_batch
 from kvstore.node.leader.state.partition_state import PartitionState

@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
 from typing import Self
 
-from kvstore.core.commands import Result, Status, encode
+from kvstore.core.commands import Result, encode
 from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.core.ids import Index, PartitionId
 from kvstore.core.transaction_messages import Branches
+from kvstore.core.write_status import Status
 from kvstore.node.leader.group.apply_budget import Turn, beyond_budget, range_rows
 from kvstore.node.leader.serving.admission import KEY_IS_LOCKED
 from kvstore.node.leader.serving.partition import LeaderPartition

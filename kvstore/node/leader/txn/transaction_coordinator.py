@@ -31,7 +31,7 @@ from typing import Final, NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import Result, Status, decode_results, fingerprints_differ
+from kvstore.core.commands import Result, decode_results, fingerprints_differ
 from kvstore.core.errors import (
     DeadlineExceeded,
     KvError,
@@ -46,6 +46,7 @@ from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery, PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import Acks, Answer, Failure, Receipt, Request, WriteRequest, Written

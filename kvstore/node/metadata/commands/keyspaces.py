@@ -22,7 +22,7 @@ from kvstore.placement.alteration import altered, check_alteration
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import HomeCluster
-from kvstore.placement.ring_plan import SharedGroupInfo
+from kvstore.placement.ring import SharedGroupInfo
 
 
 class CreateKeyspace(msgspec.Struct, frozen=True, tag="create"):

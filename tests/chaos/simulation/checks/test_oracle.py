@@ -3,9 +3,10 @@
 import pytest
 
 from chaos.simulation.checks.oracle import LogOracle, Violation
-from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, Status, encode
+from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, encode
 from kvstore.core.ids import Index, PartitionId, Term
 from kvstore.core.log_entries import Entry
+from kvstore.core.write_status import Status
 
 KEY = b"k"
 

@@ -2,9 +2,10 @@
 
 import pytest
 
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Status, batch_of, decode_results, encode
+from kvstore.core.commands import Command, CommandBatch, Condition, Kind, batch_of, decode_results, encode
 from kvstore.core.ids import NodeId
 from kvstore.core.transaction_messages import PrepareRequest
+from kvstore.core.write_status import Status
 from kvstore.node.config import RaftConfig
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived
 from kvstore.node.requests.messages import (

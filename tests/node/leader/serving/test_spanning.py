@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from kvstore.core.change_feed import decode_changes
-from kvstore.core.commands import Command, Condition, Kind, Status, batch_of, decode_results, encode
+from kvstore.core.commands import Command, Condition, Kind, batch_of, decode_results, encode
 from kvstore.core.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.log_entries import decode_entry
@@ -16,6 +16,7 @@ from kvstore.core.transaction_messages import (
     decode_commit_results,
     decode_logged,
 )
+from kvstore.core.write_status import Status
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.leader.group import archiving, log_retention

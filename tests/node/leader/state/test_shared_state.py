@@ -8,17 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore.core import format_levels
-from kvstore.core.commands import (
-    Command,
-    Condition,
-    EntryPayload,
-    Kind,
-    PutBatch,
-    Status,
-    batch_of,
-    decode_batch,
-    encode,
-)
+from kvstore.core.commands import Command, Condition, EntryPayload, Kind, PutBatch, batch_of, decode_batch, encode
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Index, PartitionId, Term
 from kvstore.core.log_entries import (
@@ -36,6 +26,7 @@ from kvstore.core.log_entries import (
     parts_of,
 )
 from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
+from kvstore.core.write_status import Status
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.meta_rows import load_meta
 from kvstore.node.leader.rows.mvcc_store import PartitionRows

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.commands import Command, EntryPayload, Kind, PutBatch, Status, batch_of, encode
+from kvstore.core.commands import Command, EntryPayload, Kind, PutBatch, batch_of, encode
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import HistoryGone
@@ -20,6 +20,7 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     RangeCheck,
 )
+from kvstore.core.write_status import Status
 from kvstore.node.leader.state import partition_flusher
 from kvstore.node.storage.answers import Answers
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS

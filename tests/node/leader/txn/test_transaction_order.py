@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 from msgspec.structs import replace
 
-from kvstore.core.commands import Command, EntryPayload, Kind, PutBatch, Result, Status, encode
+from kvstore.core.commands import Command, EntryPayload, Kind, PutBatch, Result, encode
 from kvstore.core.errors import DeadlineExceeded
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
@@ -26,6 +26,7 @@ from kvstore.core.transaction_messages import (
     digest_of,
     latest_earlier_timestamp,
 )
+from kvstore.core.write_status import Status
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import TransactionId

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from kvstore.core.commands import Command, Kind, Result, Status, decode_results, encode
+from kvstore.core.commands import Command, Kind, Result, decode_results, encode
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import NodeId, PartitionId
@@ -20,6 +20,7 @@ from kvstore.core.transaction_messages import (
     Release,
     digest_of,
 )
+from kvstore.core.write_status import Status
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived
 from kvstore.node.leader.txn.transaction_coordinator import DECISION_TIMEOUT_MS
 from kvstore.node.requests.messages import (
