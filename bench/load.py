@@ -33,7 +33,7 @@ from bench.harness.workers import WORKER_OPS, connect_workers, measure_workers
 from bench.harness.workload import KEY_COUNT_DEFAULT, OPS, LoadFailed, LoadPlan, LoadResult
 from kvstore.benchmark.pool import WorkerFailed, WorkerPool
 from kvstore.core.errors import KvError
-from kvstore.placement.keyspaces import CONFLICTS
+from kvstore.partitioning.keyspaces import CONFLICTS
 
 F = TypeVar("F")
 

@@ -16,7 +16,7 @@ from bench.stores.kvstore_load import KEYSPACE
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of
-from kvstore.placement.keyspaces import TOPOLOGIES
+from kvstore.partitioning.keyspaces import TOPOLOGIES
 
 """Nodes on loopback are not behind the proxy that `http_proxy` names."""
 PAUSE_S = 0.02

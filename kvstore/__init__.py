@@ -27,7 +27,7 @@ gateways, and `cluster` is above `chaos`. Packages that do I/O find the differen
     3  kvstore.node · kvstore.wire                      a whole node without I/O · encoding of messages
        kvstore.tls · kvstore.transport · kvstore.faults certificates · gRPC channels · faults that tests inject
     2  kvstore.replication.raft · .multileader · .leaderless · kvstore.txn      protocols, independent of each other
-    1  kvstore.storage · kvstore.placement · kvstore.replication                shared by all replication modes
+    1  kvstore.storage · kvstore.partitioning · kvstore.replication                shared by all replication modes
     0  kvstore.core                                     ids, clocks, versions, commands, errors, CRDTs
 
 A protocol is a function `step(now, event) -> Effects` without sockets, clocks, threads or random numbers of its own.

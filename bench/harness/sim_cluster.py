@@ -5,7 +5,7 @@ import click
 from kvstore.core.ids import PartitionId
 from kvstore.faults.units import SECOND, Micros
 from kvstore.node.requests.messages import AdminResult, Answer, CreateKeyspaceRequest
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 
 SETTLING_TIME: Micros = 3 * SECOND

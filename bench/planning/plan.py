@@ -23,7 +23,7 @@ from bench.planning.plan_costs import fit_errors, rates_of, system_of
 from bench.planning.plan_measurements import BATCH_SIZES, Measurements, calibrate, measure_point, measure_wake_up_us
 from bench.scenarios.baseline import fdatasync_overwrite
 from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 
 if TYPE_CHECKING:
     from bench.planning.plan_analysis import Analysis, Comparison, Outcome

@@ -23,7 +23,7 @@ from kvstore.core.ids import Index, Instant, Millis, NodeId, PartitionId, Term
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.messages import Exchange, Record

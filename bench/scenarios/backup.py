@@ -33,7 +33,7 @@ from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, drive, put_all, put_or_get
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.options import ReplicationMode
-from kvstore.placement.keyspaces import MODES
+from kvstore.partitioning.keyspaces import MODES
 
 HEAD = ("", "seconds", "MB/s", "files MB", "puts/s", "of those alone")
 OUTSTANDING = 64

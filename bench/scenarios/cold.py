@@ -29,7 +29,7 @@ from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
-from kvstore.placement.keyspaces import MODES
+from kvstore.partitioning.keyspaces import MODES
 
 LOADS: Final = ("get", "get_many", "scan", "put_many")
 HEAD: Final = (

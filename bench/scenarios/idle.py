@@ -13,7 +13,7 @@ from bench.load import exit_on_failure, folder_option, nodes_option, output_opti
 from bench.stores.kvstore_cluster import KvstoreCluster
 from kvstore.client.options import ReplicationMode
 from kvstore.client.sync.client import Client
-from kvstore.placement.keyspaces import MODES
+from kvstore.partitioning.keyspaces import MODES
 
 HEAD = ("keyspaces", "ms to create one", "CPU % of a core", "heap MB", "mapped files MB", "resident MB")
 LIMITS = {"partitions_max": 1_000_000}

@@ -35,7 +35,7 @@ from kvstore.client.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
-from kvstore.placement.keyspaces import MODES
+from kvstore.partitioning.keyspaces import MODES
 
 PHASES = ("fill", "restart", "repair", "rebuild", "backup", "restore")
 HEAD = ("phase", "seconds", "nodes' CPU s", "client's CPU s", "heap MB", "disk MB", "quiet longest ms", "quiet failed")

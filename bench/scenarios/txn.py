@@ -20,7 +20,7 @@ from bench.harness.workload import KEY_COUNT_DEFAULT, LoadPlan
 from bench.load import NODES_DEFAULT, Measurement, exit_on_failure, run_generator, store_folder
 from bench.stores.kvstore_cluster import KvstoreCluster
 from kvstore.core.limits import PARTITIONS_DEFAULT
-from kvstore.placement.keyspaces import STRATEGIES
+from kvstore.partitioning.keyspaces import STRATEGIES
 
 SKEW = 0.99
 """The exponent of YCSB's zipfian distribution."""

@@ -21,7 +21,7 @@ from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
 from kvstore.node.requests.messages import Answer, Found, ReadRequest
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 
 SCENARIOS = {

@@ -32,7 +32,7 @@ from kvstore.faults.units import MILLI, Micros
 from kvstore.node.config import LeaderlessConfig, RaftConfig
 from kvstore.node.effects import Addressed
 from kvstore.node.requests.messages import Answer, Found, ReadRequest, WriteRequest, Written
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store, Stored
 from kvstore.sim.cluster import SimSettings
 

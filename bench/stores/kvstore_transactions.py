@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, Protocol
 
 from bench.harness.workload import FailureCounter, LoadPlan, MeasuredWindow, OperationSource, as_loaded
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 
 RETRIES = 10_000
 """High enough that none gives up: under contention the conflicts are counted, not failures."""

@@ -52,8 +52,8 @@ from kvstore.faults import (
 from kvstore.faults.catalog import parse_choices
 from kvstore.faults.conditions import counterpart
 from kvstore.local.cluster import ProcessCluster
-from kvstore.placement.cluster_plan import Member
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.planning.cluster_plan import Member
 
 REPLICAS: Final = 3
 PAUSE_S: Final = 2.0

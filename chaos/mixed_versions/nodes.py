@@ -32,7 +32,7 @@ from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.cluster_requests import JoinRequest
 from kvstore.node.requests.messages import Answer
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.ring import Ring
 from kvstore.sim.machine import Machine
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import CONFLICT_TABLES, HARD_STATE, LOG, WRITE_SEQUENCE

@@ -4,7 +4,8 @@ Python finds modules by name in `sys.modules`, and protobuf finds messages by na
 package runs, its modules replace the current ones there, including those it imports late; its messages have a pool of
 their own. Neither package can use the other's objects: they cross as bytes, or are rebuilt by `convert`.
 
-Definitions are found by name, so today's code may move within its layer. A new name needs a line in `FORMER_NAMES`.
+Definitions are found by name, so today's code may move within its package. A new name needs a line in `FORMER_NAMES`,
+and a move to another package needs one in `FORMER_PACKAGES`.
 """
 
 import sys
@@ -42,6 +43,11 @@ FORMER_NAMES: Final = {
     "write_sequence": "position",
 }
 """What a release calls the classes, functions and attributes that the simulator uses, by today's name."""
+FORMER_PACKAGES: Final = {
+    "partitioning": ("placement",),
+    "planning": ("placement",),
+}
+"""The other packages of `kvstore` in which a release may have the code of today's package."""
 
 
 class Unknown(Exception):
@@ -147,11 +153,13 @@ def _add_present_names(module: ModuleType) -> None:
 
 
 def _find_definition(module: str, name: str) -> Any:
-    """Return what a module calls `name`. If the code has moved since, return the only such thing in the same layer."""
+    """Return what a module calls `name`. If the code has moved since, return the only such thing in its packages."""
     with suppress(ImportError, AttributeError):
         return getattr(import_module(module), name)
-    layer = module.split(".")[:2]
-    neighbours = [each for path, each in sys.modules.items() if path.split(".")[:2] == layer]
+
+    package = module.split(".")[1]
+    prefixes = tuple(f"{NAME}.{each}." for each in (package, *FORMER_PACKAGES.get(package, ())))
+    neighbours = [each for path, each in sys.modules.items() if f"{path}.".startswith(prefixes)]
     found = {vars(each)[name] for each in neighbours if name in vars(each)}
     return found.pop() if len(found) == 1 else None
 

@@ -16,8 +16,8 @@ from chaos.simulation.checks.multileader_disk_state import others_have_applied_a
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, ReplicaSetId
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.partitioning.ring import Ring
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage import replica_metadata

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from chaos.nemesis.moves import TOLERANT_REPLICAS
 from kvstore.core.ids import NodeId
 from kvstore.faults import AddNode, Drain, Fault, LoseNode, RemoveNode, ReplaceNode, Undrain
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.nodes import MembershipState
 
 SPARE_NODES_MAX: Final = 2
 """How far a cluster grows beyond its smallest size."""

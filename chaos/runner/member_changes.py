@@ -14,8 +14,8 @@ from kvstore.client.aio.cluster_admin import obstacles
 from kvstore.core.errors import KvError, NotYetAvailable
 from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.faults import LoseNode, MemberFault, MoveReplicas, SplitFault
-from kvstore.placement.cluster_plan import ClusterPlan
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.planning.cluster_plan import ClusterPlan
 
 if TYPE_CHECKING:
     from chaos.runner.run import Run

@@ -20,8 +20,8 @@ from chaos.workloads.workload import LEADER, LEADERLESS
 from kvstore.core.errors import KvError, LockLost, NotFound, PreconditionFailed, TransactionConflict
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults import AddNode, Drain, Fault, RemoveNode, Restart, SplitKeyspace, Stop, Undrain
-from kvstore.placement.cluster_plan import ClusterPlan
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.planning.cluster_plan import ClusterPlan
 
 if TYPE_CHECKING:
     from chaos.runner.run import Run

@@ -15,9 +15,9 @@ from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from kvstore.core.errors import KvError
 from kvstore.core.format_levels import Feature
 from kvstore.node.config import MIB
-from kvstore.placement.alteration import quorums_overlap
-from kvstore.placement.cluster_plan import SetReplicas
-from kvstore.placement.keyspaces import STAR, TOPOLOGIES
+from kvstore.partitioning.alteration import quorums_overlap
+from kvstore.partitioning.keyspaces import STAR, TOPOLOGIES
+from kvstore.planning.cluster_plan import SetReplicas
 from kvstore.sim.member_changes import commit_change
 
 if TYPE_CHECKING:

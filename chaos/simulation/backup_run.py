@@ -36,7 +36,7 @@ from kvstore.core.hybrid_clock import last_timestamp_at
 from kvstore.core.ids import Millis, NodeId
 from kvstore.faults import ClockJump
 from kvstore.node.leader.group.closed_timestamps import AHEAD_MS
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 from kvstore.testing.sim_cluster import SimCluster
 
 BANKS: Final = ("bank1", "bank2")

@@ -35,7 +35,7 @@ from kvstore.faults import (
     isolated,
 )
 from kvstore.faults.units import MILLI, TRUE_RATE
-from kvstore.placement.keyspaces import Partition
+from kvstore.partitioning.keyspaces import Partition
 from kvstore.sim.machine import NullObserver
 
 T = TypeVar("T")

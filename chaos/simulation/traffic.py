@@ -51,7 +51,7 @@ from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.session_token import UNKNOWN_WRITES
 from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.requests.messages import HandOverRequest
-from kvstore.placement.keyspaces import Keyspace, Settings
+from kvstore.partitioning.keyspaces import Keyspace, Settings
 
 NEVER_VALID_ERRORS: Final = (
     "InvalidRequest", "MalformedFrame", "WrongPartition", "UnknownKeyspace", "Corruption", "ConflictError", "WrongType",

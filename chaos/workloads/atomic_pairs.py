@@ -15,7 +15,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, LEADERLESS, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.records import Record
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 
 CHECK: Final = "atomic batches are whole"
 ROUND_S: Final = 0.1

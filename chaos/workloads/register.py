@@ -25,7 +25,7 @@ from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_rea
 from kvstore.client.records import Record
 from kvstore.core.errors import KvError, PreconditionFailed
 from kvstore.core.versions import Version
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 from kvstore.sim.scheduler import happens
 
 KEYS: Final = 6

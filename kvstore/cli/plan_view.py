@@ -14,8 +14,8 @@ from kvstore.cli.results import Column, Shape, StyledLine, TableResult
 from kvstore.client.cluster_view import natural_order
 
 if TYPE_CHECKING:
-    from kvstore.placement.cluster_plan import Advice, ClusterPlan, Member, Move, RunningMove, ZoneLoss
-    from kvstore.placement.split import SplitPlan, SplitProgress
+    from kvstore.partitioning.split import SplitPlan, SplitProgress
+    from kvstore.planning.cluster_plan import Advice, ClusterPlan, Member, Move, RunningMove, ZoneLoss
 
 Block = StyledLine | TableResult
 MOVES_SHOWN_MAX = 20
@@ -167,7 +167,7 @@ def advice_blocks(advice: Sequence["Advice"], width: int) -> Iterator[Block]:
 
 def zone_blocks(zones: Sequence["ZoneLoss"], width: int) -> list[Block]:
     """Return the line that says which zones the cluster can lose; nothing if it has only one."""
-    from kvstore.placement.cluster_plan import describe_losses
+    from kvstore.planning.cluster_plan import describe_losses
 
     if not zones:
         return []

@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 
 from kvstore.core.text_format import format_count, format_duration, format_names
-from kvstore.placement.cluster_plan import Advice, ZoneLoss
-from kvstore.placement.split import EndedSplit, SplitProgress
+from kvstore.partitioning.split import EndedSplit, SplitProgress
+from kvstore.planning.cluster_plan import Advice, ZoneLoss
 
 METADATA_GROUP = 0
 LEADER = "leader"

@@ -11,7 +11,7 @@ from kvstore.core import causality
 from kvstore.core.causality import EMPTY_VERSIONS, Versions
 from kvstore.core.crdt.state import merge_siblings
 from kvstore.core.vector_clocks import ActorNames, VectorClock
-from kvstore.placement.nodes import NodeInfo
+from kvstore.partitioning.nodes import NodeInfo
 from kvstore.v1.admin_pb2 import ReadReplicaReply
 
 V = TypeVar("V")

@@ -9,7 +9,7 @@ from kvstore.core.errors import EmptyKey, InvalidRequest, WrongMode
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
-from kvstore.placement.hashing import key_hash
+from kvstore.partitioning.hashing import key_hash
 
 Key = str | bytes
 """A key. Text is encoded as UTF-8."""

@@ -11,7 +11,7 @@ from kvstore.core.errors import ConflictError
 from kvstore.core.ids import OperationId
 from kvstore.core.vector_clocks import VectorClock
 from kvstore.core.versions import Version
-from kvstore.placement.keyspaces import SERIALIZABLE, STRATEGIES, majority_of, public_settings
+from kvstore.partitioning.keyspaces import SERIALIZABLE, STRATEGIES, majority_of, public_settings
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 

@@ -18,8 +18,8 @@ from kvstore.core.errors import CodecError
 from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import OperationId
 from kvstore.core.versions import Version
-from kvstore.placement.guarantees import Guarantee, guarantees_of
-from kvstore.placement.keyspaces import Settings, public_settings
+from kvstore.partitioning.guarantees import Guarantee, guarantees_of
+from kvstore.partitioning.keyspaces import Settings, public_settings
 from kvstore.replication.leaderless.staleness import StalenessCounts
 from kvstore.v1 import admin_pb2
 

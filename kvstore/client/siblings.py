@@ -19,7 +19,7 @@ from kvstore.core.causality import (
 )
 from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.versions import CausalVersion
-from kvstore.placement.hashing import key_hash
+from kvstore.partitioning.hashing import key_hash
 
 V = TypeVar("V")
 Way = Resolver | str | None

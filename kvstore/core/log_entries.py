@@ -15,8 +15,8 @@ The entries of a group that carries many partitions have this payload, which nee
 
 A partition enters and leaves a group by an entry of the group, because the members learn of new metadata at different
 times. Partitions are opened in the order of their numbers: opening one that is not above the last opened one has no
-effect. Sealing, unsealing and adopting are steps of a hand-over (`placement/hand_over.py`). The log of a group with a
-single partition may have entries of this kind, too, but only to seal, unseal and alter it.
+effect. Sealing, unsealing and adopting are steps of a hand-over (`partitioning/hand_over.py`). The log of a group with
+a single partition may have entries of this kind, too, but only to seal, unseal and alter it.
 
 At that level, the log of any Raft group may also have configurations (`replication/raft/configuration_log.py`).
 """

@@ -110,7 +110,7 @@ class CausalVersion(Version, frozen=True, gc=False):
     """
 
     key_hash: int
-    """`placement.hashing.key_hash` of the stored key."""
+    """`partitioning.hashing.key_hash` of the stored key."""
     context: bytes = NOTHING_SEEN
     """The context, encoded by `core.causality.encode_context`."""
     names: ActorNames = NO_NAMES

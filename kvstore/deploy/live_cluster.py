@@ -10,9 +10,9 @@ from kvstore.deploy.cluster_folder import ClusterFolder
 from kvstore.deploy.host.layout import CA_FILE, PASSWORD_FILE
 from kvstore.deploy.host_folder import HostFolder
 from kvstore.local.process import readiness_problem
-from kvstore.placement.cluster_plan import Member
-from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.keyspaces import MERGE_FUNCTION_PREFIX
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.planning.cluster_plan import Member
 
 CALL_S_MAX: Final = 15
 _REMOVED: Final = (MembershipState.DEAD, MembershipState.GONE)

@@ -37,7 +37,7 @@ from kvstore.local import member_changes
 from kvstore.local.blocking_channel import BlockingChannel
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.local.injected_faults import InjectedFaults
-from kvstore.placement.cluster_plan import Leave, Replace
+from kvstore.planning.cluster_plan import Leave, Replace
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, locked
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine

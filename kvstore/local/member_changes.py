@@ -9,8 +9,8 @@ import msgspec
 from kvstore.core.ids import NodeId, ReplicaSetId
 from kvstore.local.blocking_channel import BlockingChannel
 from kvstore.local.cluster_files import NodeRecord
-from kvstore.placement.cluster_plan import ClusterPlan, Leave, Replace
-from kvstore.placement.split import SplitView
+from kvstore.partitioning.split import SplitView
+from kvstore.planning.cluster_plan import ClusterPlan, Leave, Replace
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1.admin_pb2_grpc import AdminStub
 

@@ -16,7 +16,7 @@ import msgspec
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Incarnation, Millis, NodeId, PartitionId, ReplicaSetId, TimelineId
 from kvstore.node.requests.messages import Answer, Request
-from kvstore.placement.member_list import MemberList
+from kvstore.partitioning.member_list import MemberList
 from kvstore.replication.leaderless.messages import Message as LeaderlessMessage
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.messages import Message as RaftMessage
@@ -162,7 +162,7 @@ class LinkLost(msgspec.Struct, frozen=True, gc=False):
 
 
 class OfflineLeaderConnected(msgspec.Struct, frozen=True, gc=False):
-    """An offline leader connected; it is no node of this cluster (`placement/nodes.py`)."""
+    """An offline leader connected; it is no node of this cluster (`partitioning/nodes.py`)."""
 
     peer: NodeId
 

@@ -1,9 +1,9 @@
 """Merkle tree over the records of a replica: two replicas compare one hash, and descend only where hashes differ.
 
-Every key has a *digest*: 64 bits, a hash of its record (`placement.hashing.record_digest`), 0 if there is none. A node
-of the tree covers all keys whose hashes end in the same bits; its hash is the XOR of their digests. The root covers all
-keys, the 256 nodes below it those that share their last 8 bits, and so on in steps of 4 bits down to the leaves. (Top
-bits would not do: they select the partition, so they are equal within one.)
+Every key has a *digest*: 64 bits, a hash of its record (`partitioning.hashing.record_digest`), 0 if there is none. A
+node of the tree covers all keys whose hashes end in the same bits; its hash is the XOR of their digests. The root
+covers all keys, the 256 nodes below it those that share their last 8 bits, and so on in steps of 4 bits down to the
+leaves. (Top bits would not do: they select the partition, so they are equal within one.)
 
     depth    0          8           12          16
     nodes    1 (root)   256         4,096       65,536 leaves: one or two keys each, of 100,000

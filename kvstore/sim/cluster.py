@@ -62,8 +62,8 @@ from kvstore.node.config import (
 from kvstore.node.effects import FrameArrived, LinkLost
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, PlanRequest, SplitRequest
 from kvstore.node.requests.messages import Answer, Request, TransferRequest
-from kvstore.placement.cluster_plan import DrainNode, Leave, Replace
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.cluster_plan import DrainNode, Leave, Replace
 from kvstore.sim.joining import keep_joining
 from kvstore.sim.machine import Machine, NullObserver, Observer
 from kvstore.sim.member_changes import cancel_split, commit_change

@@ -9,7 +9,7 @@ import msgspec
 from kvstore.faults.units import MILLI
 from kvstore.node.effects import MemberListArrived
 from kvstore.node.requests.messages import AdminResult, Answer, Failure
-from kvstore.placement.member_list import MemberList
+from kvstore.partitioning.member_list import MemberList
 from kvstore.sim.machine import Machine
 
 if TYPE_CHECKING:

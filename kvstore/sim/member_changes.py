@@ -8,7 +8,8 @@ import msgspec
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.requests.cluster_requests import CancelSplitRequest, PlanRequest, ShowSplitRequest
 from kvstore.node.requests.messages import AdminResult, Answer
-from kvstore.placement.cluster_plan import (
+from kvstore.partitioning.split import SplitView
+from kvstore.planning.cluster_plan import (
     ClearPlan,
     ClusterPlan,
     CommitPlan,
@@ -17,7 +18,6 @@ from kvstore.placement.cluster_plan import (
     StageChange,
     StagedChange,
 )
-from kvstore.placement.split import SplitView
 
 if TYPE_CHECKING:
     from kvstore.sim.cluster import Simulator

@@ -172,7 +172,7 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     an older one.
     """
     joined: int = 0
-    """The change that brought the replica (`placement/replica_change.py`); 0: it is one of the first replicas."""
+    """The change that brought the replica (`partitioning/replica_change.py`); 0: it is one of the first replicas."""
     configuration: bytes = b""
     """The members of a Raft group at `log_start` (`replication/raft/configuration_log.py`); empty: its first ones."""
     missing_keys: tuple[bytes, ...] = ()

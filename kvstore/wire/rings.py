@@ -9,11 +9,11 @@ from weakref import WeakKeyDictionary
 
 from kvstore.core.ids import ClusterId, KeyspaceId, NodeId, PartitionId, ReplicaSetId, TimelineId, level1_group
 from kvstore.core.staged_names import final_name, intents_name, is_hidden, is_staged
-from kvstore.placement.keyspace_table import KeyspacePage
-from kvstore.placement.keyspaces import Ancestor, Keyspace, Partition, Settings, public_settings
-from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.ring import Ring
-from kvstore.placement.ring_plan import single_partitions
+from kvstore.partitioning.keyspace_table import KeyspacePage
+from kvstore.partitioning.keyspaces import Ancestor, Keyspace, Partition, Settings, public_settings
+from kvstore.partitioning.nodes import MembershipState, NodeInfo
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.ring_plan import single_partitions
 from kvstore.v1 import ring_pb2 as pb
 
 LeaderOf = Callable[[ReplicaSetId], NodeId | None]

@@ -14,7 +14,7 @@ from kvstore.faults import Partition
 from kvstore.node.metadata import request_planning
 from kvstore.node.metadata.commands import keyspaces
 from kvstore.node.metadata.commands.apply import encode_command
-from kvstore.placement.keyspaces import MODES, Settings
+from kvstore.partitioning.keyspaces import MODES, Settings
 from kvstore.server.admin.api import AdminApi
 from kvstore.testing import SimCluster
 

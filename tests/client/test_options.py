@@ -31,7 +31,7 @@ from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMo
 from kvstore.core.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.ids import Millis, PartitionId, TimelineId
 from kvstore.core.versions import Version
-from kvstore.placement.keyspaces import CONFLICTS, MODES, TOPOLOGIES
+from kvstore.partitioning.keyspaces import CONFLICTS, MODES, TOPOLOGIES
 from kvstore.v1 import kv_pb2 as pb
 
 TIMELINE = TimelineId(7)

@@ -19,8 +19,14 @@ ROOT = Path(__file__).parents[2]
 LAYERS = (  # lowest layer first; packages of one layer do not import each other
     ("kvstore.core",),
     ("kvstore.system",),
-    ("kvstore.storage", "kvstore.placement", "kvstore.replication"),
-    ("kvstore.replication.raft", "kvstore.replication.multileader", "kvstore.replication.leaderless", "kvstore.txn"),
+    ("kvstore.storage", "kvstore.partitioning", "kvstore.replication"),
+    (
+        "kvstore.replication.raft",
+        "kvstore.replication.multileader",
+        "kvstore.replication.leaderless",
+        "kvstore.planning",
+        "kvstore.txn",
+    ),
     ("kvstore.node",),
     ("kvstore.tls", "kvstore.faults"),
     ("kvstore.transport",),
@@ -62,7 +68,7 @@ USES_PROTOBUF = ("kvstore.wire", "kvstore.server", "kvstore.client", "kvstore.ga
 
 # Third-party packages that modules without I/O may import, and which of them.
 PURE_DEPENDENCIES = {
-    "mmh3": ("kvstore.placement",),  # hashes keys
+    "mmh3": ("kvstore.partitioning",),  # hashes keys
     "msgspec": PURE,  # immutable records with a binary encoding
     "zlib_ng": ("kvstore.core", "kvstore.storage", "kvstore.wire", "kvstore.node.leader.rows.row_format"),  # checksums
     "google": ("kvstore.wire",),  # google.protobuf
@@ -178,7 +184,7 @@ VIOLATIONS = [
     ("kvstore/node/node.py", "import kvstore.system.clock", "imports an I/O module"),
     ("kvstore/storage/engine.py", "import lmdb", "imports an I/O module: lmdb"),
     ("kvstore/storage/lmdb_engine.py", "from kvstore.node.node import Node", "which is not in a lower layer"),
-    ("kvstore/storage/engine.py", "from kvstore.placement.ring import Ring", "which is not in a lower layer"),
+    ("kvstore/storage/engine.py", "from kvstore.partitioning.ring import Ring", "which is not in a lower layer"),
     (
         "kvstore/replication/raft/x.py",
         "from kvstore.replication.leaderless import reads",
@@ -213,7 +219,7 @@ ALLOWED = [
     ("kvstore/core/x.py", "import zlib, struct, dataclasses, typing"),
     ("kvstore/core/x.py", "from random import Random"),
     ("kvstore/core/x.py", "from kvstore.core.ids import NodeId"),
-    ("kvstore/placement/hashing.py", "import mmh3"),
+    ("kvstore/partitioning/hashing.py", "import mmh3"),
     ("kvstore/replication/raft/replica.py", "from kvstore.replication.effects import Effects"),
     ("kvstore/replication/raft/replica.py", "from kvstore.storage.engine import Engine"),
     ("kvstore/storage/lmdb_engine.py", "import lmdb, threading, os, time"),

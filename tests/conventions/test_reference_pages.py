@@ -17,7 +17,7 @@ from kvstore.core.transaction_messages import DURATION_MS_MAX, OPERATIONS_MAX
 from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.node import config
 from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX
-from kvstore.placement.keyspaces import REPLICAS_MAX
+from kvstore.partitioning.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import RECORD_BYTES_MAX, SIBLINGS_MAX
 from kvstore.server.http.bodies import WAIT_S_MAX
 from kvstore.server.http.connection import HEAD_BYTES_MAX, HEADERS_MAX

@@ -5,7 +5,7 @@ import pytest
 from kvstore.core.commands import decode_results
 from kvstore.node.effects import Forward, RowsWritten
 from kvstore.node.requests.messages import Acks, CreateKeyspaceRequest, Written
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage import entry_log
 from tests.support.node.hand_overs import KEY, KEYS, founded, read, steps, write
 from tests.support.node.multileader import put

@@ -24,7 +24,7 @@ from kvstore.node.requests.messages import (
     ReadRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.keys import EXPIRY, VALUE
 from tests.support.node.carts import N1, N2, N3, Carts
 from tests.support.node.three_nodes import WALL, SteppedCluster

@@ -27,7 +27,7 @@ from kvstore.node.requests.messages import (
     TransferRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000

@@ -5,7 +5,7 @@ from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import Effects
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Found, ReadRequest
 from kvstore.node.storage.state_rows import load_applied
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.journal import PendingRows

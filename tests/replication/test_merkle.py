@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication import merkle
 from kvstore.replication.merkle import BITS_MAX, BITS_MIN, Tree, bits_for, children, depths_of
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.core.errors import InvalidRequest, KvError, WrongTimeline
 from kvstore.node.effects import Stopping
-from kvstore.placement.recovery_plan import Loss
+from kvstore.planning.recovery_plan import Loss
 from kvstore.testing import SimCluster
 from tests.support.seeds import heavy_after
 

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from kvstore.core.errors import OutcomeUnknown, Unavailable
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.members import disaster_recovery
-from kvstore.placement.hand_over import Stage
-from kvstore.placement.recovery_plan import Loss
+from kvstore.partitioning.hand_over import Stage
+from kvstore.planning.recovery_plan import Loss
 from kvstore.server.admin.recovery import Recovery
 from kvstore.storage.replica_metadata import load_metadata
 from kvstore.testing import SimCluster

@@ -18,9 +18,9 @@ from kvstore.node.requests.messages import (
     Failure,
     HoldLevelRequest,
 )
-from kvstore.placement.cluster_plan import CommitPlan, Replace, StageChange
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import MembershipState, NodeInfo, OfflineLeader
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import MembershipState, NodeInfo, OfflineLeader
+from kvstore.planning.cluster_plan import CommitPlan, Replace, StageChange
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.joining import keep_joining
 

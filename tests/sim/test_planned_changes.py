@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore.core.errors import InvalidRequest, QuorumNotMet
-from kvstore.placement.disk_room import NEARLY_FULL_BYTES
+from kvstore.planning.disk_room import NEARLY_FULL_BYTES
 from kvstore.testing import SimCluster
 from tests.support.sim.changing_cluster import MODES, ChangingCluster
 

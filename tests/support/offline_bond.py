@@ -9,7 +9,7 @@ from kvstore.faults import NetworkFaults
 from kvstore.faults.units import SECOND
 from kvstore.node.config import KIB, MultileaderConfig, StorageConfig
 from kvstore.node.requests.messages import CreateKeyspaceRequest, WriteRequest
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.machine import Machine, NullObserver
 from kvstore.sim.offline_machine import OfflineMachine

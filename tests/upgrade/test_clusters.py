@@ -10,7 +10,7 @@ import pytest
 
 import kvstore
 from kvstore.node.metadata.hand_over import HandOverCoordinator
-from kvstore.placement.ring_plan import single_partitions
+from kvstore.planning.ring_plan import single_partitions
 from tests.support.server.real_nodes import TIMEOUT_S, running_cluster, until
 from tests.upgrade.archives import unpack
 from tests.upgrade.fixtures import FACTS, FEATURES

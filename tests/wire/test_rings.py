@@ -4,9 +4,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.ids import ClusterId, KeyspaceId, NodeId, PartitionId, TimelineId
-from kvstore.placement.keyspaces import Keyspace, Partition, Settings
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.keyspaces import Keyspace, Partition, Settings
+from kvstore.partitioning.nodes import NodeInfo
+from kvstore.partitioning.ring import Ring
 from kvstore.v1 import ring_pb2 as pb
 from kvstore.wire.rings import RingFeed, decode_keyspace, decode_ring, encode_keyspace, encode_ring
 

@@ -7,7 +7,7 @@ from kvstore.core.ids import NodeId
 from kvstore.node.causal.ledger_transfer import LedgerTransfer
 from kvstore.node.multileader import partition, replica_change
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.placement.nodes import HomeCluster
+from kvstore.partitioning.nodes import HomeCluster
 from kvstore.replication.multileader import membership
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.membership import Membership

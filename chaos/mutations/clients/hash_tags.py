@@ -10,8 +10,8 @@ from kvstore.client.backup.restore import RestoreRun
 from kvstore.client.rpc import routing
 from kvstore.core.change_feed import Cursor
 from kvstore.node.metadata.commands import keyspaces
-from kvstore.placement import hashing
-from kvstore.placement.keyspaces import Keyspace, Settings
+from kvstore.partitioning import hashing
+from kvstore.partitioning.keyspaces import Keyspace, Settings
 from kvstore.server.admin import alter_keyspace
 
 

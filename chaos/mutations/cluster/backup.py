@@ -19,7 +19,7 @@ from kvstore.node.backup.causal_sources import LeaderlessSource
 from kvstore.node.backup.raft_source import ExecutedWrites
 from kvstore.node.backup.service import BackupService
 from kvstore.node.pending_writes import PendingWrites
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.server.admin.backup import BackupApi
 
 Function = Callable[..., Any]

@@ -6,9 +6,9 @@ from typing import Any
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core.ids import NodeId
 from kvstore.node.members import disaster_recovery
-from kvstore.placement import recovery_plan
-from kvstore.placement.recovery_plan import RecoveryPlan, ReplicaState
-from kvstore.placement.replica_change import ReplicaSet
+from kvstore.partitioning.replica_change import ReplicaSet
+from kvstore.planning import recovery_plan
+from kvstore.planning.recovery_plan import RecoveryPlan, ReplicaState
 
 
 def _first_replica(states: Mapping[NodeId, ReplicaState]) -> NodeId | None:

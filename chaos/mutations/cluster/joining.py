@@ -11,7 +11,7 @@ from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.member_tracker import MemberTracker
 from kvstore.node.metadata import joining
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.member_list import MemberList
+from kvstore.partitioning.member_list import MemberList
 
 
 def _adopt_as_new(adopt: Callable[..., None]) -> Callable[..., None]:

@@ -11,11 +11,11 @@ from kvstore.node.metadata import plan_actions, plan_executor, plan_tasks
 from kvstore.node.metadata.plan_actions import CommitPreview
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_tasks import TaskList
-from kvstore.placement import target_load
-from kvstore.placement.disk_room import DiskRoom
-from kvstore.placement.failure_domains import FailureDomains, Overlap
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.whole_keyspaces import WholeKeyspaces
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.planning import target_load
+from kvstore.planning.disk_room import DiskRoom
+from kvstore.planning.failure_domains import FailureDomains, Overlap
+from kvstore.planning.whole_keyspaces import WholeKeyspaces
 
 
 def _nothing_found(*args: Any) -> Any:

@@ -6,7 +6,7 @@ from chaos.mutations.patching import Rule, replace_with, return_false, return_tr
 from kvstore.node.metadata.commands import splits
 from kvstore.node.metadata.splits import tracker
 from kvstore.node.requests.cluster_requests import SplitReport
-from kvstore.placement.split import Split
+from kvstore.partitioning.split import Split
 
 
 def _no_reasons(*args: Any) -> list[str]:

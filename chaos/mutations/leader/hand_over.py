@@ -21,7 +21,7 @@ from kvstore.node.leader.state import partition_flusher
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.placement.hand_over import MetadataView
+from kvstore.partitioning.hand_over import MetadataView
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
 

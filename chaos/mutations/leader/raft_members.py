@@ -9,7 +9,7 @@ from kvstore.core.voter_status import VoterStatus
 from kvstore.node.replicas.member_changes import MemberChanges
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.snapshots.inherited_feed import InheritedFeedReader
-from kvstore.placement.replica_change import RAFT_PREPARING, ReplicaChange
+from kvstore.partitioning.replica_change import RAFT_PREPARING, ReplicaChange
 from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft import election, membership, quiesce, recovery
 from kvstore.replication.raft.configuration import Configuration

@@ -28,8 +28,8 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.node import Node
 from kvstore.node.requests.cluster_requests import PlanRequest
 from kvstore.node.requests.messages import AdminResult, Answer
-from kvstore.placement.cluster_plan import ClearPlan, ClusterPlan, ShowPlan
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.planning.cluster_plan import ClearPlan, ClusterPlan, ShowPlan
 from kvstore.sim.machine import Machine
 from kvstore.storage.keys import STATE_TABLES
 from kvstore.storage.replica_metadata import load_all_metadata, load_partitions

@@ -19,8 +19,8 @@ from kvstore.core.intents import PUBLISHED, last_commit_of
 from kvstore.core.transaction_messages import CommitRequest, PrepareRequest, decode_any
 from kvstore.faults.units import Micros
 from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest, Written
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.ring import Ring
 from kvstore.replication.quorum import majority
 
 CHECK: Final = "published intents are on disk"

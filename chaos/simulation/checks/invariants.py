@@ -74,7 +74,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import Simulator

@@ -25,7 +25,7 @@ from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import AdminResult, Answer, Scrubbed, ScrubRequest
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import build_versions
 from kvstore.sim.machine import Machine

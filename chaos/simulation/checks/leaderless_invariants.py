@@ -36,8 +36,8 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.placement.keyspaces import REPLICAS_MAX
-from kvstore.placement.replica_change import ReplicaSet
+from kvstore.partitioning.keyspaces import REPLICAS_MAX
+from kvstore.partitioning.replica_change import ReplicaSet
 from kvstore.replication.quorum import majority
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine

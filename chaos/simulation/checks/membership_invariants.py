@@ -16,9 +16,9 @@ from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.faults.units import Micros
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.replica_change import ReplicaSet
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.nodes import NodeInfo
+from kvstore.partitioning.replica_change import ReplicaSet
+from kvstore.partitioning.ring import Ring
 from kvstore.sim.machine import Machine
 from kvstore.storage.keys import log_range
 from kvstore.storage.replica_metadata import load_all_metadata, load_partitions

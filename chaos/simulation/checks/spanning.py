@@ -12,7 +12,7 @@ from kvstore.core.commands import CommandBatch, PutBatch, WriteBatch, decode_bat
 from kvstore.core.ids import PartitionId
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, decode_any, decode_commit_results
 from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest, Written
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 
 
 def batch_of(request: WriteRequest) -> WriteBatch:

@@ -22,8 +22,8 @@ from kvstore.faults.units import Micros
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.messages import Answer, Found, WriteRequest, Written
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.split import Split
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.split import Split
 from kvstore.sim.machine import Machine
 from kvstore.storage.keys import VALUE, log_range, table_range
 from kvstore.storage.replica_metadata import load_all_metadata, load_metadata

@@ -20,7 +20,7 @@ from chaos.simulation.config.run_config import (
 )
 from kvstore.faults import NetworkFaults
 from kvstore.node.config import LeaderlessConfig, LimitsConfig
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 
 LEADERLESS_FAULT_KINDS = (

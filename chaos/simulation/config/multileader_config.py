@@ -6,7 +6,7 @@ from random import Random
 from chaos.simulation.config.leaderless_config import draw_causal_config
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from kvstore.node.config import KIB, MIB, MultileaderConfig
-from kvstore.placement.keyspaces import STAR, TOPOLOGIES, Settings
+from kvstore.partitioning.keyspaces import STAR, TOPOLOGIES, Settings
 
 EXCLUDED_FAULT_KINDS = ("scenario",)
 """Faults that are not injected in this mode: the scenarios are written for leaderless replicas."""

@@ -13,7 +13,7 @@ from kvstore.core import format_levels
 from kvstore.faults import NetworkFaults
 from kvstore.faults.units import SECOND, TRUE_RATE
 from kvstore.node.config import KIB, MIB, LimitsConfig, RaftConfig, StorageConfig
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 
 KEYSPACE = "sim"

@@ -20,7 +20,7 @@ from kvstore.client.cluster_view import natural_order
 from kvstore.core.errors import ChangeIncomplete, PermissionDenied
 
 if TYPE_CHECKING:
-    from kvstore.placement.split import SplitPlan, SplitProgress
+    from kvstore.partitioning.split import SplitPlan, SplitProgress
 
 
 def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -> CliResult:

@@ -8,7 +8,7 @@ from kvstore.cli.plan_view import STALLED_S, Bar, Progress, progress_display
 from kvstore.core.errors import ChangeIncomplete, KvError
 
 if TYPE_CHECKING:
-    from kvstore.placement.split import Split, SplitPlan, SplitProgress
+    from kvstore.partitioning.split import Split, SplitPlan, SplitProgress
 
 INTERRUPTED = 130
 LOOKUP_TIMEOUT_S = 2.0

@@ -10,7 +10,7 @@ from kvstore.client.cluster_view import natural_order
 from kvstore.core.text_format import format_names
 
 if TYPE_CHECKING:
-    from kvstore.placement.split import SplitPlan
+    from kvstore.partitioning.split import SplitPlan
 
 DISK_COLUMNS = (
     Column("node"),

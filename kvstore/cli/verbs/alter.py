@@ -14,7 +14,7 @@ from kvstore.cli.verbs.keyspace_levels import given_levels
 
 if TYPE_CHECKING:
     from kvstore.client.records import KeyspaceInfo
-    from kvstore.placement.cluster_plan import ClusterPlan
+    from kvstore.planning.cluster_plan import ClusterPlan
 
 FIXED = ("mode",)
 SECONDS = {"history_seconds": 1, "ttl_ms": 0.001}
@@ -52,7 +52,7 @@ PLAN_OPTIONS = (
 
 
 def alter(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.placement import alteration
+    from kvstore.partitioning import alteration
 
     name = str(parsed.word("name"))
     levels = given_levels(context, parsed, lambda: context.client.describe_keyspace(name).replicas, may_reset=True)
@@ -129,7 +129,7 @@ def _differences(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
 def _notes(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
     """Return what the change does not do for existing data, and the warnings that are new."""
     from kvstore.client.results import settings_of
-    from kvstore.placement.alteration import quorums_overlap
+    from kvstore.partitioning.alteration import quorums_overlap
 
     notes = [each for each in keyspaces.warnings_of(after) if each not in keyspaces.warnings_of(before)]
     if after.history_seconds > before.history_seconds or after.history_versions > before.history_versions:

@@ -48,7 +48,7 @@ def _own_levels(parsed: Parsed, may_reset: bool) -> dict[str, Any]:
 
 def _as_number(word: str, what: str, count_replicas: Callable[[], int]) -> int:
     from kvstore.client.options import Quorum, level_of
-    from kvstore.placement.keyspaces import majority_of
+    from kvstore.partitioning.keyspaces import majority_of
 
     match level_of(word, what):
         case Quorum.ONE:

@@ -19,7 +19,7 @@ from kvstore.cli.splits.progress import follow_split
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest
 
 if TYPE_CHECKING:
-    from kvstore.placement.cluster_plan import ClusterPlan, Member
+    from kvstore.planning.cluster_plan import ClusterPlan, Member
 
 REFUSED = 1
 INCOMPLETE = 5
@@ -180,7 +180,7 @@ def balance(context: Context, parsed: Parsed) -> CliResult:
 
 
 def commit(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.placement.cluster_plan import Leave, Replace
+    from kvstore.planning.cluster_plan import Leave, Replace
 
     plan = context.client.cluster.plan()
     if not plan.staged:

@@ -11,7 +11,7 @@ from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Sty
 from kvstore.cli.verbs.members import ADVICE, REFUSED, SECTION
 
 if TYPE_CHECKING:
-    from kvstore.placement.recovery_plan import GroupRecovery, RecoveryPlan
+    from kvstore.planning.recovery_plan import GroupRecovery, RecoveryPlan
 
 COLUMNS = (
     Column("what", title="without a quorum"),

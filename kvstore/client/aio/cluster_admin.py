@@ -14,8 +14,8 @@ from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError, NotYetAvailable
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.placement.cluster_plan import ClusterPlan
-from kvstore.placement.recovery_plan import RecoveryPlan
+from kvstore.planning.cluster_plan import ClusterPlan
+from kvstore.planning.recovery_plan import RecoveryPlan
 from kvstore.v1 import admin_pb2 as pb
 
 POLL_INTERVAL_S: Final = 0.25

@@ -32,7 +32,7 @@ from kvstore.core.change_feed import ByPartition, Cursor, Positions, by_partitio
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, WrongPartition
 from kvstore.core.ids import PartitionId
 from kvstore.core.watch_groups import WATCH_GROUPS
-from kvstore.placement.hashing import hash_tag, hashed_part
+from kvstore.partitioning.hashing import hash_tag, hashed_part
 from kvstore.v1 import admin_pb2
 
 V = TypeVar("V")

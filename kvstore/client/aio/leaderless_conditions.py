@@ -15,7 +15,7 @@ from kvstore.core.causality import encode_context
 from kvstore.core.commands import Command
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import OperationId
-from kvstore.placement.keyspaces import majority_of
+from kvstore.partitioning.keyspaces import majority_of
 
 if TYPE_CHECKING:
     from kvstore.client.aio.data_space import AsyncDataSpace

@@ -17,7 +17,7 @@ from kvstore.client.options import build_message, check_count
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ChangeIncomplete, KvError, SplitCancelled, reason_of
-from kvstore.placement.split import EndedSplit, SplitPlan, SplitProgress, SplitView
+from kvstore.partitioning.split import EndedSplit, SplitPlan, SplitProgress, SplitView
 from kvstore.v1 import admin_pb2 as pb
 
 POLL_INTERVAL_S: Final = 0.25

@@ -15,7 +15,7 @@ from kvstore.core.commands import Kind
 from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import TTL_MS_MAX
-from kvstore.placement.keyspaces import majority_of
+from kvstore.partitioning.keyspaces import majority_of
 from kvstore.v1 import admin_pb2 as pb
 
 

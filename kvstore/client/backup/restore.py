@@ -55,8 +55,8 @@ from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.core.vector_clocks import draw_node_actor
-from kvstore.placement.hashing import check_partitions
-from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, SERIALIZABLE, majority_of
+from kvstore.partitioning.hashing import check_partitions
+from kvstore.partitioning.keyspaces import MERGE_FUNCTION_PREFIX, SERIALIZABLE, majority_of
 from kvstore.replication.leaderless.configuration import quorum_of
 from kvstore.v1 import admin_pb2 as pb
 

@@ -12,7 +12,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import StorageFull
 from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import format_size
-from kvstore.placement.disk_room import OVERHEAD_MAX
+from kvstore.planning.disk_room import OVERHEAD_MAX
 from kvstore.v1 import admin_pb2 as pb
 
 RECLAIM_S: Final = 3.0

@@ -25,7 +25,7 @@ from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route, RouteVersion
 from kvstore.client.rpc.write_requests import SingleWrites, writes_may_span
 from kvstore.core.ids import PartitionId
-from kvstore.placement.hashing import hashed_part
+from kvstore.partitioning.hashing import hashed_part
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:

@@ -17,8 +17,8 @@ from kvstore.core.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from kvstore.placement.nodes import fallback_nodes_of
-from kvstore.placement.ring import KeyLocation
+from kvstore.partitioning.nodes import fallback_nodes_of
+from kvstore.partitioning.ring import KeyLocation
 from kvstore.v1.admin_pb2 import ReadReplicaReply, ReadReplicaRequest
 
 

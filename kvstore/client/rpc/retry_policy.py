@@ -31,7 +31,7 @@ from kvstore.core.errors import (
     WrongPartition,
     reason_of,
 )
-from kvstore.placement.keyspaces import REPLICAS_MAX
+from kvstore.partitioning.keyspaces import REPLICAS_MAX
 
 DELAY_S_FIRST = 0.010
 DELAY_S_MAX = 1.0

@@ -8,8 +8,8 @@ from kvstore.client.aio.cluster_admin import (
 from kvstore.client.deadlines import Duration
 from kvstore.client.results import CompactionResult
 from kvstore.client.sync.loop_thread import Handle
-from kvstore.placement.cluster_plan import ClusterPlan
-from kvstore.placement.recovery_plan import RecoveryPlan
+from kvstore.planning.cluster_plan import ClusterPlan
+from kvstore.planning.recovery_plan import RecoveryPlan
 
 
 class ClusterAdmin(Handle):

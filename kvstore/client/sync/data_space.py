@@ -43,7 +43,7 @@ from kvstore.core.errors import (
     TransactionConflict,
 )
 from kvstore.core.versions import CausalVersion, Version
-from kvstore.placement.ring import KeyLocation
+from kvstore.partitioning.ring import KeyLocation
 
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)

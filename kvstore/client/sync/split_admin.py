@@ -7,7 +7,7 @@ from kvstore.client.aio.split_admin import (
 )
 from kvstore.client.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle
-from kvstore.placement.split import SplitPlan, SplitProgress, SplitView
+from kvstore.partitioning.split import SplitPlan, SplitProgress, SplitView
 
 
 class SplitAdmin(Handle):

@@ -31,7 +31,7 @@ from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import PartitionId
 from kvstore.core.intents import Intent, decode_intent, last_commit_of
 from kvstore.core.staged_names import intents_name
-from kvstore.placement.keyspaces import majority_of
+from kvstore.partitioning.keyspaces import majority_of
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from kvstore.core.errors import ClientClosed, KvError, TransactionConflict
 from kvstore.core.ids import OperationId
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.transaction_messages import LockRequest
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 
 LEASE_S_MAX: Final = 1.0
 """Seconds for which a client that is paused or has crashed delays the next one."""

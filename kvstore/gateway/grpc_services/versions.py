@@ -11,8 +11,8 @@ from kvstore.core.ids import Millis, PartitionId, TimelineId
 from kvstore.core.text_format import quoted
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.core.write_status import Status
-from kvstore.placement.hashing import key_hash
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.hashing import key_hash
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.v1 import kv_pb2 as pb
 
 

@@ -10,7 +10,7 @@ from kvstore.client.records import KeyspaceInfo
 from kvstore.core.limits import PARTITIONS_MAX, VALUE_BYTES_MAX
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import INTEGER_MAX, KEYSPACE_PATH, Input, Integer, KeyspaceName, Output, Ttl
-from kvstore.placement.keyspaces import HISTORY_SECONDS_MAX, HISTORY_VERSIONS_MAX, REPLICAS_MAX
+from kvstore.partitioning.keyspaces import HISTORY_SECONDS_MAX, HISTORY_VERSIONS_MAX, REPLICAS_MAX
 
 ReplicaCount = Annotated[Integer, Meta(ge=1, le=REPLICAS_MAX)]
 

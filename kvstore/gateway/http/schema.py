@@ -15,7 +15,7 @@ from kvstore.core.errors import ConflictError, InvalidRequest, KvError, Precondi
 from kvstore.core.limits import KEY_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.versions import Version
 from kvstore.gateway.http.routing import Call
-from kvstore.placement.keyspaces import NAME
+from kvstore.partitioning.keyspaces import NAME
 from kvstore.server.http.messages import HttpError, Problem, problem_of
 
 KEYSPACE_PATH: Final = "/v1/keyspaces/{keyspace}"

@@ -8,7 +8,7 @@ from msgspec import Meta
 from kvstore.core.limits import PARTITIONS_MAX
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import KEYSPACE_PATH, Input, Integer, KeyspaceName, Output
-from kvstore.placement.split import SplitPlan
+from kvstore.partitioning.split import SplitPlan
 
 
 class SplitOptions(Input):

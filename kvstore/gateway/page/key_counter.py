@@ -21,7 +21,7 @@ from kvstore.core.errors import KvError
 from kvstore.core.ids import KeyspaceId
 from kvstore.core.rights import KeyRange
 from kvstore.node.storage.row_sizes import measure_rows
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.server.runtime import NodeRuntime
 from kvstore.storage.keys import VALUE
 

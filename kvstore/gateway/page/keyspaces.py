@@ -13,8 +13,8 @@ from kvstore.core.rights import KeyRange, Right
 from kvstore.core.staged_names import is_hidden
 from kvstore.core.text_format import quoted
 from kvstore.gateway.page.key_counter import KeyCount, KeyCounter, Subject, keeps_siblings
-from kvstore.placement.keyspace_table import NO_KEYSPACES
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspace_table import NO_KEYSPACES
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.server.access.caller import Caller
 from kvstore.server.runtime import NodeRuntime
 

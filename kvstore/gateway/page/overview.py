@@ -16,8 +16,8 @@ from kvstore.core.errors import KvError
 from kvstore.gateway.page.faults import own_cluster
 from kvstore.gateway.page.findings import Finding, Health, LocalNodes, findings_of, health_of
 from kvstore.node.status.document import Busiest
-from kvstore.placement.cluster_plan import ClusterPlan, RunningMove
-from kvstore.placement.split import SplitProgress
+from kvstore.partitioning.split import SplitProgress
+from kvstore.planning.cluster_plan import ClusterPlan, RunningMove
 from kvstore.server.access.caller import Caller
 from kvstore.server.admin.api import AdminApi
 from kvstore.server.monitoring.event_log import ClusterEvent

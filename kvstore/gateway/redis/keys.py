@@ -40,7 +40,7 @@ from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.typed_values import escape
 from kvstore.gateway.redis.leases import LeasedAttempt
 from kvstore.gateway.redis.replies import RedisError
-from kvstore.placement.keyspaces import REDIS_CHANNELS
+from kvstore.partitioning.keyspaces import REDIS_CHANNELS
 from kvstore.v1 import kv_pb2 as pb
 
 DATABASES: Final = 16

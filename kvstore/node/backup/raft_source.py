@@ -31,7 +31,7 @@ from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.log_reader import LogReader, StretchEnd
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.storage.answers import STATUS, TIMESTAMP, Answer
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
 
 STRETCHES_MAX: Final = 2

@@ -17,8 +17,8 @@ from kvstore.node.causal.conflict_ledger import ConflictLedger, LedgerEntry
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.requests.cluster_requests import LedgerPart, LedgerPartStored
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.partitioning.ring import Ring
 from kvstore.storage.engine import Engine
 
 RESEND_MS: Final = 1_000

@@ -16,7 +16,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from kvstore.node.causal.state import CausalState
-from kvstore.placement.hashing import digest_change, key_hash, record_digest
+from kvstore.partitioning.hashing import digest_change, key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.merkle import Tree
 from kvstore.replication.table_scans import readable_page

@@ -32,7 +32,7 @@ from kvstore.node.causal.operations import RecentOperations
 from kvstore.node.leader.rows.meta_rows import PartitionMeta, load_meta
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Record
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import value_prefix, value_range
@@ -182,7 +182,7 @@ class CausalState:
     def put_all(
         self, keys: Sequence[bytes], records: Sequence[bytes], hashes: list[int], old: list[int], new: list[int]
     ) -> None:
-        """Replace the records of many keys, each once, with the results of `placement.hashing.digests_of_change`."""
+        """Replace the records of many keys, each once, with the results of `partitioning.hashing.digests_of_change`."""
         if self.tree is not None:
             self.tree.on_changes(keys, hashes, old, new)
         dirty = self._dirty

@@ -30,7 +30,7 @@ from kvstore.node.leader.serving.read_results import PAGE_BYTES_MAX
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 from kvstore.replication.multileader.log import decode_step
 from kvstore.storage import entry_log, feed_archive
 from kvstore.storage.keys import archive_key, expiry_key, log_key, value_prefix

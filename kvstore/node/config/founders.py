@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
 from kvstore.node.config import NodeConfig
-from kvstore.placement.nodes import NodeInfo
+from kvstore.partitioning.nodes import NodeInfo
 
 
 def check_founders(config: NodeConfig, founders: Iterable[str], *, must_be_all: bool = False) -> None:

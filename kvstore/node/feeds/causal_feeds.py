@@ -25,7 +25,7 @@ from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.feed import LogOffset
 from kvstore.node.feeds.inherited_feed import InheritedFeed
 from kvstore.node.requests.messages import Receipt
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 
 P = TypeVar("P", bound=CausalPartition)
 

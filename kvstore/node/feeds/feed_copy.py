@@ -26,7 +26,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import FeedCopyPage, FeedCopyRequest
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.replica_change import ReplicaChange
+from kvstore.partitioning.replica_change import ReplicaChange
 
 RESEND_MS: Final = 1_000
 COPY_MS_MAX: Final = 30_000

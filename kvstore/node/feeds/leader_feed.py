@@ -47,7 +47,7 @@ from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.requests.messages import Receipt
 from kvstore.node.storage.answers import DECIDED, STATUS, TIMESTAMP, Answer
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
 
 _WRITTEN = Status.WRITTEN.value

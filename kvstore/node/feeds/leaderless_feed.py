@@ -24,7 +24,7 @@ from kvstore.node.feeds.feed import LogOffset
 from kvstore.node.feeds.inherited_feed import INHERITED_BYTES_MAX, InheritedFeed
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.placement.replica_change import ReplicaChange
+from kvstore.partitioning.replica_change import ReplicaChange
 
 READ_BYTES_MAX: Final = 4 << 20
 """An answer ends after this much of the log, even if no key has matched."""

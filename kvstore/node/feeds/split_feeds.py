@@ -22,9 +22,9 @@ from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.ring import Ring
 
 CHANGES_MAX: Final = 5_000
 """Changes that the children of all parents inherit together. Clients are paused while they are read."""

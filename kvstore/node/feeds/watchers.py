@@ -43,8 +43,8 @@ from kvstore.node.requests.backlog import Backlog
 from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.status.readiness import reaches_majority
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.split import SplitStage
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.split import SplitStage
 
 STEP_WRITES_MAX = 4_000
 """Writes that a step examines for requests, in some 20 ms. The others wait in the backlog."""

@@ -13,9 +13,9 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.core.text_format import format_names
 from kvstore.node.leaderless.replica_changes import KNOWS_OF_DEAD
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.replica_change import Kind, Progress, ReplicaChange, ReplicaSet
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import NodeInfo
+from kvstore.partitioning.replica_change import Kind, Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.leaderless.configuration import ReplicaChangeStep, quorum_of
 
 

@@ -21,9 +21,9 @@ from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.hint_store_driver import HintStoreDriver
 from kvstore.node.leaderless.replica_changes import configuration_of
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.partitioning.ring import Ring
 from kvstore.replication.leaderless.hint_store import HintBudget, HintStore
 from kvstore.replication.leaderless.messages import NotStored, Propose, Store, Voted
 from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle

@@ -19,7 +19,7 @@ from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.redirects import Redirects
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 
 
 class IntentWrites:

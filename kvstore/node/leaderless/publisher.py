@@ -52,7 +52,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.txn.coordinator import Coordinator
 
 SWEEP_INTERVAL_MS: Final = 500

@@ -9,7 +9,7 @@ from typing import Final
 
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest
 from kvstore.node.requests.messages import Acks, PageRequest, ReadLevel, ReadRequest, Sloppy, WriteRequest
-from kvstore.placement.keyspaces import REPLICAS_MAX, Settings
+from kvstore.partitioning.keyspaces import REPLICAS_MAX, Settings
 
 MAJORITY: Final = 0
 ALL: Final = REPLICAS_MAX

@@ -7,9 +7,9 @@ becomes the GC floor, so that no replica accepts records from before that round,
 """
 
 from kvstore.core.ids import NodeId
-from kvstore.placement.nodes import fallback_nodes_of
-from kvstore.placement.replica_change import ReplicaSet
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.nodes import fallback_nodes_of
+from kvstore.partitioning.replica_change import ReplicaSet
+from kvstore.partitioning.ring import Ring
 from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 
 _ROUND_BYTES = 8

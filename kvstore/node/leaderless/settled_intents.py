@@ -24,7 +24,7 @@ from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinat
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import Answer, PageFound, PageRequest, ReadLevel
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.leaderless.tombstone_gc import TombstoneCollector
 
 PAGE_ROWS: Final = 2_000

@@ -28,9 +28,9 @@ from msgspec.structs import replace
 
 from kvstore.core.ids import NodeId
 from kvstore.node.members.liveness import Liveness
-from kvstore.placement.failure_domains import machine_of
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.nodes import NodeInfo
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.failure_domains import machine_of
 
 
 class AddressRecord(msgspec.Struct, frozen=True):

@@ -14,7 +14,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import ChangeReport
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.flush_scheduler import FlushScheduler
-from kvstore.placement.replica_change import Confirmers, Progress, ReplicaChange
+from kvstore.partitioning.replica_change import Confirmers, Progress, ReplicaChange
 
 
 class ReplicaChangeReporter:

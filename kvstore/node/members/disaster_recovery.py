@@ -1,7 +1,7 @@
 """Handles `kvstore cluster recover`, which lets replica sets continue that have lost their quorum for good.
 
 An *inventory* lists the replicas of one node, and how far their logs reach. From all of them
-`placement/recovery_plan.py` chooses the replica with which each replica set continues. That replica is *forced* to be
+`planning/recovery_plan.py` chooses the replica with which each replica set continues. That replica is *forced* to be
 its only voter. Group 0 is the metadata group.
 
 `server/admin/recovery.py` sends the requests in this order. An interrupted recovery can be repeated.
@@ -33,8 +33,8 @@ from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.cluster_requests import ForceVoterRequest, RecoverRequest
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.hand_over import HandOver, Stage
-from kvstore.placement.recovery_plan import Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery
+from kvstore.partitioning.hand_over import HandOver, Stage
+from kvstore.planning.recovery_plan import Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery
 from kvstore.replication.raft.effects import VoterForced
 
 

@@ -25,7 +25,7 @@ import msgspec
 
 from kvstore.core.ids import TimelineId, has_same_origin
 from kvstore.node.config import MemberConfig
-from kvstore.placement.member_list import MemberList
+from kvstore.partitioning.member_list import MemberList
 
 LISTEN_MS: Final = 3_000
 """How long a node listens before it bootstraps. Members that are not listed dial it within this time."""

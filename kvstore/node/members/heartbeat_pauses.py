@@ -12,7 +12,7 @@ from typing import Final
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import NodeId
 from kvstore.node.members.liveness import Liveness, Peer
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.ring import Ring
 
 OTHERS_PER_HEARTBEAT: Final = 4
 """The mean number of peers besides the partners that get a heartbeat, until the pauses have reached their limit."""

@@ -29,7 +29,7 @@ from typing import Final
 
 from kvstore.core.ids import Incarnation, NodeId
 from kvstore.node.effects import ClusterFormation, NodeHeartbeat
-from kvstore.placement.member_list import MemberList
+from kvstore.partitioning.member_list import MemberList
 
 LOST_INCARNATION: Final = 0
 """What a wiped node records as the incarnation with which it first belonged to the cluster."""

@@ -17,8 +17,8 @@ from kvstore.node.config import MIB
 from kvstore.node.metadata.state import Metadata, is_changing
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
-from kvstore.placement.disk_room import DiskUsage, missing_for_copy, sizes_after_splits
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.planning.disk_room import DiskUsage, missing_for_copy, sizes_after_splits
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import HISTORY, VALUE
 

@@ -25,9 +25,9 @@ from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import UsageReport
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.plan_review import holders
-from kvstore.placement.spreading import NodeUsage, UsageCounter
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.planning.plan_review import holders
+from kvstore.planning.spreading import NodeUsage, UsageCounter
 
 REPORT_INTERVAL_MS: Final = 1_000
 LOAD_SMOOTHING: Final = 0.1

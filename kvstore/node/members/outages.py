@@ -17,7 +17,7 @@ from typing import Final
 from kvstore.core.ids import KeyspaceId, Millis, NodeId
 from kvstore.node.members.liveness import MISSED_HEARTBEATS, Liveness
 from kvstore.node.requests.cluster_requests import Outage
-from kvstore.placement.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspace_table import KeyspaceTable
 
 SETTLE_MS: Final = 30_000
 """Time in contact for a peer to learn of a larger write quorum, and to pass on what it had acknowledged alone."""

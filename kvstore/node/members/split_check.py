@@ -12,9 +12,9 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import CountRowsRequest, SplitCheckRequest
 from kvstore.node.requests.older_clients import OlderClients
 from kvstore.node.storage.row_sizes import SLICE_BYTES, SLICE_ROWS
-from kvstore.placement.disk_room import OVERHEAD_MAX, DiskUsage, missing_for_copy
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.split import NodeCheck, RowCount
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.split import NodeCheck, RowCount
+from kvstore.planning.disk_room import OVERHEAD_MAX, DiskUsage, missing_for_copy
 
 
 class SplitCheck:

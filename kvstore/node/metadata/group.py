@@ -40,9 +40,9 @@ from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.snapshots.chunks import decode_chunk
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring_plan import partitions_for
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import NodeInfo
+from kvstore.planning.ring_plan import partitions_for
 from kvstore.replication.raft.effects import Damaged, Effects, ProposalRequested, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica

@@ -34,7 +34,7 @@ from kvstore.node.requests.cluster_requests import AddressReport, JoinRequest
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.nodes import MembershipState, NodeInfo, check_node
+from kvstore.partitioning.nodes import MembershipState, NodeInfo, check_node
 
 
 def on_join_request(

@@ -26,7 +26,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.ring_plan import single_partitions
+from kvstore.planning.ring_plan import single_partitions
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import LEVEL_HOLD
 

@@ -24,7 +24,9 @@ from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.metadata.commands.splits import check_not_splitting
 from kvstore.node.metadata.plan_state import Activity, PlanState, Resize
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.cluster_plan import (
+from kvstore.partitioning.keyspaces import check_settings
+from kvstore.partitioning.nodes import MembershipState, NodeInfo, check_node
+from kvstore.planning.cluster_plan import (
     CancelPlan,
     ClearPlan,
     CommitPlan,
@@ -43,11 +45,9 @@ from kvstore.placement.cluster_plan import (
     StageChange,
     StagedChange,
 )
-from kvstore.placement.keyspaces import check_settings
-from kvstore.placement.move_plan import plan_cluster
-from kvstore.placement.nodes import MembershipState, NodeInfo, check_node
-from kvstore.placement.plan_review import holders, losses, too_few_nodes, too_little_room
-from kvstore.placement.target_layout import Goal
+from kvstore.planning.move_plan import plan_cluster
+from kvstore.planning.plan_review import holders, losses, too_few_nodes, too_little_room
+from kvstore.planning.target_layout import Goal
 
 Measure = Callable[[PlanState], Goal]
 """Returns the goal of a plan, with the sizes and the free disk space that the nodes have last reported."""

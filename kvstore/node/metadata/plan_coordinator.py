@@ -29,9 +29,9 @@ from kvstore.node.requests.cluster_requests import NodeReport, PlanRequest
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.cluster_plan import ShowPlan
-from kvstore.placement.move_plan import ChangeMembers
-from kvstore.placement.replica_change import ReplicaChange
+from kvstore.partitioning.replica_change import ReplicaChange
+from kvstore.planning.cluster_plan import ShowPlan
+from kvstore.planning.move_plan import ChangeMembers
 
 
 @dataclass

@@ -33,15 +33,15 @@ from kvstore.node.metadata.plan_state import Activity, PlanState
 from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport
-from kvstore.placement.cluster_plan import Rebalance, Replace
-from kvstore.placement.disk_room import room_on
-from kvstore.placement.move_plan import ChangeMembers, fragile_groups, plan_cluster, voters_for
-from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.plan_review import holders, too_few_nodes
-from kvstore.placement.split import EndedSplit
-from kvstore.placement.spreading import CallMix
-from kvstore.placement.target_layout import Goal
-from kvstore.placement.whole_keyspaces import groupings_of
+from kvstore.partitioning.nodes import MembershipState, NodeInfo
+from kvstore.partitioning.split import EndedSplit
+from kvstore.planning.cluster_plan import Rebalance, Replace
+from kvstore.planning.disk_room import room_on
+from kvstore.planning.move_plan import ChangeMembers, fragile_groups, plan_cluster, voters_for
+from kvstore.planning.plan_review import holders, too_few_nodes
+from kvstore.planning.spreading import CallMix
+from kvstore.planning.target_layout import Goal
+from kvstore.planning.whole_keyspaces import groupings_of
 
 REPORTS_WAIT_MS: Final = 3_000
 """A new leader waits this long for the sizes that it plans with."""

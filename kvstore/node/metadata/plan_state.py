@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.ids import KeyspaceId, NodeId
-from kvstore.placement.cluster_plan import Grouping, SetReplicas, SetWeight, StagedChange
+from kvstore.planning.cluster_plan import Grouping, SetReplicas, SetWeight, StagedChange
 
 
 class Activity(IntEnum):

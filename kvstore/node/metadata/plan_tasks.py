@@ -24,14 +24,14 @@ from kvstore.node.metadata.commands.plans import DropGroup
 from kvstore.node.metadata.commands.replicas import BeginReplicaChange
 from kvstore.node.metadata.plan_actions import Measure
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.disk_room import DiskRoom
-from kvstore.placement.keyspaces import majority_of
-from kvstore.placement.move_plan import AddGroup, ChangeMembers, HandPartitions, MovePlan, RemoveGroup, Task
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.plan_review import describe_replica_set, no_room
-from kvstore.placement.replica_change import KIND_OF_MODE, Kind, change_of
-from kvstore.placement.ring import Ring
-from kvstore.placement.target_layout import Goal
+from kvstore.partitioning.keyspaces import majority_of
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.partitioning.replica_change import KIND_OF_MODE, Kind, change_of
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.disk_room import DiskRoom
+from kvstore.planning.move_plan import AddGroup, ChangeMembers, HandPartitions, MovePlan, RemoveGroup, Task
+from kvstore.planning.plan_review import describe_replica_set, no_room
+from kvstore.planning.target_layout import Goal
 
 MOVES_PER_NODE_MAX: Final = 2
 """Copies that one node receives or sends at a time."""

@@ -17,16 +17,16 @@ from kvstore.node.metadata.plan_actions import preview_commit
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_state import Activity
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement import plan_review
-from kvstore.placement.cluster_plan import ClusterPlan, Member, Move, RunningMove
-from kvstore.placement.disk_room import sizes_after_splits
-from kvstore.placement.keyspace_advice import keyspace_advice
-from kvstore.placement.move_plan import ChangeMembers, HandPartitions, MovePlan, Task, plan_cluster
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.replica_change import ReplicaChange
-from kvstore.placement.ring import Ring
-from kvstore.placement.target_layout import Goal, Item, PlacementUnit, bytes_of, present_units
-from kvstore.placement.whole_keyspaces import whole_keyspace_advice
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.partitioning.replica_change import ReplicaChange
+from kvstore.partitioning.ring import Ring
+from kvstore.planning import plan_review
+from kvstore.planning.cluster_plan import ClusterPlan, Member, Move, RunningMove
+from kvstore.planning.disk_room import sizes_after_splits
+from kvstore.planning.keyspace_advice import keyspace_advice
+from kvstore.planning.move_plan import ChangeMembers, HandPartitions, MovePlan, Task, plan_cluster
+from kvstore.planning.target_layout import Goal, Item, PlacementUnit, bytes_of, present_units
+from kvstore.planning.whole_keyspaces import whole_keyspace_advice
 
 MOVE_SECONDS: Final = 1.0
 HAND_OVER_SECONDS: Final = 0.4

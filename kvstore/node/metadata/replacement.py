@@ -22,13 +22,13 @@ from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.metadata.plan_actions import CommitPreview, Measure, preview_commit
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import Outage
-from kvstore.placement.cluster_plan import Leave
-from kvstore.placement.failure_domains import FailureDomains
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.move_plan import MovePlan, plan_cluster
-from kvstore.placement.plan_review import losses, too_little_room
-from kvstore.placement.replica_change import ReplicaChange
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.replica_change import ReplicaChange
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.cluster_plan import Leave
+from kvstore.planning.failure_domains import FailureDomains
+from kvstore.planning.move_plan import MovePlan, plan_cluster
+from kvstore.planning.plan_review import losses, too_little_room
 
 REPORT_AGE_MS_MAX: Final = 3_000
 """Witnesses report each second. An older report than this is no evidence."""

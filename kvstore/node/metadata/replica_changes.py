@@ -1,6 +1,6 @@
 """Drives changes of replicas on the leader of the metadata group: begins them, and advances their steps.
 
-A replica change runs in numbered steps that depend on the mode (`placement/replica_change.py`). Each step names its
+A replica change runs in numbered steps that depend on the mode (`partitioning/replica_change.py`). Each step names its
 *confirmers*: certain nodes, or whichever node leads the group. They report their progress at every heartbeat, and when
 all are done, the next step is proposed.
 
@@ -20,7 +20,7 @@ from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, ChangeReport
 from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.replica_change import Confirmers, Kind, Progress, ReplicaChange, change_of
+from kvstore.partitioning.replica_change import Confirmers, Kind, Progress, ReplicaChange, change_of
 
 
 class ReplicaChangeCoordinator:

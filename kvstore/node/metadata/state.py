@@ -11,14 +11,14 @@ from kvstore.core.access.state import Access
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import ClusterId, NodeId, ReplicaSetId, TimelineId
 from kvstore.node.metadata.plan_state import PlanState
-from kvstore.placement.hand_over import HandOver, MetadataView
-from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
-from kvstore.placement.member_list import MemberList
-from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.replica_change import Lineage, ReplicaChange
-from kvstore.placement.ring import Ring, SharedGroupInfo
-from kvstore.placement.split import EndedSplit, Split
-from kvstore.placement.spreading import SpreadTrial
+from kvstore.partitioning.hand_over import HandOver, MetadataView
+from kvstore.partitioning.keyspace_table import NO_KEYSPACES, KeyspaceTable
+from kvstore.partitioning.member_list import MemberList
+from kvstore.partitioning.nodes import MembershipState, NodeInfo
+from kvstore.partitioning.replica_change import Lineage, ReplicaChange
+from kvstore.partitioning.ring import Ring, SharedGroupInfo
+from kvstore.partitioning.split import EndedSplit, Split
+from kvstore.planning.spreading import SpreadTrial
 
 DEFAULT_KEYSPACE = "default"
 

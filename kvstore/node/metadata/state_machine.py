@@ -25,8 +25,8 @@ from kvstore.core.ids import NodeId, RaftGroupId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition, has_commands
 from kvstore.node.metadata.commands.apply import apply_command, decode_command
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
-from kvstore.placement.keyspaces import Keyspace, Partition
+from kvstore.partitioning.keyspace_table import NO_KEYSPACES, KeyspaceTable
+from kvstore.partitioning.keyspaces import Keyspace, Partition
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import VALUE, meta_key, table_range, value_prefix
 

@@ -6,7 +6,7 @@ is always answered by one leader alone.
 
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest
 from kvstore.node.requests.messages import Acks, PageRequest, ReadLevel, ReadRequest, Sloppy, WriteRequest
-from kvstore.placement.keyspaces import Settings, majority_of
+from kvstore.partitioning.keyspaces import Settings, majority_of
 from kvstore.replication.multileader.membership import ALL_LEADERS
 
 

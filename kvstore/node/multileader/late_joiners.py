@@ -12,8 +12,8 @@ from kvstore.core.errors import OperationExpired
 from kvstore.core.ids import Index, NodeId
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.session_token import decode_position
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.replica_change import ReplicaSet
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.replica_change import ReplicaSet
 from kvstore.replication.multileader.replica import MultileaderReplica
 
 

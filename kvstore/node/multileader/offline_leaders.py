@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from kvstore.core.errors import NotReady, OutsidePrefix
 from kvstore.core.ids import NodeId
 from kvstore.core.text_format import quoted
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, Policy
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 

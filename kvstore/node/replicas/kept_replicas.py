@@ -11,7 +11,7 @@ from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.split.unsealed_parents import set_aside_kept
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.storage.replica_metadata import KEPT_BIT, ReplicaMetadata
 
 

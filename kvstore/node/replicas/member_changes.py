@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable
 
 from kvstore.core.ids import METADATA_GROUP, NodeId, RaftGroupId
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.replica_change import RAFT_ABANDONED, RAFT_PREPARING, Progress, ReplicaChange, ReplicaSet
+from kvstore.partitioning.replica_change import RAFT_ABANDONED, RAFT_PREPARING, Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft import membership
 from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.effects import ChangeRequested, Effects, Event, PreferenceChanged

@@ -50,12 +50,12 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.split.copies import SplitCopies
 from kvstore.node.split.unsealed_parents import set_aside
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspace_table import NO_KEYSPACES
-from kvstore.placement.keyspaces import Keyspace, Partition
-from kvstore.placement.replica_change import ReplicaSet
-from kvstore.placement.ring import Ring
-from kvstore.placement.ring_plan import single_partitions
-from kvstore.placement.spreading import UsageCounter
+from kvstore.partitioning.keyspace_table import NO_KEYSPACES
+from kvstore.partitioning.keyspaces import Keyspace, Partition
+from kvstore.partitioning.replica_change import ReplicaSet
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.ring_plan import single_partitions
+from kvstore.planning.spreading import UsageCounter
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.replica_metadata import ReplicaMetadata, load_all_metadata, load_metadata, put_metadata
 

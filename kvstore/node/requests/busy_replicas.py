@@ -11,7 +11,7 @@ A single slow replica holds up no write while a majority can do without it.
 from collections.abc import Callable
 
 from kvstore.core.ids import NodeId, PartitionId, ReplicaSetId
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 
 
 class BusyReplicas:

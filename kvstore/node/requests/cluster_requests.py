@@ -11,14 +11,14 @@ import msgspec
 from kvstore.core.access.actions import AccessAction
 from kvstore.core.ids import METADATA_GROUP, Incarnation, KeyspaceId, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.log_entries import LogPosition
-from kvstore.placement.cluster_plan import PlanAction
-from kvstore.placement.disk_room import DiskUsage
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.recovery_plan import Inventory
-from kvstore.placement.replica_change import Progress
-from kvstore.placement.split import NodeCheck, ParentReport, SplitStage
-from kvstore.placement.spreading import CallMix
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import NodeInfo
+from kvstore.partitioning.replica_change import Progress
+from kvstore.partitioning.split import NodeCheck, ParentReport, SplitStage
+from kvstore.planning.cluster_plan import PlanAction
+from kvstore.planning.disk_room import DiskUsage
+from kvstore.planning.recovery_plan import Inventory
+from kvstore.planning.spreading import CallMix
 
 
 class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
@@ -66,7 +66,9 @@ class ChangeReplicasRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class ChangeReport(msgspec.Struct, frozen=True, gc=False):
-    """The progress of `node` in a step of a replica change (`placement/replica_change.py`). It ignores the answer."""
+    """The progress of `node` in a step of a replica change (`partitioning/replica_change.py`). It ignores
+    the answer.
+    """
 
     node: str
     change: int
@@ -177,7 +179,7 @@ class ForceVoterRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class PlanRequest(msgspec.Struct, frozen=True, gc=False):
-    """Show or change the plan of the cluster (`placement/cluster_plan.py`)."""
+    """Show or change the plan of the cluster (`planning/cluster_plan.py`)."""
 
     action: PlanAction
     group: RaftGroupId = METADATA_GROUP

@@ -12,8 +12,8 @@ from kvstore.core.errors import InvalidRequest, ValueTooLarge
 from kvstore.core.intents import decode_intent
 from kvstore.core.staged_names import is_intents
 from kvstore.core.transaction_messages import PLAIN_BATCHES, AnyBatch, CommitBatch, PrepareRequest
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.keyspaces import Keyspace
 
 
 def check_intents(batch: AnyBatch, owner: Keyspace, check_quota: Callable[[Keyspace], None], *, is_own: bool) -> None:

@@ -17,7 +17,7 @@ from kvstore.node.requests.request_ids import is_client_request
 from kvstore.node.requests.transaction_writes import TransactionWrites
 from kvstore.node.requests.write_intake import WriteIntake
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 
 
 class LeaderWrites:

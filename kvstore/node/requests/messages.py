@@ -49,9 +49,9 @@ from kvstore.node.requests.cluster_requests import (
     StopNotice,
     SwitchKeyspacesRequest,
 )
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import HomeCluster, OfflineLeader
-from kvstore.placement.spreading import NodeUsage
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import HomeCluster, OfflineLeader
+from kvstore.planning.spreading import NodeUsage
 
 MESSAGE_BYTES_MAX: Final = 800
 """Size of an error's message. Errors of unary calls travel in gRPC's metadata, of which many clients take 8 KiB in
@@ -147,7 +147,7 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     divisible: bool = False
     """As in `WriteRequest`."""
     to_first_leader: bool = False
-    """Multileader: whether it is forwarded to the first leader that is up (`placement/commit_order.py`)."""
+    """Multileader: whether it is forwarded to the first leader that is up (`partitioning/commit_order.py`)."""
     digests: int = 0
     """Multileader: the number of keys at the end for which the answer has only digests."""
     is_validated: bool = False
@@ -297,7 +297,7 @@ class HandOverRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class HandOverReport(msgspec.Struct, frozen=True, gc=False):
-    """`node` has done its part of a stage of a hand-over (`placement/hand_over.py`). It ignores the answer."""
+    """`node` has done its part of a stage of a hand-over (`partitioning/hand_over.py`). It ignores the answer."""
 
     node: str
     hand_over: int
@@ -307,7 +307,7 @@ class HandOverReport(msgspec.Struct, frozen=True, gc=False):
 
 
 class UsageReport(msgspec.Struct, frozen=True, gc=False):
-    """The load of `node`, for the leader of group 0 (`placement/spreading.py`). It ignores the answer."""
+    """The load of `node`, for the leader of group 0 (`planning/spreading.py`). It ignores the answer."""
 
     node: str
     usage: NodeUsage

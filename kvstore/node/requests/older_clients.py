@@ -26,8 +26,8 @@ from kvstore.core.text_format import format_names, quoted
 from kvstore.core.transaction_messages import decode_any, partitions_of_commit
 from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.requests.messages import DataRequest, WriteRequest
-from kvstore.placement.keyspace_table import KeyspaceTable
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.multileader.needed_levels import level_of_change_set, level_of_record
 

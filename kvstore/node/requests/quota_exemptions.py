@@ -30,7 +30,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import Answer, Failure, Found, ReadLevel, ReadRequest, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.growth import AtomicWrites, Growth, Row, atomic_parts
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.txn.coordinator import Coordinator
 
 _VALUES: Final = msgspec.msgpack.Decoder(list[StoredValue | None])

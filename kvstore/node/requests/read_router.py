@@ -39,7 +39,7 @@ from kvstore.node.requests.redirects import Redirects
 from kvstore.node.requests.request_ids import is_client_request
 from kvstore.node.requests.validation import check_bound, check_read
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.spreading import UsageCounter
+from kvstore.planning.spreading import UsageCounter
 
 
 class ReadRouter:

@@ -15,8 +15,8 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import FeedRequest, OutcomeRequest, Request
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.commit_order import commit_order
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.commit_order import commit_order
+from kvstore.partitioning.keyspace_table import Place
 
 
 class Redirects:

@@ -1,6 +1,7 @@
 """A node's part in a split: it divides its replicas of a keyspace, the *parents*, among new partitions, the *children*.
 
-The metadata group decides the stages (`placement/split.py`). `docs/internals/splits.md` explains why no write is lost.
+The metadata group decides the stages (`partitioning/split.py`). `docs/internals/splits.md` explains why no write is
+lost.
 
     member.py            follows the stages, paces the copy, and reports
     copies.py            all copies of the node, from their records on disk to their removal

@@ -7,7 +7,7 @@ contexts which clients hold stay valid. No child inherits an actor: it draws its
 from kvstore.core.causality import Context
 from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.multileader.log import LoggedStep, encode_step
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch

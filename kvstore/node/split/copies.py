@@ -13,8 +13,8 @@ from kvstore.node.split.children import create_children
 from kvstore.node.split.parent_copy import COPIED_TABLES, PREFIX_BYTES, ParentCopy
 from kvstore.node.storage.state_rows import row_key
 from kvstore.node.storage.state_store import StateStore
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.split import Split, SplitStage
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.split import Split, SplitStage
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import split_key
 from kvstore.storage.replica_metadata import ReplicaMetadata, load_metadata

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.feeds.watchers import Feeds
-from kvstore.placement.split import Split, SplitStage
+from kvstore.partitioning.split import Split, SplitStage
 
 
 class Patience(NamedTuple):

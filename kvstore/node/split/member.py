@@ -30,8 +30,8 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.pacer import SlicePacer
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.split import ParentReport, Split, SplitStage
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.split import ParentReport, Split, SplitStage
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, VALUE
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from kvstore.node.leader.rows.meta_rows import PartitionMeta
 from kvstore.node.storage.row_sizes import SCAN_ROWS, SLICE_BYTES, continue_pass, measure_rows
 from kvstore.node.storage.state_rows import STORAGE_ID_BYTES
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 from kvstore.storage.engine import DiskBatch, Engine, Row
 from kvstore.storage.keys import OUTCOME, VALUE, table_range
 from kvstore.storage.prefetch import Span

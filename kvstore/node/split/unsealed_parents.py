@@ -16,7 +16,7 @@ from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.multileader.state import MultileaderState, open_log
 from kvstore.node.step_output import LostSuffix, StepOutput
 from kvstore.node.storage.row_sizes import SLICE_BYTES, SLICE_ROWS
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.replication.table_scans import readable_page
 from kvstore.storage.engine import Engine

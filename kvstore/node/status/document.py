@@ -11,8 +11,8 @@ from kvstore.node.metadata.replacement import Outlook
 from kvstore.node.status.members import MemberStatus, MoveStatus
 from kvstore.node.storage.lost_writes import Loss
 from kvstore.node.storage.scrubber import ScrubStatus
-from kvstore.placement.cluster_plan import Advice, ZoneLoss
-from kvstore.placement.split import EndedSplit, SplitProgress
+from kvstore.partitioning.split import EndedSplit, SplitProgress
+from kvstore.planning.cluster_plan import Advice, ZoneLoss
 from kvstore.replication.leaderless.hedging import HedgingCounts
 from kvstore.replication.leaderless.staleness import StalenessCounts
 
@@ -146,7 +146,7 @@ class MergeFunctionStatus(msgspec.Struct, frozen=True):
 
 
 class OfflineLeaderStatus(msgspec.Struct, frozen=True):
-    """An offline leader (`placement/nodes.py`); in an embedded database, a node of the home cluster."""
+    """An offline leader (`partitioning/nodes.py`); in an embedded database, a node of the home cluster."""
 
     name: str
     keyspace: str

@@ -22,7 +22,7 @@ from kvstore.node.status.splits import SplitObserver
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.lost_writes import LostWrites
-from kvstore.placement.disk_room import margin_bytes
+from kvstore.planning.disk_room import margin_bytes
 from kvstore.replication.raft.leader import ProgressState
 from kvstore.storage.engine import Engine
 from kvstore.storage.replica_metadata import BEHIND

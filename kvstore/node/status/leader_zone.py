@@ -2,7 +2,7 @@
 
 from kvstore.core.text_format import format_names
 from kvstore.node.members.liveness import Liveness
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.ring import Ring
 
 
 def leader_zone_warnings(liveness: Liveness, ring: Ring | None) -> list[str]:

@@ -19,7 +19,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.status.splits import SplitObserver
-from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
+from kvstore.partitioning.keyspaces import Keyspace, Partition, majority_of
 
 
 class Readiness:

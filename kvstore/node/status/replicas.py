@@ -19,7 +19,7 @@ from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.status.document import PartitionStatus, PeerProgress
-from kvstore.placement.keyspace_table import Place
+from kvstore.partitioning.keyspace_table import Place
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 
 LISTED_PARTITIONS_MAX = 4096

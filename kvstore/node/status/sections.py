@@ -23,8 +23,8 @@ from kvstore.node.status.splits import SplitObserver
 from kvstore.node.status.totals import conflicts_status, hints_status, transactions_status
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.lost_writes import LostWrites
-from kvstore.placement.keyspace_advice import keyspace_advice
-from kvstore.placement.zones import present_zone_losses
+from kvstore.planning.keyspace_advice import keyspace_advice
+from kvstore.planning.zones import present_zone_losses
 from kvstore.storage.engine import Engine
 
 Fields = dict[str, Any]

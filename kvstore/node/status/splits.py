@@ -12,7 +12,7 @@ from kvstore.node.metadata.commands.splits import keyspace_of
 from kvstore.node.metadata.splits.coordinator import SplitCoordinator
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.split.copies import SplitCopies
-from kvstore.placement.split import EndedSplit, SplitProgress
+from kvstore.partitioning.split import EndedSplit, SplitProgress
 
 STUCK_MS: Final = 5_000
 """A pause of this length is a problem: calls with the default timeout begin to fail."""

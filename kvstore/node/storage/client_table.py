@@ -59,7 +59,7 @@ from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.write_status import Status
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, TIMESTAMP, Answer, AnswerRun, Part, Recent, Window
-from kvstore.placement.hashing import key_hash
+from kvstore.partitioning.hashing import key_hash
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 

@@ -27,7 +27,7 @@ from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
-from kvstore.placement.disk_room import NEARLY_FULL_BYTES
+from kvstore.planning.disk_room import NEARLY_FULL_BYTES
 from kvstore.replication.raft.replica import RaftReplica
 
 STALL_MS: Final = 1_500

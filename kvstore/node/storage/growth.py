@@ -18,7 +18,7 @@ from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis
 from kvstore.core.intents import decode_intent, last_commit_of
 from kvstore.core.transaction_messages import Check
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 
 ROW_BYTES: Final = 32
 """The size of a row besides its key and value. Without it, many small values could replace a large one."""

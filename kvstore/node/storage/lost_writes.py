@@ -22,7 +22,7 @@ from kvstore.core.text_format import format_count
 from kvstore.node.effects import LostKey, SetAside
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import LostSuffix, StepOutput
-from kvstore.placement.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspace_table import KeyspaceTable
 from kvstore.storage.engine import Reader
 from kvstore.storage.keys import LOSSES
 

@@ -24,7 +24,7 @@ from kvstore.core.voter_status import VoterStatus
 from kvstore.node.members.identity import Identity
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.node.storage.peer_disks import load_peer_disks
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.ring import Ring
 from kvstore.replication.raft.recovery import VOTE_USED
 from kvstore.storage import entry_log
 from kvstore.storage.disk_history import claim, owner_of

@@ -30,8 +30,8 @@ from kvstore.node.requests.cluster_requests import QuotaReport
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.quota_reports import REPORT_INTERVAL_MS, ReportedSizes
 from kvstore.node.storage.row_sizes import SCAN_ROWS, TableScan, continue_pass
-from kvstore.placement.keyspace_table import NO_KEYSPACES
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspace_table import NO_KEYSPACES
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import VALUE, value_prefix
 

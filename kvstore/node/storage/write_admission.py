@@ -13,8 +13,8 @@ from kvstore.core.watch_groups import quota_of
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import WRITES_PER_BYTE, DiskSpace
 from kvstore.node.storage.quota_meter import QuotaMeter
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.keyspaces import Keyspace
 
 
 class WriteAdmission:

@@ -29,7 +29,7 @@ from kvstore.replication.quorum import majority
 
 
 class ReplicaChangeStep(IntEnum):
-    """The steps of a replica change, as indexes into `placement.replica_change.STEPS`."""
+    """The steps of a replica change, as indexes into `partitioning.replica_change.STEPS`."""
 
     NONE = -1
     PREPARING = 0

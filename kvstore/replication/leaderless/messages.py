@@ -25,7 +25,7 @@ class Superseded(msgspec.Struct, frozen=True, gc=False):
     """
 
     digests: list[int]
-    """Digest of the sender's previous record of each key (`placement.hashing.record_digest`)."""
+    """Digest of the sender's previous record of each key (`partitioning.hashing.record_digest`)."""
     runs: list[OperationRun]
     """The operations of the new writes."""
     has_siblings: bool = False

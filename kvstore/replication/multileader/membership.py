@@ -1,4 +1,4 @@
-"""Membership: the nodes that lead a partition, while leaders arrive and leave (`placement/replica_change.py`).
+"""Membership: the nodes that lead a partition, while leaders arrive and leave (`partitioning/replica_change.py`).
 
     admitting   every leader links to the arriving ones, and stops collecting tombstones
     copying     an arriving leader fetches the state, and then follows the logs. It serves no client
@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.core.causality import Context, descends
 from kvstore.core.ids import NodeId
-from kvstore.placement.replica_change import (
+from kvstore.partitioning.replica_change import (
     MULTILEADER_COPYING,
     MULTILEADER_JOINT,
     MULTILEADER_SWITCHING,

@@ -1,4 +1,4 @@
-"""Changes the settings of a keyspace, in the steps that `placement/alteration.py` requires.
+"""Changes the settings of a keyspace, in the steps that `partitioning/alteration.py` requires.
 
 Each step names the revision that it replaces, so a concurrent change is never overwritten. The settings between two
 steps are safe, and a repeated call continues from them.
@@ -15,9 +15,15 @@ from kvstore.core.errors import ChangeIncomplete, UnknownKeyspace, UnknownMergeF
 from kvstore.core.staged_names import check_not_intents
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import AdminResult, Request, RingRequest, StatusRequest
-from kvstore.placement.alteration import altered, check_alteration, check_overlap, quorums_overlap, with_larger_quorums
-from kvstore.placement.keyspaces import STAR, Keyspace, Settings, with_default_quorums
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.alteration import (
+    altered,
+    check_alteration,
+    check_overlap,
+    quorums_overlap,
+    with_larger_quorums,
+)
+from kvstore.partitioning.keyspaces import STAR, Keyspace, Settings, with_default_quorums
+from kvstore.partitioning.ring import Ring
 from kvstore.server.admin.maintenance import REPLY_RESERVE_MS, NodeHandle, now, repair
 from kvstore.v1 import admin_pb2 as pb
 

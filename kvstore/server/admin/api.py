@@ -48,10 +48,10 @@ from kvstore.node.requests.messages import (
     StatusRequest,
     TransferRequest,
 )
-from kvstore.placement.cluster_plan import SetGrouping, ShowPlan
-from kvstore.placement.keyspaces import PUBLIC_SETTINGS, Settings
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.keyspaces import PUBLIC_SETTINGS, Settings
+from kvstore.partitioning.nodes import NodeInfo
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.cluster_plan import SetGrouping, ShowPlan
 from kvstore.server.access.admin_rules import WITH_KNOWN_RIGHTS, WITHOUT_METADATA_LEADER, check_admin_call
 from kvstore.server.access.audit import audited, client_address
 from kvstore.server.access.caller import Caller

@@ -27,9 +27,9 @@ from kvstore.core.transaction_messages import DecisionForgotten
 from kvstore.core.write_status import Status
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import Acks, Failure, Request, WriteRequest, Written
-from kvstore.placement.alteration import altered
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.alteration import altered
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.ring import Ring
 from kvstore.server.admin.maintenance import NodeHandle, now
 
 WAIT_MS_MAX: Final = 5_000

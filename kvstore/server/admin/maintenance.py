@@ -38,8 +38,8 @@ from kvstore.node.requests.messages import (
     WhyNotGc,
     WhyNotGcRequest,
 )
-from kvstore.placement.keyspaces import Keyspace, Partition
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.keyspaces import Keyspace, Partition
+from kvstore.partitioning.ring import Ring
 from kvstore.v1 import admin_pb2 as pb
 
 

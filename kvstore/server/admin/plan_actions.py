@@ -1,9 +1,9 @@
-"""Translates the action of a `PlanRequest` of admin.proto into that of `placement/cluster_plan.py`."""
+"""Translates the action of a `PlanRequest` of admin.proto into that of `planning/cluster_plan.py`."""
 
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvstore.placement import cluster_plan as plan
+from kvstore.planning import cluster_plan as plan
 from kvstore.v1 import admin_pb2 as pb
 
 _ACTIONS: Final[dict[str, Callable[[Any], plan.PlanAction]]] = {

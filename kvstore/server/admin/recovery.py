@@ -11,8 +11,8 @@ from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, NodeId, RaftGroupId
 from kvstore.node.requests.cluster_requests import ForceVoterRequest, InventoryRequest, RecoverRequest
 from kvstore.node.requests.messages import Request
-from kvstore.placement.recovery_plan import GroupRecovery, Inventory, RecoveryPlan, plan_recovery
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.recovery_plan import GroupRecovery, Inventory, RecoveryPlan, plan_recovery
 from kvstore.server.admin.maintenance import NodeHandle
 
 T = TypeVar("T")

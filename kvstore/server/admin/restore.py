@@ -24,7 +24,7 @@ from kvstore.core.ids import KeyspaceId
 from kvstore.node.metadata.commands.restores import replaced_by
 from kvstore.node.requests.cluster_requests import KeyspaceSwitch, SwitchKeyspacesRequest
 from kvstore.node.requests.messages import Request
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.ring import Ring
 from kvstore.server.admin.drop_keyspace import DropPreparation
 from kvstore.server.admin.maintenance import NodeHandle, now
 from kvstore.v1 import admin_pb2 as pb

@@ -17,9 +17,9 @@ from kvstore.node.requests.cluster_requests import (
     SplitRequest,
 )
 from kvstore.node.requests.messages import AdminResult, Request
-from kvstore.placement.disk_room import OVERHEAD_MAX
-from kvstore.placement.keyspaces import Partition
-from kvstore.placement.split import NodeCheck, RowCount, SplitDisk, SplitPlan, SplitView
+from kvstore.partitioning.keyspaces import Partition
+from kvstore.partitioning.split import NodeCheck, RowCount, SplitDisk, SplitPlan, SplitView
+from kvstore.planning.disk_room import OVERHEAD_MAX
 from kvstore.server.admin.maintenance import NodeHandle, now
 from kvstore.v1 import admin_pb2 as pb
 

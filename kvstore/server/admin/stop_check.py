@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.core.text_format import format_names, quoted
-from kvstore.placement.keyspaces import Settings, majority_of
-from kvstore.placement.plan_review import shortened_list
-from kvstore.placement.replica_change import change_of
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.keyspaces import Settings, majority_of
+from kvstore.partitioning.replica_change import change_of
+from kvstore.partitioning.ring import Ring
+from kvstore.planning.plan_review import shortened_list
 from kvstore.replication.raft.leader import ProgressState
 
 LAG_MAX: Final = 1_000

@@ -20,7 +20,7 @@ from kvstore.core.text_format import quoted
 from kvstore.node.metadata.state import check_founded
 from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.node.requests.messages import AdminResult, Request, RingRequest
-from kvstore.placement.ring import Ring
+from kvstore.partitioning.ring import Ring
 from kvstore.server.access.admin_rules import check_admin_call
 from kvstore.server.access.audit import client_address
 from kvstore.server.access.authentication import host_of

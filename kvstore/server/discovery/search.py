@@ -20,7 +20,7 @@ from kvstore.node.config import MEMBERS_MAX, ListenConfig, NodeConfig
 from kvstore.node.config.peer_list import parse_peers
 from kvstore.node.config.schema import split_address
 from kvstore.node.members.discovery import Bootstrap, Join, NodeState, Wait, decide, name_of
-from kvstore.placement.nodes import NODE_ID, is_address
+from kvstore.partitioning.nodes import NODE_ID, is_address
 from kvstore.server.discovery.decisions import config_after, resumed_config, store_decision
 from kvstore.server.discovery.inquiry import ANSWER_S_MAX, inquire
 from kvstore.server.discovery.own_names import resolves, wait_for_listen_hosts

@@ -16,8 +16,8 @@ from kvstore.node.metadata.replacement import Outlook
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.status.health import STALLED_DISK, disk_space_problem
 from kvstore.node.status.members import moves_status
-from kvstore.placement.keyspace_table import KeyspaceTable
-from kvstore.placement.split import EndedSplit, Split
+from kvstore.partitioning.keyspace_table import KeyspaceTable
+from kvstore.partitioning.split import EndedSplit, Split
 
 if TYPE_CHECKING:
     from kvstore.node.node import Node

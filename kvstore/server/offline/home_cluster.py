@@ -42,8 +42,8 @@ from kvstore.core.text_format import format_count
 from kvstore.node.effects import HomeTimeReceived, OfflineLeaderConnected, PeerRefused
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import ChangeHomeRequest
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
 from kvstore.server.metadata_changes import commit_change
 from kvstore.server.offline.sync_barrier import SyncBarrier
 from kvstore.server.offline.sync_status import Obstacles, SyncStatus

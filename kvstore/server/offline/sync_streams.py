@@ -18,7 +18,7 @@ from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeaderDisconnected, OfflineLeaderMessages
 from kvstore.node.requests.older_clients import check_offline_message
-from kvstore.placement.nodes import HomeTable
+from kvstore.partitioning.nodes import HomeTable
 from kvstore.server.access.sync_rules import Messages
 from kvstore.server.offline.early_writes import ChangeSetPauses
 from kvstore.v1 import sync_pb2 as pb

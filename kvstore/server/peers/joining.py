@@ -20,7 +20,7 @@ from kvstore.core.errors import (
 )
 from kvstore.node.effects import MemberListArrived
 from kvstore.node.requests.cluster_requests import JoinRequest
-from kvstore.placement.member_list import MemberList
+from kvstore.partitioning.member_list import MemberList
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.offline.sync_streams import OPTIONS
 from kvstore.transport.channels import find_tls_error, open_channel

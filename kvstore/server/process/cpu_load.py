@@ -1,4 +1,4 @@
-"""Measures the CPU that the node uses, and the cores that are idle beside it (`placement/spreading.py`).
+"""Measures the CPU that the node uses, and the cores that are idle beside it (`planning/spreading.py`).
 
 Idle cores are those on which the process may run, as far as the CPU limit of its container leaves them. Where Linux
 does not show this, none count as idle.

@@ -24,7 +24,7 @@ that older versions refuse the directory before they open its rows.
     {"format": 1, "checksum": "8 hex digits", "cluster": …, "node": …, "incarnation": …, "timeline": …,
      "members": {node: incarnation, …}, "created_ms": …}
 
-At format 2 it may also have `member_list` (`placement/member_list.py`).
+At format 2 it may also have `member_list` (`partitioning/member_list.py`).
 """
 
 import fcntl
@@ -48,7 +48,7 @@ from kvstore.core.errors import ConfigError, Corruption, ForeignData, StorageFul
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import ClusterId, Incarnation, Millis, NodeId, ReplicaSetId, TimelineId
 from kvstore.node.storage.older_disk import accept
-from kvstore.placement.member_list import MemberList
+from kvstore.partitioning.member_list import MemberList
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.journal import load_position
 from kvstore.storage.lmdb_engine import DATA_FILE, MAP_BYTES_MAX_DEFAULT, MAP_BYTES_START, SNAPSHOT_MS_MAX, LmdbEngine

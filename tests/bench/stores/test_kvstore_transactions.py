@@ -9,7 +9,7 @@ import pytest
 from bench.harness.workload import TRANSACTIONS, FailureCounter, LoadFailed, LoadPlan, OperationSource
 from bench.stores.kvstore_load import measure_calls
 from bench.stores.kvstore_transactions import commit, read_two, rewrite, transactions_of, transfer, two_keys
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 
 A, B, C = (letter * 100 for letter in (b"a", b"b", b"c"))
 

@@ -16,7 +16,7 @@ from chaos.simulation.config.transaction_config import draw_transaction_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun
 from kvstore.faults.units import SECOND
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 
 ALL = (*RAFT_SCENARIOS, *LEADERLESS_SCENARIOS, *TRANSACTION_SCENARIOS)

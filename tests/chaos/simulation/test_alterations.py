@@ -13,7 +13,7 @@ from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.faults.units import SECOND
 from kvstore.node.leader.group.partition_changes import PartitionChanges
-from kvstore.placement.alteration import quorums_overlap
+from kvstore.partitioning.alteration import quorums_overlap
 from kvstore.sim.cluster import SimSettings
 
 

@@ -15,7 +15,7 @@ from chaos.workloads.merge_function import FUNCTION, elements_in
 from kvstore.core.causality import Sibling
 from kvstore.core.merge_functions import merger
 from kvstore.core.merge_functions.merger import Merger, has_surplus
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 from tests.support.seeds import heavy_after
 

@@ -18,7 +18,7 @@ from kvstore.core.ids import OperationId
 from kvstore.core.write_status import Status
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.requests.messages import Receipt, WriteRequest, Written
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 from tests.support.seeds import heavy_after
 

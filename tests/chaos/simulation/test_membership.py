@@ -23,8 +23,8 @@ from kvstore.faults import AddNode, LoseNode, MoveReplicas, RemoveNode, ReplaceN
 from kvstore.faults.units import SECOND
 from kvstore.node.metadata.replica_changes import ReplicaChangeCoordinator
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import MembershipState
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import ConfigurationLog, encode_configuration
 from kvstore.sim.cluster import SimSettings

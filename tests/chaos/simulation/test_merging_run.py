@@ -8,7 +8,7 @@ from chaos.simulation.config.leaderless_config import draw_crdt_config
 from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, run_seed
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 from tests.support.seeds import heavy_after
 

@@ -7,7 +7,7 @@ from chaos.__main__ import main
 from chaos.simulation.config.multileader_config import draw_multileader_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import run_seed
-from kvstore.placement.keyspaces import TOPOLOGIES
+from kvstore.partitioning.keyspaces import TOPOLOGIES
 from tests.support.seeds import heavy_after
 
 

@@ -11,7 +11,7 @@ from chaos.simulation.command import seeds_of
 from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior, draw_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import Report, SimulationRun, run_seed
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 from tests.support.seeds import heavy_after
 

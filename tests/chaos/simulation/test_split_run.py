@@ -21,7 +21,7 @@ from kvstore.faults import CancelSplit, SplitKeyspace
 from kvstore.faults.units import MILLI, SECOND
 from kvstore.node.requests.messages import Receipt, Written
 from kvstore.node.split.copies import SplitCopies
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 
 ONE_SPLIT = {500: SplitKeyspace(KEYSPACE, 2, hash_tags=True)}

@@ -8,7 +8,7 @@ from kvstore import errors
 from kvstore.client.transactions.causal_requests import CommitsCall, ReadsCall
 from kvstore.core import format_levels
 from kvstore.faults import ClientWeather, NetworkFaults
-from kvstore.placement.commit_order import commit_order
+from kvstore.partitioning.commit_order import commit_order
 from kvstore.testing import SimCluster
 
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import UnknownKeyspace, WrongCluster, WrongTimeline
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 from kvstore.v1 import ring_pb2
 from tests.support.client.fake_cluster import FakeCluster
 

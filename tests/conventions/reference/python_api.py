@@ -51,9 +51,9 @@ REPORTS = {
     "core.access.state": "UserLimits",
     "core.commands": "StoredValue",
     "core.rights": "Grant",
-    "placement.guarantees": "Guarantee",
-    "placement.nodes": "NodeInfo",
-    "placement.ring": "KeyLocation",
+    "partitioning.guarantees": "Guarantee",
+    "partitioning.nodes": "NodeInfo",
+    "partitioning.ring": "KeyLocation",
     "server.offline.sync_status": "SyncStatus",
 }
 """Results of which only the fields are for applications."""

@@ -96,7 +96,7 @@ def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: Proces
 NODE_WITH_IDLE_CORES = """
 import sys
 from kvstore.cli import main
-from kvstore.placement import spreading
+from kvstore.planning import spreading
 from kvstore.server import runtime
 
 take = spreading.UsageCounter.take

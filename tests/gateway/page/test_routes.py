@@ -10,7 +10,7 @@ import pytest_asyncio
 from kvstore.core.edits import SetFields
 from kvstore.gateway.page import key_counter, keyspaces, overview
 from kvstore.node.config import StorageConfig
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 from kvstore.server.admin.api import AdminApi
 from kvstore.server.monitoring import request_sample
 from tests.support.gateway.api_client import api_of

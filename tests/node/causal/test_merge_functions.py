@@ -23,7 +23,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.carts import N1, N2, N3, Carts
 from tests.support.node.multileader import host, known, put
 from tests.support.node.three_nodes import config_of

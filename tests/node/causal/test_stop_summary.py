@@ -7,7 +7,7 @@ from kvstore.node.causal.state import CausalState
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Stopping
 from kvstore.node.requests.messages import CreateKeyspaceRequest, DropKeyspaceRequest, RepairRequest
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import stop_summary_key

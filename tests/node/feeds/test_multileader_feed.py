@@ -22,7 +22,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.causal_feeds import N1, N2, N3, events, values
 from tests.support.node.three_nodes import SteppedCluster
 from tests.support.seeds import heavy_after

@@ -16,7 +16,7 @@ from kvstore.node.requests.messages import (
     FeedRequest,
     WriteRequest,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 
 KEYS = [b"key:%d" % i for i in range(40)]

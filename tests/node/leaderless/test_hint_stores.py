@@ -17,7 +17,7 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.node.status.totals import hints_status
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.replication.leaderless.messages import NotStored, Propose, Store
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import log_range

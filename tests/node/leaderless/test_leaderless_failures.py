@@ -15,7 +15,7 @@ from kvstore.node.requests.messages import (
     RepairRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.replication.leaderless.messages import (
     CompareTrees,
     FetchHashes,

@@ -11,7 +11,7 @@ from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix

@@ -29,7 +29,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.split import SplitStage
+from kvstore.partitioning.split import SplitStage
 from kvstore.replication.leaderless.messages import Fetch
 from kvstore.storage import entry_log
 from kvstore.storage.keys import log_range

@@ -27,7 +27,7 @@ from kvstore.node.leaderless.state import LeaderlessState
 from kvstore.node.replicas.raft_group import StateMachine
 from kvstore.node.storage import client_table
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation
 from kvstore.replication.leaderless.record_store import RecordTable
 from kvstore.storage.engine import DiskBatch

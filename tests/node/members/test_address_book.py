@@ -5,8 +5,8 @@ import pytest
 from kvstore.node.members.address_book import AddressBook, AddressRecord
 from kvstore.node.members.identity import Identity
 from kvstore.node.members.liveness import Liveness
-from kvstore.placement.member_list import ListedNode, MemberList
-from kvstore.placement.nodes import NodeInfo
+from kvstore.partitioning.member_list import ListedNode, MemberList
+from kvstore.partitioning.nodes import NodeInfo
 
 
 def book_of(lines, stored="old old old", record=None, machine=""):

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from kvstore.node.config import MemberConfig
 from kvstore.node.members.discovery import LISTEN_MS, Bootstrap, Join, NoAnswer, NodeState, Wait, decide
-from kvstore.placement.member_list import ListedNode, MemberList
+from kvstore.partitioning.member_list import ListedNode, MemberList
 
 NAMES = "abcde"
 SILENT = NoAnswer("timed out")

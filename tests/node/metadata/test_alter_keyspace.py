@@ -21,9 +21,9 @@ from kvstore.core.errors import (
 from kvstore.core.ids import KeyspaceId
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import CreateKeyspaceRequest
-from kvstore.placement.alteration import check_alteration
-from kvstore.placement.keyspaces import Keyspace, Settings
-from kvstore.placement.nodes import OfflineLeader
+from kvstore.partitioning.alteration import check_alteration
+from kvstore.partitioning.keyspaces import Keyspace, Settings
+from kvstore.partitioning.nodes import OfflineLeader
 from kvstore.testing import SimCluster
 from tests.support.node.three_nodes import SteppedCluster
 from tests.support.seeds import heavy_after

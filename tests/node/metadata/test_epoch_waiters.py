@@ -2,7 +2,7 @@
 
 from kvstore.core.ids import NodeId
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, Failure, RingRequest
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")

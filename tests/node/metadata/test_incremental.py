@@ -13,8 +13,8 @@ from kvstore.node.metadata.commands.cluster import RaiseLevel
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
 from kvstore.node.metadata.keyspace_planning import plan_in_groups
 from kvstore.node.metadata.state_machine import MetadataState
-from kvstore.placement.keyspace_table import KeyspaceTable
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine

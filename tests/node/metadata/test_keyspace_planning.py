@@ -9,8 +9,8 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.node.config import LimitsConfig, SelfConfig
 from kvstore.node.metadata.commands.intents import settings_of_intents
 from kvstore.node.metadata.keyspace_planning import check_own_partitions, default_partitions
-from kvstore.placement.keyspaces import MODES, Settings
-from kvstore.placement.nodes import NodeInfo
+from kvstore.partitioning.keyspaces import MODES, Settings
+from kvstore.partitioning.nodes import NodeInfo
 from kvstore.testing import SimCluster
 from tests.support.node.model_cluster import ModelCluster
 

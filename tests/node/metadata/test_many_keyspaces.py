@@ -16,8 +16,8 @@ from kvstore.node.requests.messages import (
     TransferRequest,
 )
 from kvstore.node.snapshots import rolling as rolling_snapshot
-from kvstore.placement.hand_over import Stage
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.hand_over import Stage
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.replica_metadata import load_partitions
 from tests.support.node.three_nodes import SteppedCluster
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core import format_levels
-from kvstore.placement.ring_plan import single_partitions
+from kvstore.planning.ring_plan import single_partitions
 from kvstore.testing import SimCluster
 
 VALUES = {b"key:%d" % number: b"value" for number in range(64)}

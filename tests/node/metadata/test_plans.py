@@ -13,7 +13,9 @@ from kvstore.node.metadata.commands.keyspaces import CreateGroups, CreateInGroup
 from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.node.status.members import lost_partitions_problems
-from kvstore.placement.cluster_plan import (
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import MembershipState, NodeInfo
+from kvstore.planning.cluster_plan import (
     CancelPlan,
     ClearPlan,
     CommitPlan,
@@ -27,10 +29,8 @@ from kvstore.placement.cluster_plan import (
     SetWeight,
     StageChange,
 )
-from kvstore.placement.failure_domains import FailureDomains
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.move_plan import voters_for
-from kvstore.placement.nodes import MembershipState, NodeInfo
+from kvstore.planning.failure_domains import FailureDomains
+from kvstore.planning.move_plan import voters_for
 from tests.support.node.model_cluster import MB, ModelCluster
 
 MODES = ("leader", "leaderless", "multileader")

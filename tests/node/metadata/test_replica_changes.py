@@ -11,8 +11,8 @@ from kvstore.node.metadata.commands.hand_overs import BeginHandOver
 from kvstore.node.metadata.commands.keyspaces import CreateInGroups, CreateKeyspace, DropKeyspace
 from kvstore.node.metadata.commands.replicas import AdvanceReplicaChange, BeginReplicaChange, CancelReplicaChange
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import MembershipState, NodeInfo
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import MembershipState, NodeInfo
 
 OLD, NEW = ("n1", "n2", "n3"), ("n1", "n2", "n4")
 LEADERLESS, MULTILEADER, CARRIED, SHARED, OTHER_SHARED = 1, 2, 3, 4, 5

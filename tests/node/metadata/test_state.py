@@ -30,8 +30,8 @@ from kvstore.node.metadata.keyspace_planning import (
 )
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.metadata.state_machine import MetadataState
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import NodeInfo, OfflineLeader
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import NodeInfo, OfflineLeader
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import meta_key
 from kvstore.storage.memory_engine import MemoryEngine

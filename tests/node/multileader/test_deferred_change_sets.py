@@ -3,7 +3,7 @@
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.effects import ClientRequest, Stopping
 from kvstore.node.requests.messages import Acks, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest
-from kvstore.placement.keyspaces import RING, Settings
+from kvstore.partitioning.keyspaces import RING, Settings
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 from tests.support.node.three_nodes import SteppedCluster
 

@@ -31,7 +31,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.node.status.health import RECOVERY_ADVICE
-from kvstore.placement.keyspaces import ALL_TO_ALL, STAR, Settings
+from kvstore.partitioning.keyspaces import ALL_TO_ALL, STAR, Settings
 from tests.support.node.multileader import host, known, put
 from tests.support.node.three_nodes import SteppedCluster
 

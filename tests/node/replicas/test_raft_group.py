@@ -15,7 +15,7 @@ from kvstore.node.requests.messages import (
     ReadRequest,
     TransferRequest,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, META, OUTCOME, VALUE, meta_key, table_range
 from tests.support.node.three_nodes import SteppedCluster

@@ -10,7 +10,7 @@ from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.node.replicas.recovery_index import put_recovery_index
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage import replica_metadata
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import hard_state_key, log_range

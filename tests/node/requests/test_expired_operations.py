@@ -16,7 +16,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 
 CLIENT, OTHER = 5, 6

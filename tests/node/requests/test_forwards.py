@@ -6,7 +6,7 @@ from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.requests.cluster_requests import PlanRequest
 from kvstore.node.requests.forwards import HELD_MS_MAX
 from kvstore.node.requests.messages import AdminResult
-from kvstore.placement.cluster_plan import ShowPlan
+from kvstore.planning.cluster_plan import ShowPlan
 from tests.support.node.three_nodes import SteppedCluster
 
 

@@ -7,8 +7,8 @@ import pytest
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.core.errors import InvalidRequest, SplitCancelled, VersionSkew
 from kvstore.node.requests.older_clients import DISCONNECTED_MAX, OlderClient, OlderClients, check_offline_copy
-from kvstore.placement.keyspace_table import KeyspaceTable
-from kvstore.placement.keyspaces import Keyspace, Partition, Settings
+from kvstore.partitioning.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspaces import Keyspace, Partition, Settings
 from kvstore.testing import SimCluster
 
 MINUTE = 60_000

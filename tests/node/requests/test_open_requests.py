@@ -42,9 +42,9 @@ from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX, check_rea
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.write_admission import WriteAdmission
-from kvstore.placement.hashing import partition_of
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Keyspace, Partition, Settings
+from kvstore.partitioning.hashing import partition_of
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.keyspaces import Keyspace, Partition, Settings
 
 PARTITION_ID, NOW, LATER = PartitionId(4), Millis(1_000), Millis(2_000)
 SETTINGS = Settings("k", replicas=1, partitions=2, value_bytes_max=100)

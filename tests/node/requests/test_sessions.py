@@ -19,7 +19,7 @@ from kvstore.node.requests.messages import (
     ReadRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 
 KEY = b"a"

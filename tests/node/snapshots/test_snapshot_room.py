@@ -7,7 +7,7 @@ from kvstore.core.ids import PartitionId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.members.disaster_recovery import inventory_of
 from kvstore.node.requests.messages import OutcomeRequest, ReadLevel, ReadRequest, Written
-from kvstore.placement.recovery_plan import Loss, plan_recovery
+from kvstore.planning.recovery_plan import Loss, plan_recovery
 from kvstore.replication.raft.messages import SnapshotChunk
 from tests.support.node.three_nodes import SteppedCluster
 

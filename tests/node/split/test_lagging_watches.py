@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore.node.split.lagging_watches import LaggingWatches
-from kvstore.placement.split import Split, SplitStage
+from kvstore.partitioning.split import Split, SplitStage
 
 PARENT = 7
 COPYING = Split(number=1, keyspace=2, partitions=4, hash_tags=False)

@@ -8,7 +8,7 @@ import pytest
 from kvstore.node.split.copies import SplitCopies
 from kvstore.node.storage.state_rows import row_key
 from kvstore.node.storage.state_store import StateStore
-from kvstore.placement.hashing import partition_of
+from kvstore.partitioning.hashing import partition_of
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, VALUE
 from kvstore.storage.memory_engine import MemoryEngine

@@ -6,7 +6,7 @@ from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import Corruption
 from kvstore.faults import Crash, FullDisk, Heal
 from kvstore.node.effects import FrameArrived
-from kvstore.placement.split import SplitStage
+from kvstore.partitioning.split import SplitStage
 from kvstore.replication.leaderless.messages import Store
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix

@@ -14,7 +14,7 @@ from kvstore.core.errors import Overloaded
 from kvstore.faults.units import SECOND
 from kvstore.node.requests.cluster_requests import RestorePageRequest
 from kvstore.node.requests.messages import AdminResult
-from kvstore.placement.keyspaces import MODES
+from kvstore.partitioning.keyspaces import MODES
 from kvstore.replication.leaderless.messages import Fetch
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.storage.keys import ARCHIVE, HISTORY, LOG, VALUE

@@ -16,7 +16,7 @@ from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, D
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.flush_scheduler import STEPS_PER_SLICE
 from kvstore.node.storage.pacer import PAUSE_FACTOR, SlicePacer
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import STATE_TABLES, VALUE, table_range
 from kvstore.testing import SimCluster

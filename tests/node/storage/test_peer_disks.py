@@ -26,7 +26,7 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.node.status.health import recovers_from_older_disk
 from kvstore.node.storage.peer_disks import SAVE_INTERVAL_MS, PeerDisks
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import DiskBatch

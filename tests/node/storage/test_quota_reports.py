@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.errors import StorageFull
 from kvstore.node.storage.quota_reports import REPORT_AGE_MS_MAX, ReportedSizes
-from kvstore.placement.keyspaces import MODES
+from kvstore.partitioning.keyspaces import MODES
 from kvstore.testing import SimCluster
 
 QUOTA = 100_000

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.causality import Dot, covers
 from kvstore.core.errors import NotReady, QuorumUnreachable
-from kvstore.placement.replica_change import STEPS, Kind
+from kvstore.partitioning.replica_change import STEPS, Kind
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 from kvstore.replication.leaderless.effects import ReadDone, WriteDone

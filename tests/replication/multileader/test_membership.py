@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore.core.causality import covers
-from kvstore.placement.keyspaces import TOPOLOGIES
-from kvstore.placement.replica_change import Kind, ReplicaChange, ReplicaSet
+from kvstore.partitioning.keyspaces import TOPOLOGIES
+from kvstore.partitioning.replica_change import Kind, ReplicaChange, ReplicaSet
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader import membership
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, SIBLINGS

@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.causality import Sibling, decode, encode_context
 from kvstore.core.errors import QuorumUnreachable
 from kvstore.core.ids import NodeId
-from kvstore.placement.keyspaces import RING, STAR
+from kvstore.partitioning.keyspaces import RING, STAR
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.multileader import log_shipping
 from kvstore.replication.multileader.actors import actor_of

@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore.core.ids import NodeId
-from kvstore.placement.hashing import key_hash
-from kvstore.placement.keyspaces import TOPOLOGIES
+from kvstore.partitioning.hashing import key_hash
+from kvstore.partitioning.keyspaces import TOPOLOGIES
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.log_shipping import Link

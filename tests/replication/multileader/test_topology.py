@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.ids import NodeId
-from kvstore.placement.keyspaces import ALL_TO_ALL, RING, STAR, TOPOLOGIES
+from kvstore.partitioning.keyspaces import ALL_TO_ALL, RING, STAR, TOPOLOGIES
 from kvstore.replication.multileader.log_shipping import ShippingScope, current_hub, scopes
 from kvstore.replication.multileader.messages import Commits
 from tests.support.multileader.cluster import MultileaderCluster

@@ -7,9 +7,9 @@ import pytest
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.keyspace_table import KeyspaceTable
-from kvstore.placement.keyspaces import Keyspace, Partition, Settings
-from kvstore.placement.nodes import NodeInfo
+from kvstore.partitioning.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspaces import Keyspace, Partition, Settings
+from kvstore.partitioning.nodes import NodeInfo
 from kvstore.server.admin.stop_check import LAG_MAX, stop_obstacles
 from tests.support.server.real_nodes import running_cluster
 

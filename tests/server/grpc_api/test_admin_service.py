@@ -10,7 +10,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from kvstore.core import errors
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import kv_pb2
 from kvstore.wire.rings import decode_ring

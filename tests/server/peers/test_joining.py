@@ -17,7 +17,7 @@ from kvstore.local.cluster import environment
 from kvstore.local.ports import free_ports, is_free
 from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.metadata.plan_coordinator import PlanCoordinator
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.nodes import MembershipState
 from kvstore.server import REMOVED
 from kvstore.server.peers import joining
 from kvstore.server.peers.joining import join_cluster

@@ -5,7 +5,7 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.faults.units import SECOND
 from kvstore.node.config import LeaderlessConfig, RaftConfig, StorageConfig
 from kvstore.node.requests.messages import CreateKeyspaceRequest, Failure, WriteRequest
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 
 

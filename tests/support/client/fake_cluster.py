@@ -17,8 +17,8 @@ from kvstore.core.commands import Command, Condition, Kind, Result, TimestampRun
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
 from kvstore.core.transaction_messages import Release, decode_any
 from kvstore.core.write_status import Status
-from kvstore.placement.hashing import partition_of
-from kvstore.placement.split import SplitView
+from kvstore.partitioning.hashing import partition_of
+from kvstore.partitioning.split import SplitView
 from kvstore.server.admin.api import CALLS
 from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb

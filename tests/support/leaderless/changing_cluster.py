@@ -3,8 +3,8 @@
 from random import Random
 
 from kvstore.core.ids import NodeId
-from kvstore.placement.hashing import key_hash, record_digest
-from kvstore.placement.replica_change import STEPS, Confirmers, Kind
+from kvstore.partitioning.hashing import key_hash, record_digest
+from kvstore.partitioning.replica_change import STEPS, Confirmers, Kind
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep

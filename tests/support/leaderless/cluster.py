@@ -15,7 +15,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.placement.hashing import digests_of_change, key_hash, record_digest
+from kvstore.partitioning.hashing import digests_of_change, key_hash, record_digest
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
 from kvstore.replication.leaderless.configuration import Configuration
 from kvstore.replication.leaderless.effects import (

@@ -6,7 +6,7 @@ from random import Random
 from kvstore.core.causality import Sibling, Versions, decode, encode, merged
 from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.messages import Exchange, Record

@@ -5,7 +5,7 @@ from random import Random
 
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.ids import NodeId
-from kvstore.placement.keyspaces import TOPOLOGIES
+from kvstore.partitioning.keyspaces import TOPOLOGIES
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.conflict_policies import CRDT
 from kvstore.replication.multileader.log import decode_step

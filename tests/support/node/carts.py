@@ -9,7 +9,7 @@ from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.config import LeaderlessConfig, StorageConfig
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest, Written
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")

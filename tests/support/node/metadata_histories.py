@@ -10,8 +10,8 @@ from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver, BeginHand
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
 from kvstore.node.metadata.keyspace_planning import plan_in_groups
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import NodeInfo
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import NodeInfo
 
 NODES = tuple(NodeInfo(NodeId(f"n{number}"), f"z{number}") for number in (1, 2, 3))
 NAMES = tuple(node.id for node in NODES)

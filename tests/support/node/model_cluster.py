@@ -23,11 +23,11 @@ from kvstore.node.metadata.plan_view import show_plan
 from kvstore.node.metadata.splits.planning import plan_split
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport, SplitRequest
-from kvstore.placement.cluster_plan import CommitPlan, StageChange
-from kvstore.placement.disk_room import NEARLY_FULL_BYTES, DiskUsage
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.replica_change import Kind
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.nodes import MembershipState, NodeInfo
+from kvstore.partitioning.replica_change import Kind
+from kvstore.planning.cluster_plan import CommitPlan, StageChange
+from kvstore.planning.disk_room import NEARLY_FULL_BYTES, DiskUsage
 
 MB = 1 << 20
 

@@ -3,7 +3,7 @@
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.hand_overs import KEY, metadata, steps, write
 from tests.support.node.three_nodes import SteppedCluster
 

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from kvstore.node.members.outages import OutageTimer
 from kvstore.node.metadata.replacement import AutoReplacement
-from kvstore.placement.alteration import altered
-from kvstore.placement.cluster_plan import ClearPlan, DrainNode, PauseMoves, Rebalance, StageChange
+from kvstore.partitioning.alteration import altered
+from kvstore.planning.cluster_plan import ClearPlan, DrainNode, PauseMoves, Rebalance, StageChange
 from tests.support.node.model_cluster import MB, ModelCluster
 
 AFTER_S = 60

@@ -3,7 +3,7 @@
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests.cluster_requests import CancelSplitRequest, SplitRequest
 from kvstore.node.requests.messages import WriteRequest, Written
-from kvstore.placement.split import SplitStage
+from kvstore.partitioning.split import SplitStage
 from kvstore.storage.keys import DELETING, SPLIT, STATE_TABLES
 from kvstore.storage.replica_metadata import load_all_metadata, load_partitions
 from kvstore.testing import SimCluster

@@ -13,7 +13,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000

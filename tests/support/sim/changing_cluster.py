@@ -14,7 +14,7 @@ from random import Random
 
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, OutcomeUnknown
 from kvstore.faults import Heal
-from kvstore.placement.move_plan import voters_for
+from kvstore.planning.move_plan import voters_for
 from kvstore.testing import SimCluster
 
 MODES = ("leader", "leaderless", "multileader")

@@ -14,14 +14,14 @@ from kvstore.node.effects import Addressed, Channel, DiskCondition, Forward, For
 from kvstore.node.requests import cluster_requests
 from kvstore.node.requests import messages as requests
 from kvstore.node.requests.messages import Acks, ReadLevel, Sloppy
-from kvstore.placement.cluster_plan import Replace, StageChange
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.member_list import ListedNode, MemberList
-from kvstore.placement.nodes import HomeCluster, NodeInfo
-from kvstore.placement.recovery_plan import Inventory, ReplicaState
-from kvstore.placement.replica_change import Progress
-from kvstore.placement.split import NodeCheck, ParentReport, SplitStage
-from kvstore.placement.spreading import NodeUsage
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.partitioning.member_list import ListedNode, MemberList
+from kvstore.partitioning.nodes import HomeCluster, NodeInfo
+from kvstore.partitioning.replica_change import Progress
+from kvstore.partitioning.split import NodeCheck, ParentReport, SplitStage
+from kvstore.planning.cluster_plan import Replace, StageChange
+from kvstore.planning.recovery_plan import Inventory, ReplicaState
+from kvstore.planning.spreading import NodeUsage
 from kvstore.replication.leaderless import messages as leaderless
 from kvstore.replication.multileader import messages as multileader
 from kvstore.replication.raft import messages as raft

@@ -25,7 +25,7 @@ from kvstore.gateway.redis.session import Session
 from kvstore.gateway.redis.table import Call, Flag, command, integer_of
 from kvstore.node.config.schema import split_address
 from kvstore.node.requests.messages import AdminResult, StatusRequest
-from kvstore.placement.keyspaces import majority_of
+from kvstore.partitioning.keyspaces import majority_of
 from kvstore.server.runtime import NodeRuntime
 
 SLOTS: Final = 16_384

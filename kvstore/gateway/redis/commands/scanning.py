@@ -14,7 +14,7 @@ from kvstore.gateway.redis.execution import read_all
 from kvstore.gateway.redis.patterns import Matcher, filter_names, prefix_of
 from kvstore.gateway.redis.replies import SYNTAX, RedisError, Reply
 from kvstore.gateway.redis.table import NO_KEYS, Call, Flag, command, integer_of
-from kvstore.placement.hashing import HASH_BITS, key_hash
+from kvstore.partitioning.hashing import HASH_BITS, key_hash
 
 CURSOR_BITS: Final = 53
 """JavaScript has no larger integers."""

@@ -1,6 +1,6 @@
 """Does this node's part in each stage of a hand-over, and reports it to the metadata group (group 0).
 
-`placement/hand_over.py` describes how a partition is sealed and adopted. No rows are copied. Group 0 begins the next
+`partitioning/hand_over.py` describes how a partition is sealed and adopted. No rows are copied. Group 0 begins the next
 stage when the replicas have reported:
 
     preparing   the source has flushed most writes, and has copied the partition's log to its archive, for watches
@@ -22,7 +22,7 @@ from kvstore.node.requests.messages import HandOverReport
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.pacer import SlicePacer
-from kvstore.placement.hand_over import HandOver, Stage
+from kvstore.partitioning.hand_over import HandOver, Stage
 
 CALM_ROUNDS: Final = 3
 """Flushes that keep their pauses. If the writers outrun these, the later ones slow them down."""

@@ -23,7 +23,7 @@ from kvstore.node.leader.group.archiving import next_slice
 from kvstore.node.leader.group.log_usage import LOG_FACTOR_MAX, LogUsage
 from kvstore.node.replicas.log_compaction import LogCompaction, LogLimits
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.replica_metadata import NO_DATA
 

@@ -3,8 +3,8 @@
 Replicas learn of new metadata at different times, so it takes effect through the group's own log. The node passes it to
 `follow`, and the leader calls `propose` before the writes of a step.
 
-`placement/hand_over.py` describes how a partition is sealed and adopted. The leader proposes no writes after the seal,
-and a replica that has applied it serves no reads.
+`partitioning/hand_over.py` describes how a partition is sealed and adopted. The leader proposes no writes after the
+seal, and a replica that has applied it serves no reads.
 """
 
 from collections.abc import Iterable
@@ -14,8 +14,8 @@ from kvstore.core.ids import Index, PartitionId
 from kvstore.core.log_entries import AlterPartition, ControlCommand, SealPartition, UnsealPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.hand_over import MetadataView, Stage
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.hand_over import MetadataView, Stage
+from kvstore.partitioning.keyspaces import Keyspace
 
 if TYPE_CHECKING:
     from kvstore.node.leader.group.partition_group import PartitionGroup

@@ -48,7 +48,7 @@ from kvstore.node.snapshots.receiver import SnapshotReceiver
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
 from kvstore.node.step_output import LostSuffix, StepOutput
-from kvstore.placement.replica_change import Progress, ReplicaChange
+from kvstore.partitioning.replica_change import Progress, ReplicaChange
 from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received
 from kvstore.replication.raft.messages import Message
 from kvstore.replication.raft.replica import RaftReplica

@@ -19,7 +19,7 @@ from kvstore.node.snapshots.rolling import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.replica_change import ReplicaChange
+from kvstore.partitioning.replica_change import ReplicaChange
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import ROLLING_CURSOR
 

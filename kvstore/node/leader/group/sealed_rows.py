@@ -1,7 +1,7 @@
 """Passes the rows of a partition from one group on this node to another, without copying them.
 
-`placement/hand_over.py` describes how a partition is sealed and adopted. Only this number changes its owner. The target
-calls `find` when it applies the adoption, and `take` when it stores that.
+`partitioning/hand_over.py` describes how a partition is sealed and adopted. Only this number changes its owner. The
+target calls `find` when it applies the adoption, and `take` when it stores that.
 """
 
 from collections.abc import Callable

@@ -29,7 +29,7 @@ from kvstore.node.snapshots.chunks import Chunk
 from kvstore.node.snapshots.inherited_feed import LogSpan
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspace_table import KeyspaceTable
 from kvstore.replication.raft.effects import Damaged, SnapshotChunkRequest
 from kvstore.replication.raft.messages import AppendRequest, Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica

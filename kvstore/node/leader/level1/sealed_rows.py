@@ -1,6 +1,6 @@
 """Keeps the rows of a group of format level 1 until a shared group has taken them over.
 
-`placement/hand_over.py` describes how a partition is sealed and adopted.
+`partitioning/hand_over.py` describes how a partition is sealed and adopted.
 
 When the hand-over is decided, the replica lifecycle closes the source, and `add_emptied` deletes its log. Its metadata
 stays, with the voter status `EMPTIED`: it keeps the rows until they are adopted, and prevents that a node whose cluster

@@ -53,9 +53,9 @@ from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequ
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import Answers
 from kvstore.node.storage.client_table import CLIENT_WINDOW_TIMESTAMPS, expired
-from kvstore.placement.hand_over import partition_settings
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.hand_over import partition_settings
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.txn.locks import TransactionId
 
 if TYPE_CHECKING:

@@ -45,7 +45,7 @@ from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.requests.messages import PageFound, PageRequest, ReadLevel, ReadRequest, Receipt
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 
 if TYPE_CHECKING:
     from kvstore.node.leader.group.partition_group import PartitionGroup

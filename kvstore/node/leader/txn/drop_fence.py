@@ -11,7 +11,7 @@ than its log assumes that the keyspace is marked.
 
 from kvstore.core.errors import NotReady, TransactionConflict
 from kvstore.core.transaction_messages import DecisionForgotten, PrepareRequest, TransactionBatch
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.keyspaces import Keyspace
 
 
 def check_drop_fence(batch: TransactionBatch, keyspace: Keyspace, applied_revision: int) -> None:

@@ -51,8 +51,8 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import Acks, Answer, Failure, Receipt, Request, WriteRequest, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.alteration import altered
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.alteration import altered
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import Prepared, TransactionId
 

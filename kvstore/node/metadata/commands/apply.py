@@ -63,7 +63,7 @@ from kvstore.node.metadata.commands.replicas import (
 from kvstore.node.metadata.commands.restores import SwitchKeyspaces, with_switches
 from kvstore.node.metadata.commands.splits import SplitCommand, after_split_command, cancelled_split, guard_split
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.member_list import updated_list
+from kvstore.partitioning.member_list import updated_list
 
 GroupCommand = (
     CreateGroups

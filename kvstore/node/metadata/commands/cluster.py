@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from kvstore.core.ids import ClusterId, Incarnation, TimelineId
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.nodes import NodeInfo
+from kvstore.partitioning.nodes import NodeInfo
 
 
 class FormCluster(msgspec.Struct, frozen=True, tag="form"):

@@ -3,7 +3,7 @@
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-`placement/hand_over.py` describes the stages. The step to ADOPTING decides the hand-over, and cannot be undone.
+`partitioning/hand_over.py` describes the stages. The step to ADOPTING decides the hand-over, and cannot be undone.
 
 A *trial* spreads a busy keyspace over several groups by hand-overs, and is reversed if that does not raise its
 throughput.
@@ -17,10 +17,10 @@ from kvstore.core.ids import PartitionId, RaftGroupId, level1_group
 from kvstore.core.log_entries import Seal
 from kvstore.node.metadata.commands.keyspaces import replace_keyspace, resized_groups
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.hand_over import HandOver, Stage, partition_settings
-from kvstore.placement.keyspaces import Partition
-from kvstore.placement.replica_change import change_of
-from kvstore.placement.spreading import SpreadTrial
+from kvstore.partitioning.hand_over import HandOver, Stage, partition_settings
+from kvstore.partitioning.keyspaces import Partition
+from kvstore.partitioning.replica_change import change_of
+from kvstore.planning.spreading import SpreadTrial
 
 
 class BeginHandOver(msgspec.Struct, frozen=True, tag="hand over"):

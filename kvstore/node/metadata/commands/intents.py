@@ -11,8 +11,8 @@ from kvstore.core.intents import INTENT_BYTES_MAX
 from kvstore.core.staged_names import intents_name
 from kvstore.core.transaction_messages import DURATION_MS_MAX
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, CreateInGroups, CreateKeyspace
-from kvstore.placement.keyspaces import Settings
-from kvstore.placement.ring_plan import partitions_for
+from kvstore.partitioning.keyspaces import Settings
+from kvstore.planning.ring_plan import partitions_for
 
 INHERITED_PARTITIONS_MAX: Final = 32
 """A leader sweeps one partition of intents at each heartbeat, so a small cluster must not have many more."""

@@ -18,11 +18,11 @@ from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import KeyspaceId, NodeId, PartitionId, RaftGroupId
 from kvstore.core.text_format import quoted
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.alteration import altered, check_alteration
-from kvstore.placement.hand_over import Stage
-from kvstore.placement.keyspaces import Keyspace, Partition, Settings
-from kvstore.placement.nodes import HomeCluster
-from kvstore.placement.ring import SharedGroupInfo
+from kvstore.partitioning.alteration import altered, check_alteration
+from kvstore.partitioning.hand_over import Stage
+from kvstore.partitioning.keyspaces import Keyspace, Partition, Settings
+from kvstore.partitioning.nodes import HomeCluster
+from kvstore.partitioning.ring import SharedGroupInfo
 
 
 class CreateKeyspace(msgspec.Struct, frozen=True, tag="create"):

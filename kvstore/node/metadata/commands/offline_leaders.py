@@ -17,7 +17,7 @@ from kvstore.core.ids import NodeId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.metadata.commands.keyspaces import replace_keyspace
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.nodes import (
+from kvstore.partitioning.nodes import (
     JOIN_FROM_EMPTY_FOLDER,
     OFFLINE_LEADERS_MAX,
     REJOIN,

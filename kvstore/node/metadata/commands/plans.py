@@ -14,9 +14,9 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import KeyspaceId, RaftGroupId
 from kvstore.node.metadata.plan_state import PlanState
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.alteration import altered
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.replica_change import change_of
+from kvstore.partitioning.alteration import altered
+from kvstore.partitioning.nodes import NodeInfo
+from kvstore.partitioning.replica_change import change_of
 
 
 class SetPlan(msgspec.Struct, frozen=True, tag="plan"):

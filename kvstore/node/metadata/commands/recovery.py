@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId, TimelineId
 from kvstore.node.metadata.plan_state import Activity
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.hand_over import Stage
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.replica_change import Lineage
+from kvstore.partitioning.hand_over import Stage
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.partitioning.replica_change import Lineage
 
 NUMBERS_SKIPPED: Final = 1 << 16
 """Lost entries of group 0 may have used the next numbers, and clients or the logs of other groups may have them."""

@@ -3,7 +3,7 @@
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-A replica change runs in numbered steps that depend on the mode (`placement/replica_change.py`). From the first step
+A replica change runs in numbered steps that depend on the mode (`partitioning/replica_change.py`). From the first step
 that `is_switched`, requests are routed to the new nodes. When a change ends, the *lineage* of the replica set records
 which change brought each replica, so that a node can tell it from an earlier replica on its disk.
 """
@@ -16,8 +16,8 @@ from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.change_checks import check_quorums_overlap, must_cancel
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.keyspaces import REPLICAS_MAX, Partition
-from kvstore.placement.replica_change import KIND_OF_MODE, RAFT_ABANDONED, Kind, ReplicaChange, lineage_after
+from kvstore.partitioning.keyspaces import REPLICAS_MAX, Partition
+from kvstore.partitioning.replica_change import KIND_OF_MODE, RAFT_ABANDONED, Kind, ReplicaChange, lineage_after
 
 
 class BeginReplicaChange(msgspec.Struct, frozen=True, tag="change"):

@@ -13,9 +13,9 @@ from kvstore.core.text_format import quoted
 from kvstore.node.metadata.commands.keyspaces import DropKeyspace, replace_keyspace, without_keyspace
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import KeyspaceSwitch, SwitchKeyspacesRequest
-from kvstore.placement.alteration import altered
-from kvstore.placement.keyspace_table import KeyspaceTable
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.partitioning.alteration import altered
+from kvstore.partitioning.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspaces import Keyspace
 
 
 class SwitchKeyspaces(msgspec.Struct, frozen=True, tag="switch keyspaces"):

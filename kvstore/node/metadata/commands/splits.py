@@ -1,7 +1,7 @@
 """The metadata commands that begin, advance and end a split, which gives a keyspace more partitions.
 
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
-version) is higher if anything has changed. `placement/split.py` describes the stages.
+version) is higher if anything has changed. `partitioning/split.py` describes the stages.
 
 `guard_split` sees the result of every command. So no command can change a keyspace under its split, even one that
 knows nothing of splits.
@@ -14,9 +14,9 @@ from kvstore.core.errors import Unavailable, UnknownKeyspace
 from kvstore.core.ids import KeyspaceId, PartitionId
 from kvstore.core.text_format import format_names
 from kvstore.node.metadata.state import Metadata
-from kvstore.placement.keyspaces import Ancestor, Keyspace, Partition
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.split import EndedSplit, Split, SplitStage
+from kvstore.partitioning.keyspaces import Ancestor, Keyspace, Partition
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.partitioning.split import EndedSplit, Split, SplitStage
 
 
 class BeginSplit(msgspec.Struct, frozen=True, tag="split"):

@@ -4,5 +4,5 @@
     planning.py      what a requested split would do, and why it is refused
     tracker.py       when a split advances, begins another attempt, or is cancelled
 
-`placement/split.py` describes the stages, and `commands/splits.py` has the commands that record them.
+`partitioning/split.py` describes the stages, and `commands/splits.py` has the commands that record them.
 """

@@ -20,7 +20,7 @@ from kvstore.node.requests.cluster_requests import CancelSplitRequest, ShowSplit
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.requests.request_ids import NO_REQUEST_ID
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.split import SplitPlan, SplitProgress, SplitView
+from kvstore.partitioning.split import SplitPlan, SplitProgress, SplitView
 
 SplitAction = SplitRequest | CancelSplitRequest | ShowSplitRequest
 

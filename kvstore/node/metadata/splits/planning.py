@@ -16,11 +16,11 @@ from kvstore.node.metadata.commands.splits import BeginSplit, is_moving, keyspac
 from kvstore.node.metadata.keyspace_planning import check_own_partitions
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import SplitRequest
-from kvstore.placement.hashing import check_partitions
-from kvstore.placement.keyspace_advice import INTERNAL
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.nodes import MembershipState
-from kvstore.placement.split import Split, SplitPlan
+from kvstore.partitioning.hashing import check_partitions
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.partitioning.nodes import MembershipState
+from kvstore.partitioning.split import Split, SplitPlan
+from kvstore.planning.keyspace_advice import INTERNAL
 
 _COPY_INSTEAD = "`kvstore keyspace copy` fills a new keyspace"
 

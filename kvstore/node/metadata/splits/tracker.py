@@ -15,8 +15,8 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.node.metadata.commands.splits import AdvanceSplit, CancelSplit, RetrySplit, SplitCommand, keyspace_of
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import SplitReport
-from kvstore.placement.keyspaces import Keyspace, Partition
-from kvstore.placement.split import ParentReport, Split, SplitProgress, SplitStage
+from kvstore.partitioning.keyspaces import Keyspace, Partition
+from kvstore.partitioning.split import ParentReport, Split, SplitProgress, SplitStage
 
 PAUSE_MS_MAX: Final = 1_500
 PAUSE_ROUND_TRIPS: Final = 6

@@ -45,8 +45,8 @@ from kvstore.replication.merkle import FIRST_BITS, Tree, children
 
 
 class DigestPage(NamedTuple):
-    """Keys in order, with their digests (`placement.hashing.record_digest`). They are complete up to `upto` (b"": the
-    end).
+    """Keys in order, with their digests (`partitioning.hashing.record_digest`). They are complete up to `upto` (b"":
+    the end).
 
     `inspected`: the number of keys that were inspected to find them.
     """

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.ids import Instant, Millis
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ReplicaView, is_young
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import (

@@ -8,8 +8,8 @@ from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import FrameArrived
 from kvstore.node.requests.messages import CreateKeyspaceRequest, DropKeyspaceRequest, HandOverRequest, TransferRequest
-from kvstore.placement.hand_over import Stage
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.hand_over import Stage
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.hand_overs import KEY, KEYS, changes, metadata, raft_groups, run_until_stage, write
 from tests.support.node.three_nodes import SteppedCluster
 

@@ -20,8 +20,8 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.placement.hand_over import Stage
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.hand_over import Stage
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import ARCHIVE, STATE_TABLES, archive_key
 from kvstore.storage.keys import LOG as LOG_TABLE

@@ -12,7 +12,7 @@ from kvstore.node.requests.cluster_requests import ChangeReplicasRequest
 from kvstore.node.requests.messages import Acks, Failure, FeedRequest, ReadLevel, ReadRequest
 from kvstore.node.snapshots import inherited_feed
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.nodes import MembershipState
+from kvstore.partitioning.nodes import MembershipState
 from kvstore.replication.raft import election
 from kvstore.replication.raft.messages import VoteRequest
 from kvstore.storage.keys import VALUE

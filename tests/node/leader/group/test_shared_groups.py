@@ -25,7 +25,7 @@ from kvstore.node.requests.messages import (
     ScrubRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import DELETING, STATE_TABLES, meta_key, value_prefix

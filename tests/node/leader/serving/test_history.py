@@ -14,7 +14,7 @@ from kvstore.node.requests.messages import (
     PageFound,
     ReadLevel,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 
 KEY = b"key"

@@ -37,7 +37,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.placement.keyspaces import Settings
+from kvstore.partitioning.keyspaces import Settings
 from tests.support.node.hand_overs import steps
 from tests.support.node.spanning import KEYS, cluster, from_node, prepare, puts, spanning
 from tests.support.node.three_nodes import SteppedCluster

@@ -12,7 +12,7 @@ from kvstore.faults import NetworkFaults, Weather
 from kvstore.node.leader.txn.drop_fence import check_drop_fence
 from kvstore.node.metadata import abandoned_drops
 from kvstore.node.metadata.commands.recovery import recovered
-from kvstore.placement.keyspaces import Keyspace, Partition, Settings
+from kvstore.partitioning.keyspaces import Keyspace, Partition, Settings
 from kvstore.server.admin import drop_keyspace
 from kvstore.testing import SimCluster
 

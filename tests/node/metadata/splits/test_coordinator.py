@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.errors import InvalidRequest, StorageFull
 from kvstore.node.requests.older_clients import OlderClient
-from kvstore.placement.split import SplitStage
+from kvstore.partitioning.split import SplitStage
 from tests.support.node.splitting import SplittingCluster
 
 MODES = ["leaderless", "multileader"]

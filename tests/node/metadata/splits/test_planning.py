@@ -16,10 +16,10 @@ from kvstore.node.metadata.commands.replicas import AdvanceReplicaChange, BeginR
 from kvstore.node.metadata.commands.splits import AdvanceSplit, CancelSplit, RetrySplit
 from kvstore.node.metadata.request_planning import plan_request
 from kvstore.node.requests.messages import DropKeyspaceRequest
-from kvstore.placement.cluster_plan import Leave, Rebalance, SetBalancing, SetReplicas
-from kvstore.placement.keyspaces import Ancestor
-from kvstore.placement.nodes import OfflineLeader
-from kvstore.placement.split import NodeCheck
+from kvstore.partitioning.keyspaces import Ancestor
+from kvstore.partitioning.nodes import OfflineLeader
+from kvstore.partitioning.split import NodeCheck
+from kvstore.planning.cluster_plan import Leave, Rebalance, SetBalancing, SetReplicas
 from tests.support.node.model_cluster import MB, ModelCluster
 
 

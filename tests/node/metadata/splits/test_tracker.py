@@ -18,7 +18,7 @@ from kvstore.node.metadata.splits.tracker import (
     SplitTracker,
 )
 from kvstore.node.requests.cluster_requests import SplitReport
-from kvstore.placement.split import ParentReport, SplitStage
+from kvstore.partitioning.split import ParentReport, SplitStage
 from tests.support.node.model_cluster import ModelCluster
 
 

@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.ids import NodeId
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.placement.hashing import key_hash, record_digest
+from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch

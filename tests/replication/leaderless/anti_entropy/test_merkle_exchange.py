@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.causality import Versions, encode, merged
 from kvstore.core.ids import NodeId
-from kvstore.placement.hashing import key_hash
+from kvstore.partitioning.hashing import key_hash
 from kvstore.replication.leaderless.anti_entropy import merkle_exchange
 from kvstore.replication.leaderless.messages import HashesFetched, ListLeaves, Pull, Pulled, Repair
 from kvstore.replication.merkle import Tree
