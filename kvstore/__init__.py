@@ -13,10 +13,10 @@
 Layers of the codebase. A package imports only itself and packages of lower layers: never another package of its own
 layer, never a higher layer. Layers 0 to 3 and `kvstore.sim` do no I/O: they import no asyncio, sockets, threads,
 clocks, random numbers, grpc or lmdb. I/O is done behind five interfaces: `kvstore/storage/lmdb_engine/`,
-`kvstore/tls/`, `kvstore/transport/`, `kvstore/server/` and `kvstore/client/`. Three layers have an inner order:
-`kvstore.node` is below the rest of layer 3 and `kvstore.tls` below `kvstore.transport`, `kvstore.local` is below the
-gateways, and `cluster` is above `chaos`. Packages that do I/O find the differences between operating systems in
-`kvstore.system`, which imports only layer 0.
+`kvstore/tls/`, `kvstore/transport/`, `kvstore/server/` and `kvstore/client/`. Four layers have an inner order: layer 0
+is ordered as drawn, `kvstore.node` is below the rest of layer 3 and `kvstore.tls` below `kvstore.transport`,
+`kvstore.local` is below the gateways, and `cluster` is above `chaos`. Packages that do I/O find the differences between
+operating systems in `kvstore.system`, which imports only `kvstore.core`.
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
     6  kvstore.cli · kvstore.testing                    command line and shell · test support for applications
@@ -26,9 +26,15 @@ gateways, and `cluster` is above `chaos`. Packages that do I/O find the differen
     4  kvstore.server · kvstore.client · kvstore.sim    node process: asyncio, gRPC · client · simulated cluster
     3  kvstore.node · kvstore.wire                      a whole node without I/O · encoding of messages
        kvstore.tls · kvstore.transport · kvstore.faults certificates · gRPC channels · faults that tests inject
-    2  kvstore.replication.raft · .multileader · .leaderless · kvstore.txn      protocols, independent of each other
-    1  kvstore.storage · kvstore.partitioning · kvstore.replication                shared by all replication modes
-    0  kvstore.core                                     ids, clocks, versions, commands, errors, CRDTs
+    2  kvstore.replication.raft · .multileader · .leaderless      the three modes, independent of each other
+       kvstore.planning                                 which nodes should hold each partition
+    1  kvstore.partitioning · kvstore.transactions      from keys to partitions to nodes · locks, two-phase commit
+       kvstore.storage · kvstore.replication            rows, logs and journal · what the three modes share
+       kvstore.access                                   users, roles and rights
+    0  kvstore.data_model                               commands, edits, log entries, change feeds
+       kvstore.crdt                                     counters, sets and maps that merge; merge functions
+       kvstore.clocks                                   hybrid logical clock, vector clocks, versions
+       kvstore.core                                     ids, errors, limits
 
 A protocol is a function `step(now, event) -> Effects` without sockets, clocks, threads or random numbers of its own.
 The server executes the effects with asyncio, gRPC, TCP and LMDB. The simulator executes them in one process, in virtual
@@ -100,11 +106,11 @@ if TYPE_CHECKING:
     from kvstore.client.sync.session import Session as Session
     from kvstore.client.sync.space import Space as Space
     from kvstore.client.sync.transaction import Transaction as Transaction
+    from kvstore.clocks.vector_clocks import VectorClock as VectorClock
+    from kvstore.clocks.versions import Version as Version
     from kvstore.core.errors import KvError as KvError
     from kvstore.core.ids import OperationId as OperationId
-    from kvstore.core.merge_functions.functions import merge_function as merge_function
-    from kvstore.core.vector_clocks import VectorClock as VectorClock
-    from kvstore.core.versions import Version as Version
+    from kvstore.crdt.merge_functions.functions import merge_function as merge_function
     from kvstore.embedded import database as embedded
 
     open = embedded.open_database
@@ -154,15 +160,15 @@ _DEFINED_IN = {
     "Session": "kvstore.client.sync.session",
     "Space": "kvstore.client.sync.space",
     "Transaction": "kvstore.client.sync.transaction",
-    "VectorClock": "kvstore.core.vector_clocks",
-    "Version": "kvstore.core.versions",
+    "VectorClock": "kvstore.clocks.vector_clocks",
+    "Version": "kvstore.clocks.versions",
     "Written": "kvstore.client.records",
     "connect": "kvstore.client.sync.client",
     "discover": "kvstore.client.discovery",
     "list_backups": "kvstore.client.backup.catalog",
     "prune_backups": "kvstore.client.backup.prune",
     "verify_backups": "kvstore.client.backup.catalog",
-    "merge_function": "kvstore.core.merge_functions.functions",
+    "merge_function": "kvstore.crdt.merge_functions.functions",
     "timeout": "kvstore.client.deadlines",
 }
 _EMBEDDED = {"open": "open_database", "open_async": "open_database_async"}

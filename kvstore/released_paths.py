@@ -24,6 +24,11 @@ MOVED: Final = {
     "kvstore.client.space": "kvstore.client.sync.space",
     "kvstore.client.transactions.async_transaction": "kvstore.client.aio.transaction",
     "kvstore.client.transactions.transaction": "kvstore.client.sync.transaction",
+    "kvstore.core.edits": "kvstore.data_model.edits",
+    "kvstore.core.merge_functions": "kvstore.crdt.merge_functions",
+    "kvstore.core.merge_functions.functions": "kvstore.crdt.merge_functions.functions",
+    "kvstore.core.vector_clocks": "kvstore.clocks.vector_clocks",
+    "kvstore.core.versions": "kvstore.clocks.versions",
     "kvstore.local.embedded": "kvstore.embedded.database",
     "kvstore.sim.catalog": "kvstore.faults.catalog",
     "kvstore.sim.conditions": "kvstore.faults.conditions",
@@ -38,8 +43,12 @@ class _Finder:
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None = None, target: ModuleType | None = None) -> ModuleSpec | None:
+        if name not in MOVED:
+            return None
+
+        is_package = any(former.startswith(f"{name}.") for former in MOVED)
         # A subclass of importlib.abc.Loader would satisfy the type, and cost every start the import of that module.
-        return ModuleSpec(name, _Loader()) if name in MOVED else None  # type: ignore[arg-type]
+        return ModuleSpec(name, _Loader(), is_package=is_package)  # type: ignore[arg-type]
 
 
 class _Loader:

@@ -18,9 +18,9 @@ import click
 
 from bench.harness.report import OUTPUTS, facts_line, machine_facts, print_table
 from bench.load import store_folder
-from kvstore.core.causality import Sibling, Versions, after_write, decode, encode, merged
+from kvstore.clocks.causality import Sibling, Versions, after_write, decode, encode, merged
 from kvstore.core.ids import Index, Instant, Millis, NodeId, PartitionId, Term
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
 from kvstore.partitioning.hashing import key_hash, record_digest

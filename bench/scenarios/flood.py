@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import grpc
 
-from kvstore.core.commands import PutBatch, encode
+from kvstore.data_model.commands import PutBatch, encode
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
 

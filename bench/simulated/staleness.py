@@ -25,8 +25,8 @@ from bench.harness.report import OUTPUTS, facts_line, machine_facts, print_table
 from bench.harness.sim_cluster import REQUEST_TIMEOUT_MS, SimulationFailed, start_cluster
 from bench.load import store_folder
 from bench.simulated.pbs_model import MODELS, REPLICAS, DelayModel, Prediction, of_ours
-from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.ids import NodeId
+from kvstore.data_model.commands import Command, CommandBatch, Kind, encode
 from kvstore.faults import NetworkFaults
 from kvstore.faults.units import MILLI, Micros
 from kvstore.node.config import LeaderlessConfig, RaftConfig

@@ -26,8 +26,8 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.records import Record
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import InvalidRequest, KvError, LockHeld, NotFound, PreconditionFailed, TransactionConflict
-from kvstore.core.versions import Version
 from kvstore.testing.sim_cluster import SimCluster
 from kvstore.testing.threads import SimThread
 

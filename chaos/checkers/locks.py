@@ -11,7 +11,7 @@ from itertools import pairwise
 
 from chaos.checkers.verdict import Checked, verdict_of
 from chaos.recording import CheckResult
-from kvstore.core.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis
 
 FENCES = "fences grow"

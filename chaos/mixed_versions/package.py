@@ -44,8 +44,15 @@ FORMER_NAMES: Final = {
 }
 """What a release calls the classes, functions and attributes that the simulator uses, by today's name."""
 FORMER_PACKAGES: Final = {
+    "access": ("core",),
+    "clocks": ("core",),
+    "crdt": ("core",),
+    "data_model": ("core",),
     "partitioning": ("placement",),
     "planning": ("placement",),
+    "replication": ("core",),
+    "storage": ("core",),
+    "transactions": ("core", "txn"),
 }
 """The other packages of `kvstore` in which a release may have the code of today's package."""
 

@@ -35,7 +35,7 @@ from typing import NamedTuple
 
 from chaos.checkers.excuses import Excused, Reason, returned_write
 from chaos.history import Instant, Operation, Outcome
-from kvstore.core.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 
 Version = tuple[str, int, bool]
 """(name of its write, timestamp, whether it is a tombstone)."""

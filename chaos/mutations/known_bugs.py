@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.aio.lock import AsyncLock
-from kvstore.core.causality import Context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.core.ids import Index, PartitionId, ReplicaSetId
-from kvstore.core.log_entries import Entry
-from kvstore.core.session_token import LOG
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.feeds import leader_feed
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.storage import entry_log

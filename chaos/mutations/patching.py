@@ -12,10 +12,16 @@ Owner = ModuleType | type
 NOT_IN_NODES: Final = ("chaos.", "kvstore.client.", "kvstore.sim.", "kvstore.storage.memory_engine")
 """Prefixes of modules that real nodes do not run."""
 CAUSAL_CODE: Final = ("node.causal.", "node.split.", "replication.attempts", "replication.write_rules")
+COMMIT_CODE: Final = (
+    "transactions.coordinator",
+    "transactions.lock",
+    "transactions.range_index",
+    "transactions.validation",
+)
 CODE_OF_MODES: Final = {
-    "leader": ("node.leader.", "node.snapshots.", "replication.raft.", "txn."),
+    "leader": ("node.leader.", "node.snapshots.", "replication.raft.", *COMMIT_CODE),
     "leaderless": ("node.leaderless.", "replication.leaderless.", *CAUSAL_CODE),
-    "multileader": ("node.multileader.", "replication.multileader.", "core.causal_commits", *CAUSAL_CODE),
+    "multileader": ("node.multileader.", "replication.multileader.", "transactions.causal_commits", *CAUSAL_CODE),
 }
 """Prefixes of the modules of `kvstore` that serve the keyspaces of some replication modes only."""
 

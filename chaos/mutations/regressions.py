@@ -10,7 +10,6 @@ from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.ids import NodeId, PartitionId, ReplicaSetId
-from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
 from kvstore.node.leaderless.hint_stores import HintStores
@@ -23,6 +22,7 @@ from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage.replica_metadata import load_all_metadata
+from kvstore.storage.voter_status import VoterStatus
 
 Function = Callable[..., Any]
 

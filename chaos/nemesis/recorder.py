@@ -11,8 +11,8 @@ from typing import NamedTuple, Protocol
 from chaos.nemesis.limits import FaultLimits
 from chaos.simulation.step_events import EventBus
 from chaos.simulation.traffic import Traffic
-from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import METADATA_PARTITION, NodeId, PartitionId
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.faults import BitRot, CancelSplit, Fault, LeaderTransfer, LoseNode, RestoreDisk, Stop, WipeDisk
 from kvstore.faults.units import Micros
 from kvstore.node.requests.messages import Acks, ReadLevel, ReadRequest, Request, WriteRequest

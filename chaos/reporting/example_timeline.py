@@ -8,7 +8,7 @@ from chaos.recording import FaultInterval
 from chaos.reporting.formatting import client_of, format_event, receipt_fact
 from chaos.reporting.missing_writes import clock_of
 from chaos.reporting.violations import ViolationContext
-from kvstore.core.vector_clocks import ActorNames
+from kvstore.clocks.vector_clocks import ActorNames
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from chaos.history import Operation, Outcome
 from chaos.reporting.examples import Example
 from chaos.reporting.formatting import client_of, format_value, receipt_fact
-from kvstore.core.vector_clocks import VectorClock
+from kvstore.clocks.vector_clocks import VectorClock
 
 _SIBLINGS_MAX = 2
 _MISSING = (" misses a write ", ": lost: ", " is missing, ")

@@ -11,8 +11,8 @@ from chaos.runner.retry_log import RetryLog
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Receipt
+from kvstore.clocks.vector_clocks import VectorClock
 from kvstore.core.errors import KvError, NotFound, PreconditionFailed, TransactionConflict
-from kvstore.core.vector_clocks import VectorClock
 
 T = TypeVar("T")
 _RESULTS = (NotFound, PreconditionFailed)

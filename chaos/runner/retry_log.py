@@ -14,7 +14,7 @@ from typing import Final
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import HasDirectChannel, Listener, Transport, decode_error
 from kvstore.core.errors import KvError
-from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_any
+from kvstore.transactions.messages import PLAIN_BATCHES, decode_any
 from kvstore.v1 import kv_pb2 as pb
 
 PATIENCE_SHARE: Final = 0.45

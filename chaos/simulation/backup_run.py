@@ -29,11 +29,11 @@ from kvstore.client.backup.results import BackupInfo
 from kvstore.client.backup.targets import open_target
 from kvstore.client.deadlines import clocks
 from kvstore.client.options import ReplicationMode
-from kvstore.core.causality import decode
-from kvstore.core.crdt import state as crdt
+from kvstore.clocks.causality import decode
+from kvstore.clocks.hybrid_clock import last_timestamp_at
 from kvstore.core.errors import KvError, Unavailable
-from kvstore.core.hybrid_clock import last_timestamp_at
 from kvstore.core.ids import Millis, NodeId
+from kvstore.crdt import state as crdt
 from kvstore.faults import ClockJump
 from kvstore.node.leader.group.closed_timestamps import AHEAD_MS
 from kvstore.partitioning.hashing import partition_of

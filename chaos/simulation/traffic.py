@@ -34,6 +34,7 @@ from chaos.workloads.transactions import Appends
 from chaos.workloads.watch import Watches
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.aio.client import AsyncClient
+from kvstore.clocks.session_token import UNKNOWN_WRITES
 from kvstore.core.errors import (
     ClockTooFarAhead,
     Corruption,
@@ -48,7 +49,6 @@ from kvstore.core.errors import (
     Unavailable,
 )
 from kvstore.core.ids import NodeId, PartitionId
-from kvstore.core.session_token import UNKNOWN_WRITES
 from kvstore.faults.units import MILLI, SECOND, Micros
 from kvstore.node.requests.messages import HandOverRequest
 from kvstore.partitioning.keyspaces import Keyspace, Settings

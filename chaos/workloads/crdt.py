@@ -28,10 +28,10 @@ from chaos.workloads.workload import (
     read_back,
 )
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.core.causality import Versions
-from kvstore.core.crdt.causal_records import content_at
-from kvstore.core.crdt.state import merge_states, value_of
+from kvstore.clocks.causality import Versions
 from kvstore.core.errors import NotFound
+from kvstore.crdt.state import merge_states, value_of
+from kvstore.replication.crdt.causal_records import content_at
 
 KEYS: Final = 4
 ELEMENTS_MAX: Final = 200

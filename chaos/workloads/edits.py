@@ -19,7 +19,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, final_reads, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.core import typed_values
+from kvstore.data_model import typed_values
 
 COUNTERS: Final = ("n0", "n1")
 TOKEN = "token"

@@ -20,8 +20,8 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.aio.lock import AsyncLock
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import LockLost
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis
 
 LOCK: Final = "lock"

@@ -14,7 +14,7 @@ from chaos.workloads.crdt import MergedValues
 from chaos.workloads.workload import LEADERLESS, MULTILEADER, WorkloadConfig
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Record, Written
-from kvstore.core.causality import Versions
+from kvstore.clocks.causality import Versions
 
 FUNCTION: Final = "lines@1"
 ELEMENTS_MAX: Final = 100

@@ -23,8 +23,8 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.records import Record
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import KvError, PreconditionFailed
-from kvstore.core.versions import Version
 from kvstore.partitioning.hashing import partition_of
 from kvstore.sim.scheduler import happens
 

@@ -22,8 +22,8 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, RETRY_INTERVAL_S, TRIES, Workload, WorkloadConfig
 from kvstore.client.aio.session import AsyncSession
+from kvstore.clocks.session_token import UNKNOWN_WRITES
 from kvstore.core.errors import KvError
-from kvstore.core.session_token import UNKNOWN_WRITES
 
 FAILURES_MAX: Final = 3
 """Consecutive failures after which a client puts its session aside until the end, and begins a new one."""

@@ -7,10 +7,10 @@ from typing import Generic, TypeVar
 
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.siblings import found
-from kvstore.core import causality
-from kvstore.core.causality import EMPTY_VERSIONS, Versions
-from kvstore.core.crdt.state import merge_siblings
-from kvstore.core.vector_clocks import ActorNames, VectorClock
+from kvstore.clocks import causality
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
+from kvstore.clocks.vector_clocks import ActorNames, VectorClock
+from kvstore.crdt.state import merge_siblings
 from kvstore.partitioning.nodes import NodeInfo
 from kvstore.v1.admin_pb2 import ReadReplicaReply
 

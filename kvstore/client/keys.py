@@ -4,11 +4,11 @@ from typing import Any, NamedTuple
 
 from kvstore.client.records import Record, Written
 from kvstore.client.rpc.routing import Route
-from kvstore.core.commands import Condition, check_key
+from kvstore.clocks.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.core.errors import EmptyKey, InvalidRequest, WrongMode
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.mode_names import transaction_advice
-from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
+from kvstore.data_model.commands import Condition, check_key
 from kvstore.partitioning.hashing import key_hash
 
 Key = str | bytes

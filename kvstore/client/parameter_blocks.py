@@ -8,9 +8,9 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from kvstore.client.arrow import require
-from kvstore.core.edits import AddVector
 from kvstore.core.errors import InvalidRequest, NotANumber, NumberOutOfRange
-from kvstore.core.vectors import LENGTH_MAX, WORKERS_MAX, Dtype, vector_of
+from kvstore.data_model.edits import AddVector
+from kvstore.data_model.vectors import LENGTH_MAX, WORKERS_MAX, Dtype, vector_of
 
 Array = Any
 """A numpy array, or what `numpy.asarray` accepts."""

@@ -7,10 +7,10 @@ from enum import StrEnum
 from typing import Any, Final, Generic, TypeVar
 
 from kvstore.client.method_hints import refers_to
+from kvstore.clocks.vector_clocks import VectorClock
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import ConflictError
 from kvstore.core.ids import OperationId
-from kvstore.core.vector_clocks import VectorClock
-from kvstore.core.versions import Version
 from kvstore.partitioning.keyspaces import SERIALIZABLE, STRATEGIES, majority_of, public_settings
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2

@@ -13,11 +13,11 @@ import msgspec
 
 from kvstore.client.deadlines import DefaultTimeout
 from kvstore.client.records import KeyspaceInfo, Sibling
-from kvstore.core.change_feed import Cursor
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import OperationId
-from kvstore.core.versions import Version
+from kvstore.data_model.change_feed import Cursor
 from kvstore.partitioning.guarantees import Guarantee, guarantees_of
 from kvstore.partitioning.keyspaces import Settings, public_settings
 from kvstore.replication.leaderless.staleness import StalenessCounts

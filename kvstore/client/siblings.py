@@ -1,4 +1,4 @@
-"""Converts the siblings of a key (`core.causality.Versions`) to records and values."""
+"""Converts the siblings of a key (`clocks.causality.Versions`) to records and values."""
 
 from collections.abc import Callable
 from typing import TypeVar
@@ -8,7 +8,7 @@ from kvstore.client.options import LAST_WRITER_WINS
 from kvstore.client.records import Receipt, Record
 from kvstore.client.resolvers import Resolver
 from kvstore.client.rpc.routing import Route
-from kvstore.core.causality import (
+from kvstore.clocks.causality import (
     Context,
     Sibling,
     Versions,
@@ -17,8 +17,8 @@ from kvstore.core.causality import (
     fully_expired_at,
     newest_only,
 )
-from kvstore.core.hybrid_clock import Timestamp
-from kvstore.core.versions import CausalVersion
+from kvstore.clocks.hybrid_clock import Timestamp
+from kvstore.clocks.versions import CausalVersion
 from kvstore.partitioning.hashing import key_hash
 
 V = TypeVar("V")

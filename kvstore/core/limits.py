@@ -9,7 +9,7 @@ VALUE_BYTES_DEFAULT = 1 << 20
 VALUE_BYTES_MAX = 15 << 20
 
 ELEMENT_BYTES_MAX = 64 << 10
-"""The largest element of a set, and the largest value of a register in a map (`core/crdt`)."""
+"""The largest element of a set, and the largest value of a register in a map (`kvstore.crdt`)."""
 
 REQUEST_BYTES_MAX = 16 << 20
 """The largest message from a client, and the largest page of a response."""

@@ -13,7 +13,7 @@ from collections import deque
 import msgspec
 
 from kvstore.core.ids import NodeId, RaftGroupId, ReplicaSetId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.effects import Addressed, Effects
 from kvstore.node.requests.messages import Answer
 from kvstore.node.step_output import OnWritten, StepOutput

@@ -11,11 +11,11 @@ from typing import Literal
 
 import msgspec
 
-from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.ids import Instant, NodeId, PartitionId, RaftGroupId, ReplicaSetId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.effects import Addressed, Effects, LostKey, PeerMessage
 from kvstore.node.requests.messages import Answer
+from kvstore.replication.dropped_values import DroppedValue
 from kvstore.storage.engine import DiskBatch, Operation
 
 

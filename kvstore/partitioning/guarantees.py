@@ -6,7 +6,7 @@ describe requests with the keyspace's defaults; a request that asks for less get
 
 from typing import NamedTuple
 
-from kvstore.core.crdt.updates import Type
+from kvstore.crdt.updates import Type
 from kvstore.partitioning.keyspaces import ALL_TO_ALL, RING, Settings, majority_of
 
 

@@ -23,7 +23,7 @@ from enum import IntEnum
 import msgspec
 
 from kvstore.core.ids import NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import PartitionSettings, Seal
+from kvstore.data_model.log_entries import PartitionSettings, Seal
 from kvstore.partitioning.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.partitioning.keyspaces import Keyspace
 

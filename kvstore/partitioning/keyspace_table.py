@@ -95,7 +95,7 @@ class KeyspaceTable:
         return None if bucket is None else bucket.get(name)
 
     def intents_of(self, owner: Keyspace) -> Keyspace | None:
-        """Return the hidden keyspace of a leaderless one with transactions (`core/intents.py`)."""
+        """Return the hidden keyspace of a leaderless one with transactions (`transactions/intents.py`)."""
         return self.get(intents_name(owner.name)) if owner.settings.has_intents else None
 
     def owner_of(self, intents: Keyspace) -> Keyspace:

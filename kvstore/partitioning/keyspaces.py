@@ -6,12 +6,12 @@ from typing import Any, Final
 
 import msgspec
 
-from kvstore.core.crdt.updates import VERBS, Type
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import KeyspaceId, NodeId, PartitionId, PartitionNumber, RaftGroupId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, TTL_MS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
-from kvstore.core.merge_functions.functions import IDENTITY
 from kvstore.core.staged_names import SEPARATOR, is_intents, owner_name
+from kvstore.crdt.merge_functions.functions import IDENTITY
+from kvstore.crdt.updates import VERBS, Type
 from kvstore.partitioning.hashing import check_partitions, partition_of, partitions_of
 from kvstore.partitioning.nodes import HomeCluster, OfflineLeader
 
@@ -34,7 +34,7 @@ HISTORY_VERSIONS_MAX: Final = 1_000_000
 HISTORY_SECONDS_MAX: Final = 10 * 365 * 86_400
 QUOTA_BYTES_MAX: Final = 1 << 60
 SERIALIZABLE: Final = "serializable"
-"""The setting `transactions` of a leaderless keyspace that has them (`core/intents.py`)."""
+"""The setting `transactions` of a leaderless keyspace that has them (`transactions/intents.py`)."""
 STRATEGIES: Final = ("optimistic", "pessimistic")
 """Strategies of transactions; see `client/transactions`."""
 REDIS_CHANNELS: Final = "redis-channels"
@@ -66,7 +66,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     Leaderless and multi-leader mode resolve concurrent writes by `conflicts`: `siblings` keeps all of them; `lww`
     keeps the last writer's; with `crdt` values are counters, sets, maps … that are updated, not put, and merge
     (`crdt:counter` allows that type alone); with `merge:json-union@1` readers get what that merge function returns
-    (`core/merge_functions`).
+    (`crdt/merge_functions`).
 
     `is_dropping` marks a drop in progress (`server/admin/drop_keyspace.py`), `is_incomplete` a restore
     (`client/backup/restore.py`). They change like settings, so that older nodes can ignore them.
@@ -111,7 +111,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def has_intents(self) -> bool:
-        """Whether it is a leaderless keyspace with transactions (`core/intents.py`)."""
+        """Whether it is a leaderless keyspace with transactions (`transactions/intents.py`)."""
         return self.transactions == SERIALIZABLE
 
     @property

@@ -7,12 +7,12 @@ does not make a cluster unhealthy.
 from collections.abc import Mapping
 from typing import Final
 
+from kvstore.access.rights import BACKUP_SCHEDULE
 from kvstore.core.ids import KeyspaceId
 from kvstore.core.limits import REPLICAS_DEFAULT
-from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.staged_names import is_intents
 from kvstore.core.text_format import format_count, format_names
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.partitioning.keyspaces import MODES, REDIS_CHANNELS, Keyspace
 from kvstore.partitioning.ring import Ring
 from kvstore.partitioning.split import Split

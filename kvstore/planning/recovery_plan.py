@@ -20,8 +20,8 @@ from enum import StrEnum
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId, ReplicaSetId
-from kvstore.core.log_entries import LOG_START, LogPosition
 from kvstore.core.text_format import format_names
+from kvstore.data_model.log_entries import LOG_START, LogPosition
 from kvstore.partitioning.keyspaces import Settings, majority_of
 from kvstore.partitioning.replica_change import ReplicaSet
 from kvstore.partitioning.ring import Ring

@@ -7,6 +7,7 @@ to run on a server (`kvstore.server`).
 
 `quorum.py` counts majorities and votes. The two protocols in which several replicas take writes share more: `events.py`
 has their common events, `merkle.py` finds where two replicas differ, and `table_scans.py` reads past
-damaged rows and finds deleted keys. `attempts.py` keeps retries from undoing later writes. `transit.py` tells all
-three whether an unanswered message is lost or still under way.
+damaged rows and finds deleted keys. `attempts.py` keeps retries from undoing later writes. `renewals.py` changes the
+expiry of siblings, and `dropped_values.py` describes the values that lost a conflict. `transit.py` tells all three
+whether an unanswered message is lost or still under way. `crdt/` applies the updates of CRDTs.
 """

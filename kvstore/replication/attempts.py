@@ -3,7 +3,7 @@
 A replica recognises a retry only if it has received the first attempt. So two replicas may each execute one attempt,
 with a dot and a timestamp of its own. Two rules limit the harm:
 
-* An attempt *expires*. Its sender names a time on the node's clock (`core/remote_clock.py`), and while the connection
+* An attempt *expires*. Its sender names a time on the node's clock (`clocks/remote_clock.py`), and while the connection
   lasts, it makes no other attempt before that time. A node that was paused or cut off refuses what it finds in its
   sockets afterwards. An estimate of the clock that is too low costs a retry, and loses nothing.
 * Where the last writer wins, a retry is stamped with the time of the first attempt, and so loses against what was
@@ -17,9 +17,9 @@ crash. If it has lost its disk, it refuses the retry.
 
 from typing import NamedTuple
 
-from kvstore.core.causality import Context, Sibling, Versions, covers
+from kvstore.clocks.causality import Context, Sibling, Versions, covers
+from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at, wall_of
 from kvstore.core.errors import NotReady
-from kvstore.core.hybrid_clock import Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Instant, Millis
 
 

@@ -7,7 +7,7 @@ effects are defined by each protocol.
 from typing import Generic, NamedTuple, TypeVar
 
 from kvstore.core.ids import NodeId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 
 M = TypeVar("M")
 

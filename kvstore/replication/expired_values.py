@@ -14,8 +14,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import Versions
-from kvstore.core.hybrid_clock import HybridClock
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.ids import Instant, Millis
 from kvstore.replication.table_scans import SCAN_INTERVAL_MS, ScannedTable, Tombstones
 

@@ -10,9 +10,9 @@ from heapq import heappop, heappush
 from operator import itemgetter
 from typing import Final, Protocol
 
-from kvstore.core.causality import Versions, decode, fully_expired_at
+from kvstore.clocks.causality import Versions, decode, fully_expired_at
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import NEVER, Millis
 
 Records = list[tuple[bytes, bytes]]

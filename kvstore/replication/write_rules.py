@@ -16,17 +16,17 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import Context, Sibling, Versions, context_for_writer, decode_context, encode_context
-from kvstore.core.commands import Command, Kind, fingerprints_differ
-from kvstore.core.crdt.state import Refusal
-from kvstore.core.crdt.updates import INTEGER_MAX
-from kvstore.core.dropped_values import DroppedValue, Reason
+from kvstore.clocks.causality import Context, Sibling, Versions, context_for_writer, decode_context, encode_context
+from kvstore.clocks.hybrid_clock import HybridClock, Timestamp, wall_of
 from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
-from kvstore.core.hybrid_clock import HybridClock, Timestamp, wall_of
 from kvstore.core.ids import Instant, Millis
-from kvstore.core.renewals import renewed_values, with_renewals
 from kvstore.core.write_status import Status
+from kvstore.crdt.state import Refusal
+from kvstore.crdt.updates import INTEGER_MAX
+from kvstore.data_model.commands import Command, Kind, fingerprints_differ
 from kvstore.replication.attempts import Attempt
+from kvstore.replication.dropped_values import DroppedValue, Reason
+from kvstore.replication.renewals import renewed_values, with_renewals
 
 Result = tuple[int, int, int, bytes]
 """The status of a command, its detail, its timestamp, and the encoded context that the client has seen afterwards."""

@@ -24,9 +24,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.errors import ConfigError
-from kvstore.core.merge_functions.functions import BUILT_IN, MergeFunction
-from kvstore.core.merge_functions.laws import LawCheck, LawViolation, check_laws, format_result, triples_for
-from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.crdt.merge_functions.functions import BUILT_IN, MergeFunction
+from kvstore.crdt.merge_functions.laws import LawCheck, LawViolation, check_laws, format_result, triples_for
+from kvstore.crdt.merge_functions.merger import MergeFunctionRegistry
 
 GROUP: Final = "kvstore.merge_functions"
 BUILT_IN_ORIGIN: Final = "built in"

@@ -9,6 +9,8 @@ to the engine.
     prefetch.py           brings rows into memory before a step reads them
     journal.py            the journal: its records, and which batches go there
     keys.py               tables, and the keys of their rows
+    checksummed.py        the envelope of everything that is written to disk
+    voter_status.py       whether a replica is complete, or has to recover first
     replica_metadata.py   which state a replica has, a snapshot being received, its partitions and their seals
     split_records.py      the children, the fence and the seal of a replica that is being split
     feed_archive.py       writes that a log no longer has, kept for change feeds

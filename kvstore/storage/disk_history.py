@@ -17,9 +17,9 @@ from struct import Struct
 
 import msgspec
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import STARTS, WRITE_SEQUENCE
 

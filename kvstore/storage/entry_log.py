@@ -15,10 +15,10 @@ from math import inf
 from struct import Struct
 from struct import error as StructError
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, NodeId, ReplicaSetId, Term
-from kvstore.core.log_entries import INITIAL_HARD_STATE, AreEntriesLoaded, Entry, HardState
+from kvstore.data_model.log_entries import INITIAL_HARD_STATE, AreEntriesLoaded, Entry, HardState
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import hard_state_key, log_key, log_range
 from kvstore.storage.prefetch import Span

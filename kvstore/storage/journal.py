@@ -34,8 +34,8 @@ from typing import NamedTuple
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Operation, Reader
 from kvstore.storage.keys import JOURNAL_POSITION
 

@@ -25,11 +25,10 @@ from typing import NamedTuple
 
 import msgspec
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId
-from kvstore.core.log_entries import LOG_START, LogPosition, PartitionSettings, Seal
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import LOG_START, LogPosition, PartitionSettings, Seal
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import (
     DELETING,
@@ -43,6 +42,7 @@ from kvstore.storage.keys import (
     table_range,
 )
 from kvstore.storage.split_records import load_split_records
+from kvstore.storage.voter_status import VoterStatus
 
 NO_DATA = 0
 """In place of a storage id: another group has taken over the rows, or they were deleted to make room for a snapshot."""

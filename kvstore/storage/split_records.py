@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.causality import Context
-from kvstore.core.checksummed import verified_body, with_checksum
+from kvstore.clocks.causality import Context
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, PartitionId, Term
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import SPLIT, split_key
 

@@ -22,7 +22,7 @@ from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 from kvstore.core.errors import MalformedFrame
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.v1 import peer_pb2
 
 

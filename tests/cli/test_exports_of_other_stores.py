@@ -13,7 +13,7 @@ from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import redis_commands
 from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions
 from kvstore.cli.file_formats.reading import read_pairs
-from kvstore.core.typed_values import fields_of, members_of, to_plain_value
+from kvstore.data_model.typed_values import fields_of, members_of, to_plain_value
 
 EXPORTS = Path(__file__).parent / "exports"
 """Files that the programs of other stores wrote, all with similar keys."""

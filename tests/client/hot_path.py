@@ -13,7 +13,7 @@ import msgspec
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.commands import TimestampRun, decode_batch, encode
+from kvstore.data_model.commands import TimestampRun, decode_batch, encode
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 

@@ -5,8 +5,8 @@ from base64 import b64decode
 import pytest
 
 from kvstore import AsyncClient
+from kvstore.access.tokens import RANDOM_BYTES, format_token
 from kvstore.client.config import configured_target, parse_url
-from kvstore.core.access.tokens import RANDOM_BYTES, format_token
 from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.transport.credentials import Authorization, ClientCredentials
 

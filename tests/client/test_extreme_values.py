@@ -5,9 +5,9 @@ import sys
 import pytest
 
 from kvstore.client.rpc.read_requests import SingleReads
-from kvstore.core.crdt.deltas import with_single_dot
-from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import InvalidRequest, NumberOutOfRange
+from kvstore.crdt.deltas import with_single_dot
+from kvstore.crdt.updates import Type
 from kvstore.testing import SimCluster
 
 

@@ -145,7 +145,7 @@ def test_a_dict_may_have_the_further_keys_that_its_type_reads():
         assert codec.decode(codec.encode(value)).name == "Ada"
 
 
-@pytest.mark.parametrize("home", ["core.errors", "core.edits", "client.codecs"])
+@pytest.mark.parametrize("home", ["core.errors", "data_model.edits", "client.codecs"])
 def test_a_public_module_has_a_file_for_type_checkers(home):
     name = home.partition(".")[2]
     assert (ROOT / "kvstore" / f"{name}.py").exists()

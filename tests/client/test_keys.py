@@ -5,11 +5,11 @@ import pytest
 from kvstore.client.keys import encode_key, stored_key, version_of, write_condition_of
 from kvstore.client.records import Record
 from kvstore.client.rpc.routing import Route
-from kvstore.core.commands import Condition
+from kvstore.clocks.hybrid_clock import Timestamp
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import EmptyKey, InvalidRequest, KeyTooLarge, WrongTimeline
-from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId, TimelineId
-from kvstore.core.versions import Version
+from kvstore.data_model.commands import Condition
 from kvstore.v1 import ring_pb2
 
 

@@ -27,10 +27,10 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import KeyspaceInfo, Record
 from kvstore.client.sync.client import Client, connect
+from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMode, WrongTimeline
-from kvstore.core.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.ids import Millis, PartitionId, TimelineId
-from kvstore.core.versions import Version
 from kvstore.partitioning.keyspaces import CONFLICTS, MODES, TOPOLOGIES
 from kvstore.v1 import kv_pb2 as pb
 

@@ -4,7 +4,7 @@ from random import Random
 
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.read_write_set import ReadWriteSet
-from kvstore.core.commands import Command, Kind
+from kvstore.data_model.commands import Command, Kind
 from kvstore.testing import SimCluster
 
 

@@ -18,14 +18,15 @@ ROOT = Path(__file__).parents[2]
 
 LAYERS = (  # lowest layer first; packages of one layer do not import each other
     ("kvstore.core",),
-    ("kvstore.system",),
-    ("kvstore.storage", "kvstore.partitioning", "kvstore.replication"),
+    ("kvstore.system", "kvstore.clocks"),
+    ("kvstore.crdt",),
+    ("kvstore.data_model",),
+    ("kvstore.storage", "kvstore.partitioning", "kvstore.replication", "kvstore.transactions", "kvstore.access"),
     (
         "kvstore.replication.raft",
         "kvstore.replication.multileader",
         "kvstore.replication.leaderless",
         "kvstore.planning",
-        "kvstore.txn",
     ),
     ("kvstore.node",),
     ("kvstore.tls", "kvstore.faults"),
@@ -70,7 +71,7 @@ USES_PROTOBUF = ("kvstore.wire", "kvstore.server", "kvstore.client", "kvstore.ga
 PURE_DEPENDENCIES = {
     "mmh3": ("kvstore.partitioning",),  # hashes keys
     "msgspec": PURE,  # immutable records with a binary encoding
-    "zlib_ng": ("kvstore.core", "kvstore.storage", "kvstore.wire", "kvstore.node.leader.rows.row_format"),  # checksums
+    "zlib_ng": ("kvstore.storage", "kvstore.wire", "kvstore.node.leader.rows.row_format"),  # checksums
     "google": ("kvstore.wire",),  # google.protobuf
 }
 
@@ -151,8 +152,8 @@ def test_only_the_code_that_opens_replicas_knows_format_level_1():
     ("folder", "unknown"),
     [
         ("leader", "node replicas.registry"),
-        ("leader/state", "leader.group leader.serving leader.txn"),
-        ("leader/rows", "leader.group leader.serving leader.txn leader.state"),
+        ("leader/state", "leader.group leader.serving leader.transactions"),
+        ("leader/rows", "leader.group leader.serving leader.transactions leader.state"),
     ],
 )
 def test_the_parts_of_leader_mode_do_not_import_their_users(folder, unknown):
@@ -160,6 +161,12 @@ def test_the_parts_of_leader_mode_do_not_import_their_users(folder, unknown):
     users = tuple(f"kvstore.node.{name}" for name in unknown.split())
     assert imported
     assert not {there for there in imported if is_in(there, users)}
+
+
+def test_the_replication_protocols_know_only_the_messages_of_transactions():
+    imported = {there for path in (ROOT / "kvstore/replication").rglob("*.py") for there in imports_of(path)}
+    known = {there.split(".")[2] for there in imported if is_in(there, ("kvstore.transactions",))}
+    assert known == {"causal_commits", "intents", "messages"}
 
 
 def test_every_package_has_a_layer() -> None:

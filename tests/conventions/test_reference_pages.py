@@ -13,7 +13,6 @@ from kvstore.cli.file_formats.csv_pairs import CELL_CHARS_MAX
 from kvstore.cli.registry import Availability
 from kvstore.client.rpc import in_flight_limit
 from kvstore.core import errors, limits
-from kvstore.core.transaction_messages import DURATION_MS_MAX, OPERATIONS_MAX
 from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.node import config
 from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX
@@ -21,6 +20,7 @@ from kvstore.partitioning.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import RECORD_BYTES_MAX, SIBLINGS_MAX
 from kvstore.server.http.bodies import WAIT_S_MAX
 from kvstore.server.http.connection import HEAD_BYTES_MAX, HEADERS_MAX
+from kvstore.transactions.messages import DURATION_MS_MAX, OPERATIONS_MAX
 from tests.conventions import reference
 
 ROOT = Path(__file__).parents[2]

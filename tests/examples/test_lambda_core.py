@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from kvstore import Event, EventKind
-from kvstore.core.change_feed import Cursor
-from kvstore.core.hybrid_clock import timestamp_at
-from kvstore.core.versions import Version
+from kvstore.clocks.hybrid_clock import timestamp_at
+from kvstore.clocks.versions import Version
+from kvstore.data_model.change_feed import Cursor
 from tests.support.examples.scripts import import_script
 
 layers = import_script("lambda_layers")

@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from kvstore import errors
-from kvstore.core.transaction_messages import Publication
+from kvstore.transactions.messages import Publication
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.gateway.api_client import api_of
 from tests.support.server.locked_cluster import User, add_user, error_of, lock, may

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.commands import decode_results
+from kvstore.data_model.commands import decode_results
 from kvstore.node.effects import Forward, RowsWritten
 from kvstore.node.requests.messages import Acks, CreateKeyspaceRequest, Written
 from kvstore.partitioning.keyspaces import Settings

@@ -3,11 +3,11 @@
 import msgspec
 import pytest
 
-from kvstore.core.causality import decode, encode_context, fully_expired_at
-from kvstore.core.commands import Command, Condition, Kind, decode_results
+from kvstore.clocks.causality import decode, encode_context, fully_expired_at
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Condition, Kind, decode_results
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state.partition_state import PartitionState

@@ -3,10 +3,9 @@
 import msgspec
 import pytest
 
-from kvstore.core.commands import Command, Condition, Kind, decode_results
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis
-from kvstore.core.voter_status import VoterStatus
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Condition, Kind, decode_results
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
 from kvstore.node.effects import NODE_LEVEL, FrameArrived, LinkLost
 from kvstore.node.requests.messages import (
@@ -28,6 +27,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.partitioning.keyspaces import Settings
+from kvstore.storage.voter_status import VoterStatus
 from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000
@@ -391,7 +391,7 @@ def test_bad_requests_change_nothing(cluster: SteppedCluster) -> None:
 
 def _with(cluster: SteppedCluster, group: int, key: bytes, value: bytes):  # type: ignore[no-untyped-def]
     request = cluster.batch([Command(1, Kind.PUT.value, b"key", b"v")])
-    from kvstore.core.commands import CommandBatch, encode
+    from kvstore.data_model.commands import CommandBatch, encode
 
     return msgspec.structs.replace(
         request, commands=encode(CommandBatch(77, 0, False, [Command(1, Kind.PUT.value, key, value)]))

@@ -1,6 +1,6 @@
 """Advice about keyspaces that a cluster has outgrown."""
 
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.planning.cluster_plan import SetReplicas
 from tests.support.node.model_cluster import ModelCluster
 

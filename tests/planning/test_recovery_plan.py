@@ -1,6 +1,6 @@
 """Which replica continues after a disaster. `tests/sim/test_disaster_recovery.py` runs whole recoveries."""
 
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.planning.recovery_plan import ReplicaState, newest_replica
 
 

@@ -7,7 +7,7 @@ place of the thesis's empty AppendEntries.
 import pytest
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
-from kvstore.core.log_entries import LOG_START, Entry, HardState, LogPosition
+from kvstore.data_model.log_entries import LOG_START, Entry, HardState, LogPosition
 from kvstore.replication.raft.effects import Effects, Received, TransferLeadership
 from kvstore.replication.raft.messages import (
     AppendReply,

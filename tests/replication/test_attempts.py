@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvstore.core.causality import Sibling, Versions
-from kvstore.core.hybrid_clock import timestamp_at
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.ids import Instant
 from kvstore.replication.attempts import Attempt
 

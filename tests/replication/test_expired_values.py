@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from kvstore.core.causality import Sibling, Versions, encode, merged
-from kvstore.core.hybrid_clock import HybridClock
+from kvstore.clocks.causality import Sibling, Versions, encode, merged
+from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.ids import Instant
 from kvstore.replication.expired_values import ExpiredValues
 from kvstore.testing import SimCluster

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from kvstore.core.causality import encode_context
-from kvstore.core.commands import Command, Kind
+from kvstore.clocks.causality import encode_context
 from kvstore.core.errors import InvalidRequest
+from kvstore.data_model.commands import Command, Kind
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.leaderless.effects import WriteRequested
 from kvstore.testing import SimCluster

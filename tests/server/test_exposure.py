@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.core.access.actions import AddUser, SetEnabled
+from kvstore.access.actions import AddUser, SetEnabled
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import AuthConfig, ListenConfig, config_from
 from kvstore.node.requests.cluster_requests import AccessRequest

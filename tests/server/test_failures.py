@@ -14,11 +14,11 @@ import pytest
 from kvstore import AsyncClient, errors
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, Instant, Millis, NodeId
-from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
 from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.storage.keys import hard_state_key, log_range, meta_key, value_prefix
+from kvstore.storage.voter_status import VoterStatus
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.damage import rot

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId, PartitionId
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.faults import (
     ClientWeather,
     ClockDrift,

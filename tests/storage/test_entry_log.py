@@ -4,11 +4,11 @@ from random import Random
 
 import pytest
 
-from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, ReplicaSetId, Term
-from kvstore.core.log_entries import Entry
+from kvstore.data_model.log_entries import Entry
 from kvstore.storage import entry_log
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import LOG, log_key
 from kvstore.storage.memory_engine import MemoryEngine

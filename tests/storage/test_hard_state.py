@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId, ReplicaSetId, Term
-from kvstore.core.log_entries import INITIAL_HARD_STATE, HardState
+from kvstore.data_model.log_entries import INITIAL_HARD_STATE, HardState
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.entry_log import load_hard_state, put_hard_state
 from kvstore.storage.keys import HARD_STATE, hard_state_key

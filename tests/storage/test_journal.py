@@ -6,11 +6,11 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, ReplicaSetId, Term
-from kvstore.core.log_entries import Entry, HardState
+from kvstore.data_model.log_entries import Entry, HardState
 from kvstore.storage import entry_log, journal
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch, Operation
 from kvstore.storage.entry_log import put_hard_state
 from kvstore.storage.journal import JournalPosition, encode_record, load_position, put_position, read_records

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption, StorageFull, Unavailable
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 

@@ -4,11 +4,10 @@ from random import Random
 
 import pytest
 
-from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, ReplicaSetId, Term
-from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import LOG_START, LogPosition
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import (
     REPLICA_METADATA,
@@ -28,6 +27,7 @@ from kvstore.storage.replica_metadata import (
     next_storage_id,
     put_metadata,
 )
+from kvstore.storage.voter_status import VoterStatus
 
 LAST_INCLUDED = LogPosition(Term(3), Index(400))
 PLAIN = ReplicaMetadata(1)

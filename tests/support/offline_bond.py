@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from random import Random
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import NodeId
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.faults import NetworkFaults
 from kvstore.faults.units import SECOND
 from kvstore.node.config import KIB, MultileaderConfig, StorageConfig

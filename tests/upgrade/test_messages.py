@@ -3,7 +3,7 @@
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP, NodeId
-from kvstore.core.log_entries import batches_of
+from kvstore.data_model.log_entries import batches_of
 from kvstore.node.effects import Forward
 from kvstore.node.requests.messages import WriteRequest, Written
 from kvstore.storage.entry_log import load

@@ -6,12 +6,12 @@ from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.transactions import causal
 from kvstore.client.transactions.causal import CausalAttempt
 from kvstore.client.transactions.causal_requests import CommitsCall
-from kvstore.core.causal_commits import CausalCommits
-from kvstore.core.causality import decode, encode_context
+from kvstore.clocks.causality import decode, encode_context
 from kvstore.node.causal import reader_view
 from kvstore.node.requests import validation
 from kvstore.node.requests.redirects import Redirects
 from kvstore.replication.multileader import transactions
+from kvstore.transactions.causal_commits import CausalCommits
 
 
 def _context_of(record: bytes | None) -> bytes:

@@ -6,8 +6,8 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.client.rpc.write_requests import UnretriableWrites
-from kvstore.core.causality import Versions
-from kvstore.core.crdt.state import EMPTY_STATE, Refusal, State, decode
+from kvstore.clocks.causality import Versions
+from kvstore.crdt.state import EMPTY_STATE, Refusal, State, decode
 from kvstore.replication.leaderless import crdt_updates, writes
 from kvstore.replication.leaderless.crdt_updates import ReplacementValue
 from kvstore.replication.leaderless.record_store import merge_versions

@@ -1,11 +1,11 @@
-"""Rules by which multileader positions and log entries leave out former writers (`core/short_vectors.py`)."""
+"""Rules by which multileader positions and log entries leave out former writers (`clocks/short_vectors.py`)."""
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.core.causality import Context
+from kvstore.clocks.causality import Context
 from kvstore.core.ids import Index
 from kvstore.node.multileader import client_positions
 from kvstore.replication.multileader.log import Log

@@ -6,11 +6,11 @@ from functools import partial
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.core.causality import Context, Dot, Versions
+from kvstore.clocks.causality import Context, Dot, Versions
 from kvstore.core.ids import Millis
-from kvstore.core.merge_functions import merger
-from kvstore.core.merge_functions.functions import MergeFunction
-from kvstore.core.merge_functions.merger import InstructionBudget, Merger
+from kvstore.crdt.merge_functions import merger
+from kvstore.crdt.merge_functions.functions import MergeFunction
+from kvstore.crdt.merge_functions.merger import InstructionBudget, Merger
 from kvstore.replication.leaderless import writes
 
 MergeSurplus = Callable[[Merger, Versions, Dot, Millis], Versions]

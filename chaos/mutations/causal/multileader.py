@@ -14,7 +14,7 @@ from chaos.mutations.patching import (
     return_true,
     wrap_with,
 )
-from kvstore.core.causality import Context, Sibling, Versions, descends
+from kvstore.clocks.causality import Context, Sibling, Versions, descends
 from kvstore.core.ids import Millis
 from kvstore.core.ranges import is_within
 from kvstore.node.feeds.multileader_feed import VectorFeed

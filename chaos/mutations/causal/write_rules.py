@@ -1,9 +1,9 @@
 """Leaderless and multi-leader rules for atomic batches, wrong contexts, imports, scans and expired values."""
 
 from chaos.mutations.patching import Rule, replace_with, return_false, return_true
-from kvstore.core.crdt import imports
-from kvstore.core.hybrid_clock import HybridClock
+from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.replication import write_rules
+from kvstore.replication.crdt import imports
 from kvstore.replication.leaderless import range_reads, writes
 
 RULES = (

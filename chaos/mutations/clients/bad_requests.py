@@ -2,9 +2,9 @@
 
 from chaos.mutations.patching import Rule, replace_with, return_false
 from kvstore.core import nesting
-from kvstore.core.crdt import state
+from kvstore.crdt import state
 from kvstore.node.leader.state import transactions
-from kvstore.node.leader.txn import transaction_coordinator
+from kvstore.node.leader.transactions import transaction_coordinator
 from kvstore.node.requests import validation
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.replication.leaderless import record_store

@@ -11,7 +11,7 @@ from kvstore.client.aio.group_subscription import SubscriptionGuard
 from kvstore.client.keys import WriteCondition
 from kvstore.client.recipes.renewal import Renewal
 from kvstore.client.rpc import session_state
-from kvstore.core.log_entries import Entry
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.feeds.leader_feed import CountedChanges, LogFeed
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
 from kvstore.node.multileader.partition import MultileaderPartition

@@ -8,7 +8,7 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wr
 from kvstore.client.aio import group_watch
 from kvstore.client.backup.restore import RestoreRun
 from kvstore.client.rpc import routing
-from kvstore.core.change_feed import Cursor
+from kvstore.data_model.change_feed import Cursor
 from kvstore.node.metadata.commands import keyspaces
 from kvstore.partitioning import hashing
 from kvstore.partitioning.keyspaces import Keyspace, Settings

@@ -6,8 +6,8 @@ from functools import partial
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.client.aio.group_leases import PartitionAssignment
 from kvstore.client.recipes.mirror_state import MirrorState
-from kvstore.core.change_feed import RecentWrites
 from kvstore.core.ids import Millis, PartitionId
+from kvstore.data_model.change_feed import RecentWrites
 from kvstore.node.feeds.reader_hold import ReaderHold
 from kvstore.node.leaderless.retained_log import RetainedLog
 

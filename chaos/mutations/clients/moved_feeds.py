@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true
-from kvstore.core.change_feed import Source, Sources
+from kvstore.data_model.change_feed import Source, Sources
 from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.feeds.inherited_feed import InheritedFeed
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed

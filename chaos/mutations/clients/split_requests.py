@@ -10,9 +10,9 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch
 from kvstore.client.rpc.seen_positions import SeenPositions
 from kvstore.client.rpc.write_requests import WriteCall
-from kvstore.core.commands import decode_batch, encode
+from kvstore.clocks.session_token import SessionState
 from kvstore.core.errors import KvError
-from kvstore.core.session_token import SessionState
+from kvstore.data_model.commands import decode_batch, encode
 from kvstore.gateway.grpc_services.writer import Writer
 from kvstore.node.requests.messages import WriteRequest
 

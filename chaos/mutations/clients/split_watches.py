@@ -6,7 +6,7 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.client.aio.group_leases import PartitionAssignment
-from kvstore.core.change_feed import Cursor
+from kvstore.data_model.change_feed import Cursor
 from kvstore.node.feeds import split_feeds
 from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.watchers import Feeds

@@ -12,9 +12,9 @@ from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.in_place import InPlaceDestination
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
-from kvstore.core import causality
-from kvstore.core.hybrid_clock import TIMESTAMP_MAX
-from kvstore.core.session_token import LOG
+from kvstore.clocks import causality
+from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
+from kvstore.clocks.session_token import LOG
 from kvstore.node.backup.causal_sources import LeaderlessSource
 from kvstore.node.backup.raft_source import ExecutedWrites
 from kvstore.node.backup.service import BackupService

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.backup.take import BackupRun
-from kvstore.core.log_entries import AlterPartition
+from kvstore.data_model.log_entries import AlterPartition
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.metadata.group import MetadataGroup

@@ -1,7 +1,7 @@
 """Rules for users and logins. `chaos sim` has no logins, so only tests detect them."""
 
 from chaos.mutations.patching import Rule, replace_with, return_true
-from kvstore.core.access.state import Access
+from kvstore.access.state import Access
 from kvstore.node.metadata.access import known_access
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.server.access.authentication import Authenticator

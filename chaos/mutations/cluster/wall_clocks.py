@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
-from kvstore.core.hybrid_clock import HybridClock, wall_of
+from kvstore.clocks.hybrid_clock import HybridClock, wall_of
 from kvstore.node.members import peer_clocks
 from kvstore.node.members.peer_clocks import PeerClocks
 from kvstore.node.multileader.home_clock import HomeClock

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.core import edits, typed_values
+from kvstore.data_model import edits, typed_values
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.leader.rows import mvcc_store
 from kvstore.node.leader.rows.mvcc_store import PartitionRows

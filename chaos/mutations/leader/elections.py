@@ -7,8 +7,7 @@ import msgspec
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.core.ids import Index, Millis
-from kvstore.core.log_entries import HardState
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import HardState
 from kvstore.node.members.timeout_extension import TimeoutExtension
 from kvstore.replication.raft import append, election, follower, quiesce, read_index
 from kvstore.replication.raft.effects import Effects
@@ -17,6 +16,7 @@ from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from kvstore.storage import entry_log
+from kvstore.storage.voter_status import VoterStatus
 
 
 def _forget_vote(on_vote_request: Callable[..., None]) -> Callable[..., None]:

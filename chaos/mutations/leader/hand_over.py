@@ -6,9 +6,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
-from kvstore.core.hybrid_clock import HybridClock
+from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.ids import PartitionId
-from kvstore.core.log_entries import AdoptPartition, Seal
+from kvstore.data_model.log_entries import AdoptPartition, Seal
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_changes import SharedPartitionChanges

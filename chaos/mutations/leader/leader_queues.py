@@ -8,9 +8,9 @@ from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.transactions import lock_turn
 from kvstore.node.leader.group.apply_budget import ApplyBudget, may_take_long
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
-from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.replicas.write_gathering import WriteGathering
-from kvstore.txn.lock_queue import LockQueue
+from kvstore.transactions.lock_queue import LockQueue
 
 Function = Callable[..., Any]
 

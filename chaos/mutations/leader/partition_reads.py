@@ -5,8 +5,8 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, wrap_with
 from kvstore.client.arrow import partitions
-from kvstore.core.causality import encode_context
-from kvstore.core.session_token import LOG
+from kvstore.clocks.causality import encode_context
+from kvstore.clocks.session_token import LOG
 
 Function = Callable[..., Any]
 

@@ -5,7 +5,6 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.core.ids import Millis, NodeId
-from kvstore.core.voter_status import VoterStatus
 from kvstore.node.replicas.member_changes import MemberChanges
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.snapshots.inherited_feed import InheritedFeedReader
@@ -18,6 +17,7 @@ from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.leader import LeaderState
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.replica_metadata import ReplicaMetadata
+from kvstore.storage.voter_status import VoterStatus
 
 
 def _reached_by_new_voters(self: Configuration, values: Mapping[NodeId, int]) -> int:

@@ -4,7 +4,6 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true
 from kvstore.core.ids import Index, Millis
-from kvstore.core.voter_status import VoterStatus
 from kvstore.node import disk_writes, peer_frames
 from kvstore.node.disk_writes import DiskWrites
 from kvstore.node.members import liveness
@@ -16,6 +15,7 @@ from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.raft import election, lease, recovery, snapshot
 from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.replica import RaftReplica
+from kvstore.storage.voter_status import VoterStatus
 
 
 def _ignore_recovery(replica: RaftReplica, request: Any) -> bool:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true, wrap_with
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
+from kvstore.data_model.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.state import one_phase_transactions, shared_entry
 from kvstore.node.leader.state.one_phase_transactions import OnePhaseBranch

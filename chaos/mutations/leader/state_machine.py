@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
-from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
+from kvstore.data_model.commands import WriteBatch
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.rows.expiry import NEVER, TtlIndex
 from kvstore.node.leader.rows.flush import Flush

@@ -8,11 +8,10 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.client.transactions import attempt, requests
 from kvstore.client.transactions.requests import SharedCall, TransactionEnd
-from kvstore.core.commands import Result, StoredValue
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import PartitionId
-from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Result, StoredValue
 from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.group.proposals import Proposals
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
@@ -22,12 +21,13 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state import apply_batches, shared_entry, transactions
 from kvstore.node.leader.state.open_transactions import OpenTransactions
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.txn import one_phase_commit
+from kvstore.node.leader.transactions import one_phase_commit
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import ClientTable
-from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
-from kvstore.txn.locks import LockTable, PreparedLocks
-from kvstore.txn.range_index import RangeIndex
+from kvstore.transactions.coordinator import Coordinator, LogRequest, Phase
+from kvstore.transactions.locks import LockTable, PreparedLocks
+from kvstore.transactions.messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
+from kvstore.transactions.range_index import RangeIndex
 
 Validation = Callable[..., Any]
 

@@ -13,7 +13,7 @@ from operator import attrgetter
 
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.ids import Index, NodeId, RaftGroupId
-from kvstore.core.log_entries import CONFIGURATION_PREFIX, Entry
+from kvstore.data_model.log_entries import CONFIGURATION_PREFIX, Entry
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import LoggedConfiguration, decode_configuration
 from kvstore.replication.raft.replica import RaftReplica

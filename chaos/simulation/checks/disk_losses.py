@@ -7,12 +7,12 @@ from chaos.nemesis.limits import has_all_replicas
 from chaos.simulation.checks.oracle import Violation
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, NodeId, ReplicaSetId
-from kvstore.core.voter_status import VoterStatus
 from kvstore.faults.units import MILLI, Micros
 from kvstore.node.requests.messages import Answer, Failure
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage.keys import VALUE, value_prefix
+from kvstore.storage.voter_status import VoterStatus
 
 POLL_INTERVAL: Final = 20 * MILLI
 """How often the replicas of a recovering machine are inspected."""

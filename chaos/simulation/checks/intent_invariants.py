@@ -13,15 +13,15 @@ from chaos.simulation.checks.disk_losses import was_flipped
 from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.leaderless_disk_state import DiskView
 from chaos.simulation.checks.oracle import Violation
-from kvstore.core.commands import decode_results
 from kvstore.core.ids import NodeId, PartitionId
-from kvstore.core.intents import PUBLISHED, last_commit_of
-from kvstore.core.transaction_messages import CommitRequest, PrepareRequest, decode_any
+from kvstore.data_model.commands import decode_results
 from kvstore.faults.units import Micros
 from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest, Written
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.partitioning.ring import Ring
 from kvstore.replication.quorum import majority
+from kvstore.transactions.intents import PUBLISHED, last_commit_of
+from kvstore.transactions.messages import CommitRequest, PrepareRequest, decode_any
 
 CHECK: Final = "published intents are on disk"
 

@@ -33,23 +33,11 @@ from chaos.simulation.checks.read_invariants import SnapshotReadInvariants, chec
 from chaos.simulation.checks.spanning import by_partition, by_transaction
 from chaos.simulation.checks.split_invariants import check_sealed_copies
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
-from kvstore.core.commands import decode_results
 from kvstore.core.errors import Corruption, RequestFailed
 from kvstore.core.ids import METADATA_GROUP, Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId, level1_partition
-from kvstore.core.log_entries import Entry
-from kvstore.core.transaction_messages import (
-    CommitBatch,
-    CommitRequest,
-    Decision,
-    DecisionForgotten,
-    DecisionQuery,
-    PrepareRequest,
-    Publication,
-    Release,
-    decode_any,
-)
-from kvstore.core.voter_status import VoterStatus
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import decode_results
+from kvstore.data_model.log_entries import Entry
 from kvstore.faults.units import MILLI, TRUE_RATE, Micros
 from kvstore.node.effects import Effects
 from kvstore.node.leader.rows.meta_rows import load_meta
@@ -82,6 +70,18 @@ from kvstore.sim.machine import Machine
 from kvstore.storage import entry_log, replica_metadata
 from kvstore.storage.keys import log_key
 from kvstore.storage.replica_metadata import NO_DATA, ReplicaMetadata
+from kvstore.storage.voter_status import VoterStatus
+from kvstore.transactions.messages import (
+    CommitBatch,
+    CommitRequest,
+    Decision,
+    DecisionForgotten,
+    DecisionQuery,
+    PrepareRequest,
+    Publication,
+    Release,
+    decode_any,
+)
 
 RESTORED_STATE = "restored state matches the log"
 OUTCOMES_CHECKED = 20

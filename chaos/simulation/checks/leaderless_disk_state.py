@@ -1,15 +1,15 @@
 """Reads a leaderless partition from a machine's disk: rows and log merged, as its node would load them at a start."""
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, joined, merged
-from kvstore.core.checksummed import verified_body
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, covers, decode, joined, merged
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, NodeId, PartitionId
-from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leaderless.log import read_step
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage import entry_log, replica_metadata
+from kvstore.storage.checksummed import verified_body
 from kvstore.storage.keys import REPLICA_METADATA, log_key, log_range, value_prefix
+from kvstore.storage.voter_status import VoterStatus
 
 
 class DiskView:

@@ -15,13 +15,13 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.leaderless_disk_state import DiskView, is_leaderless
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.tombstone_invariants import TombstoneInvariants, logged_steps
-from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, covers, decode
-from kvstore.core.commands import decode_batch, decode_results
-from kvstore.core.crdt.state import EMPTY_EXPIRES
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, covers, decode
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import ClientId, NodeId, OperationId, PartitionId
 from kvstore.core.write_status import Status
+from kvstore.crdt.state import EMPTY_EXPIRES
+from kvstore.data_model.commands import decode_batch, decode_results
 from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.requests.messages import (

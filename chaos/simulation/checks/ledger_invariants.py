@@ -9,10 +9,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from chaos.checkers.excuses import Excused, Reason
 from chaos.simulation.checks.oracle import Violation
-from kvstore.core.causality import Sibling, covers, write_order
-from kvstore.core.dropped_values import operation_id_of
+from kvstore.clocks.causality import Sibling, covers, write_order
 from kvstore.core.ids import NodeId
 from kvstore.node.effects import Effects
+from kvstore.replication.dropped_values import operation_id_of
 from kvstore.replication.multileader.change_sets import Change
 from kvstore.sim.machine import Machine
 from kvstore.storage.keys import conflict_index_key

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.split_invariants import SplitHistory
 from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
-from kvstore.core.voter_status import VoterStatus
 from kvstore.faults.units import Micros
 from kvstore.node.metadata.state import Metadata
 from kvstore.partitioning.nodes import NodeInfo
@@ -22,6 +21,7 @@ from kvstore.partitioning.ring import Ring
 from kvstore.sim.machine import Machine
 from kvstore.storage.keys import log_range
 from kvstore.storage.replica_metadata import load_all_metadata, load_partitions
+from kvstore.storage.voter_status import VoterStatus
 
 ONE_OWNER: Final = "one owner for each hash"
 

@@ -1,6 +1,6 @@
 """Reads from a disk the writes of a multileader partition that its leader would have applied after a restart."""
 
-from kvstore.core.causality import Context, descends, joined
+from kvstore.clocks.causality import Context, descends, joined
 from kvstore.core.ids import Index, NodeId, PartitionId
 from kvstore.replication.multileader.log import decode_step
 from kvstore.sim.cluster import Simulator

@@ -22,15 +22,14 @@ from chaos.simulation.checks.multileader_disk_state import applied_on_disk
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.spanning import batch_of
 from chaos.simulation.checks.split_invariants import Child
-from kvstore.core.causal_commits import DIGEST_BYTES
-from kvstore.core.causality import Context, Dot, Sibling, Versions, covers, decode, includes, joined, write_order
-from kvstore.core.commands import decode_results
-from kvstore.core.crdt.deltas import EMPTY_CONTEXT, without
-from kvstore.core.crdt.deltas import decode as decode_delta
-from kvstore.core.crdt.maps import Fields, merged_fields
+from kvstore.clocks.causality import Context, Dot, Sibling, Versions, covers, decode, includes, joined, write_order
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import ClientId, Index, NodeId, OperationId, PartitionId
 from kvstore.core.write_status import Status
+from kvstore.crdt.deltas import EMPTY_CONTEXT, without
+from kvstore.crdt.deltas import decode as decode_delta
+from kvstore.crdt.maps import Fields, merged_fields
+from kvstore.data_model.commands import decode_results
 from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -47,6 +46,7 @@ from kvstore.replication.multileader.conflict_policies import (
 from kvstore.replication.multileader.log import LoggedStep
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
+from kvstore.transactions.causal_commits import DIGEST_BYTES
 
 _FOUND = msgspec.msgpack.Decoder(list[bytes | None])
 STEPS = 1_000_000

@@ -10,9 +10,9 @@ What a snapshot read returns for a timestamp is correct, and no later write chan
 from bisect import bisect_right
 
 from chaos.simulation.checks.oracle import AppliedWrite, LogOracle, Oracle, Violation
-from kvstore.core.change_feed import COMMANDS_OF_NEXT, FeedChange, decode_changes
+from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.ids import PartitionId
-from kvstore.core.session_token import LOG, decode_position
+from kvstore.data_model.change_feed import COMMANDS_OF_NEXT, FeedChange, decode_changes
 from kvstore.node.requests.messages import FeedFound, FeedRequest
 
 

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 from chaos.simulation.checks.disk_losses import was_flipped
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.spanning import batch_of
-from kvstore.core.commands import decode_results
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import decode_results
 from kvstore.faults.units import Micros
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.metadata.state import Metadata

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from chaos.mutations.patching import replaced
 from chaos.simulation.checks.oracle import Violation
-from kvstore.core.causality import covers
+from kvstore.clocks.causality import covers
 from kvstore.core.ids import Instant
 from kvstore.replication.leaderless import writes as leaderless_writes
 from kvstore.replication.multileader import writes as multileader_writes

@@ -21,8 +21,8 @@ from kvstore.client.records import Record
 from kvstore.client.results import EventKind
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
-from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted, KvError
+from kvstore.data_model.change_feed import Cursor
 
 BATCH_KEYS_MIN: Final = 32
 IDLE_S: Final = 0.05

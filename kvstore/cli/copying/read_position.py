@@ -7,10 +7,10 @@ the copy. So reads use a session with the positions of the watch.
 from collections import defaultdict
 
 from kvstore.client.results import Event
-from kvstore.core.causality import decode_context
-from kvstore.core.change_feed import COMMANDS_OF_NEXT, Cursor, session_position
+from kvstore.clocks.causality import decode_context
+from kvstore.clocks.session_token import SessionState
 from kvstore.core.ids import PartitionId
-from kvstore.core.session_token import SessionState
+from kvstore.data_model.change_feed import COMMANDS_OF_NEXT, Cursor, session_position
 
 
 class ReadPosition:

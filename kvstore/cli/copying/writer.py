@@ -11,10 +11,10 @@ from kvstore.cli.verbs.import_keys import is_same_expiry, put_pairs
 from kvstore.client.options import LAST_WRITER_WINS
 from kvstore.client.records import Record
 from kvstore.client.sync.space import Space
-from kvstore.core.crdt import state as crdt
-from kvstore.core.crdt.updates import Type
 from kvstore.core.text_format import quoted
-from kvstore.core.typed_values import to_plain_value, type_of
+from kvstore.crdt import state as crdt
+from kvstore.crdt.updates import Type
+from kvstore.data_model.typed_values import to_plain_value, type_of
 
 
 class CopyWriter:

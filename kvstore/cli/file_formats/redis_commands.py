@@ -33,7 +33,7 @@ from kvstore.cli.file_formats.redis_dump import (
 )
 from kvstore.cli.formats import format_count, json_bytes
 from kvstore.core.quoted_words import split_words
-from kvstore.core.typed_values import escape, with_entries
+from kvstore.data_model.typed_values import escape, with_entries
 
 _RESP = re.compile(rb"(?:#TS:\d+\r\n)?\*\d+\r?\n\$\d+\r?\n")
 _MEMORY_BYTES = 16 << 20

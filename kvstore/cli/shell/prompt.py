@@ -30,6 +30,7 @@ from prompt_toolkit.output import Output
 from prompt_toolkit.styles import Style
 from prompt_toolkit.utils import get_cwidth
 
+from kvstore.access.reports import AccessReport
 from kvstore.cli.completion import (
     COMPLETED_KEYS_MAX,
     NESTED_COMMANDS,
@@ -46,9 +47,8 @@ from kvstore.cli.passwords import has_secret
 from kvstore.cli.registry import Availability, CliCommand, Registry
 from kvstore.cli.shell.interpreter import Shell, complete_commands
 from kvstore.cli.verbs.transactions import CONTINUE_CODES
-from kvstore.core.access.reports import AccessReport
 from kvstore.core.errors import KvError
-from kvstore.core.transaction_messages import OPERATIONS_MAX
+from kvstore.transactions.messages import OPERATIONS_MAX
 
 # ── what the prompt shows ─────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -10,9 +10,9 @@ from kvstore.cli.lexer import Word
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
-from kvstore.core.crdt.state import to_json_value
-from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import KvError, NotFound
+from kvstore.crdt.state import to_json_value
+from kvstore.crdt.updates import Type
 
 UPDATES = {
     Type.COUNTER: ("add", "subtract"),

@@ -5,13 +5,13 @@ from typing import Any
 
 import msgspec
 
+from kvstore.access.reports import AccessReport, Identity
+from kvstore.access.tokens import token_id
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import RightName, Ttl, build_message, check_count, ttl_ms_of
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.access.reports import AccessReport, Identity
-from kvstore.core.access.tokens import token_id
 from kvstore.core.errors import InvalidRequest
 from kvstore.transport.credentials import Authorization
 from kvstore.v1 import access_pb2 as pb

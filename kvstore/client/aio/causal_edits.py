@@ -1,7 +1,7 @@
 """The edits of a leaderless or multileader keyspace, where no log could apply them atomically.
 
-`Expire` reads the key, and sends the new expiry to a replica that has what was read (`core/renewals.py`). `Increment`
-adds to a counter of a keyspace with CRDTs, and then reads the sum.
+`Expire` reads the key, and sends the new expiry to a replica that has what was read (`replication/renewals.py`).
+`Increment` adds to a counter of a keyspace with CRDTs, and then reads the sum.
 """
 
 from contextlib import suppress
@@ -16,12 +16,12 @@ from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.crdt_rows import context_to_delete
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, WriteColumns
 from kvstore.client.rpc.routing import Route
-from kvstore.core import edits
-from kvstore.core.causality import encode_context
-from kvstore.core.commands import Kind, edits_unavailable
-from kvstore.core.edits import Edit, EditResult, Expire, Increment
+from kvstore.clocks.causality import encode_context
 from kvstore.core.errors import KvError, NotYetAvailable
 from kvstore.core.format_levels import Feature
+from kvstore.data_model import edits
+from kvstore.data_model.commands import Kind, edits_unavailable
+from kvstore.data_model.edits import Edit, EditResult, Expire, Increment
 
 if TYPE_CHECKING:
     from kvstore.client.aio.data_space import AsyncDataSpace

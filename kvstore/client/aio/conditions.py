@@ -7,9 +7,9 @@ from kvstore.client.keys import Token, context_of, is_newer_than, version_of
 from kvstore.client.records import Receipt, Record
 from kvstore.client.rpc.routing import Route
 from kvstore.client.siblings import record_of
-from kvstore.core.causality import Versions
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.versions import CausalVersion
 from kvstore.core.errors import CodecError, PreconditionFailed
-from kvstore.core.versions import CausalVersion
 
 
 async def expected_version(

@@ -8,15 +8,15 @@ from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.crdt_rows import state_of
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_requests import SingleWrites, UnretriableWrites
-from kvstore.core import edits
-from kvstore.core.causality import Context, Versions, encode_context
-from kvstore.core.commands import Kind
-from kvstore.core.crdt.maps import TypeDiffers, value_at
-from kvstore.core.crdt.updates import Type
+from kvstore.clocks.causality import Context, Versions, encode_context
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import KvError, OutcomeUnknown, reason_of
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.text_format import quoted
-from kvstore.core.versions import Version
+from kvstore.crdt.maps import TypeDiffers, value_at
+from kvstore.crdt.updates import Type
+from kvstore.data_model import edits
+from kvstore.data_model.commands import Kind
 
 
 async def send_crdt_edit(

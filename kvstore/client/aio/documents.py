@@ -17,10 +17,10 @@ from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import ConsistencyLevel, TransactionLevel, TransactionStrategy, Ttl
 from kvstore.client.pydantic_models import is_model, json_value_of
 from kvstore.client.records import KeyspaceInfo
-from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError, WrongMode
 from kvstore.core.format_levels import Feature
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.data_model.commands import Command, Kind
 
 V = TypeVar("V")
 T = TypeVar("T")

@@ -7,9 +7,9 @@ from kvstore.client.deadlines import clocks
 from kvstore.client.records import conflict_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.siblings import found, is_present
-from kvstore.core.causality import Versions
-from kvstore.core.edits import Edited, EditResult, Expire, apply_edit
+from kvstore.clocks.causality import Versions
 from kvstore.core.limits import RECORD_BYTES_MAX
+from kvstore.data_model.edits import Edited, EditResult, Expire, apply_edit
 
 
 def decide(

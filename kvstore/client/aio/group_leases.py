@@ -29,12 +29,12 @@ from kvstore.client.rpc.connection_pool import find_route
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
-from kvstore.core.change_feed import ByPartition, Positions
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import PreconditionFailed
 from kvstore.core.ids import PartitionId
 from kvstore.core.ranges import range_after
-from kvstore.core.versions import Version
-from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
+from kvstore.data_model.change_feed import ByPartition, Positions
+from kvstore.data_model.watch_groups import WATCH_GROUPS, parse_state_key
 
 SCANNED: Final = "/scanned"
 """In place of a node among the positions of a partition: the last handled key of its unfinished snapshot."""

@@ -28,10 +28,10 @@ from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import ScanCursor
-from kvstore.core.change_feed import ByPartition, Cursor, Positions, by_partition
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, WrongPartition
 from kvstore.core.ids import PartitionId
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.change_feed import ByPartition, Cursor, Positions, by_partition
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.partitioning.hashing import hash_tag, hashed_part
 from kvstore.v1 import admin_pb2
 

@@ -11,10 +11,10 @@ from kvstore.client.options import Acks, Options, Quorum
 from kvstore.client.records import Written
 from kvstore.client.siblings import written_version
 from kvstore.client.transactions import leaderless
-from kvstore.core.causality import encode_context
-from kvstore.core.commands import Command
+from kvstore.clocks.causality import encode_context
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import OperationId
+from kvstore.data_model.commands import Command
 from kvstore.partitioning.keyspaces import majority_of
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.keys import Key
 from kvstore.client.options import Acks, AcksLevel, Ttl
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt
-from kvstore.core.commands import command_for
 from kvstore.core.errors import TransactionConflict, TransactionExpired
+from kvstore.data_model.commands import command_for
 
 V = TypeVar("V")
 LOCK_AFTER_CONFLICTS: Final = 4

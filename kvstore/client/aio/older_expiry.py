@@ -14,11 +14,11 @@ from kvstore.client.rpc.bulk import Bulk, BulkWrite, WriteColumns
 from kvstore.client.rpc.routing import Route
 from kvstore.client.siblings import is_present
 from kvstore.client.transactions import leaderless
-from kvstore.core.causality import Versions, encode_context
-from kvstore.core.commands import Kind
-from kvstore.core.edits import Edited, EditResult, Expire
+from kvstore.clocks.causality import Versions, encode_context
 from kvstore.core.errors import ConflictError, KvError
 from kvstore.core.format_levels import Feature, require_level
+from kvstore.data_model.commands import Kind
+from kvstore.data_model.edits import Edited, EditResult, Expire
 
 if TYPE_CHECKING:
     from kvstore.client.aio.data_space import AsyncDataSpace

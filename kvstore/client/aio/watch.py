@@ -5,8 +5,8 @@ only replicas that have reached these positions serve it. Changes are returned c
 need not be kept until the scan ends. The scan skips keys that have already changed, because its rows may be older.
 It reads one chunk ahead, so that the cursor of its last row can mark the end of the snapshot.
 
-When the keyspace is split, the new partitions inherit the positions of the former ones (`core.change_feed`). The same
-happens to a stored cursor from before a split.
+When the keyspace is split, the new partitions inherit the positions of the former ones (`data_model.change_feed`). The
+same happens to a stored cursor from before a split.
 
 A *source* is one feed of changes: that of a partition, or in leaderless mode that of one of its replicas. A *cursor*
 has a position in each source, and during a snapshot the last key that was `scanned`. The `place` of an event computes
@@ -39,13 +39,13 @@ from kvstore.client.rpc.read_requests import FeedPage, PageRow, Row
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
-from kvstore.core.causality import Versions
-from kvstore.core.change_feed import Cursor, FeedChange, Positions, RecentWrites, Source, session_position
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.hybrid_clock import Timestamp
+from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import CodecError, DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, WrongPartition
-from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import ClientId, OperationId, PartitionId
 from kvstore.core.ranges import range_after
-from kvstore.core.versions import CausalVersion, Version
+from kvstore.data_model.change_feed import Cursor, FeedChange, Positions, RecentWrites, Source, session_position
 
 V = TypeVar("V")
 W = TypeVar("W")

@@ -21,12 +21,12 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.sync.space import Space
-from kvstore.core.causality import encode_context
+from kvstore.clocks.causality import encode_context
+from kvstore.clocks.hybrid_clock import Timestamp
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace
 from kvstore.core.format_levels import Feature
-from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId
-from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 
 

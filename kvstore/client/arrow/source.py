@@ -12,9 +12,9 @@ from kvstore.client.arrow.columns import Column, check_fields, columns_of, infer
 from kvstore.client.arrow.partitions import ReadPlan, plan_read, read_chunks
 from kvstore.client.arrow.portable import PortableSpace
 from kvstore.client.sync.space import Space
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.text_format import format_names
-from kvstore.core.versions import Version
 
 CELLS_MAX: Final = 1_000_000
 """Limits a batch of small values with many different fields."""

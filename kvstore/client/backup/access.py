@@ -3,9 +3,9 @@
 import msgspec
 from msgspec.structs import replace
 
+from kvstore.access.state import Access, User
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.access.state import Access, User
 from kvstore.core.errors import InvalidRequest, PermissionDenied
 from kvstore.core.text_format import format_names
 from kvstore.v1 import access_pb2 as pb

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from kvstore.client.rpc.connection_pool import call_node
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.backup_data import BATCH_REQUESTS_MAX
 from kvstore.core.errors import DeadlineExceeded, KvError
 from kvstore.core.ids import PartitionId
+from kvstore.data_model.backup_data import BATCH_REQUESTS_MAX
 from kvstore.v1 import admin_pb2 as pb
 
 Call = pb.BackupMarkRequest | pb.BackupPageRequest | pb.BackupLogRequest | pb.RestorePageRequest

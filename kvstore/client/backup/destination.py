@@ -18,10 +18,10 @@ from kvstore.client.options import Options
 from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, pin_drop
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.backup_data import SWITCHES_MAX
 from kvstore.core.errors import ChangeIncomplete, KeyspaceExists, KvError, UnknownKeyspace
 from kvstore.core.staged_names import final_name, staged_name
 from kvstore.core.text_format import format_names
+from kvstore.data_model.backup_data import SWITCHES_MAX
 from kvstore.v1 import admin_pb2 as pb
 
 CLEANUP_S: Final = 10.0

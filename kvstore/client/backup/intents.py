@@ -1,4 +1,4 @@
-"""Restores a leaderless keyspace with transactions (`core/intents.py`).
+"""Restores a leaderless keyspace with transactions (`transactions/intents.py`).
 
 A backup has its intents as a keyspace of their own. Those that were not deleted at the instant are merged into the
 restored rows, so that each transaction is whole. The new keyspace begins without intents.
@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from kvstore.client.backup.pages import Row
 from kvstore.client.rpc.routing import Route
-from kvstore.core import causality
+from kvstore.clocks import causality
+from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core.ids import PartitionId
-from kvstore.core.intents import decode_intent
-from kvstore.core.vector_clocks import TRANSACTION_ACTOR
+from kvstore.transactions.intents import decode_intent
 
 
 def records_by_partition(intents: list[Row], owner: Route) -> dict[PartitionId, list[Row]]:

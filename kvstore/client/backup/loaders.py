@@ -11,10 +11,10 @@ from kvstore.client.options import Acks, WriteMode
 from kvstore.client.records import WRITE_ACKS
 from kvstore.client.rpc.bulk import Bulk, WriteColumns
 from kvstore.client.rpc.routing import Route
-from kvstore.core.commands import Kind
 from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import TTL_MS_MAX
+from kvstore.data_model.commands import Kind
 from kvstore.partitioning.keyspaces import majority_of
 from kvstore.v1 import admin_pb2 as pb
 

@@ -3,7 +3,7 @@
     page block := MessagePack [upto, position, is_difference, [row …]]
 
 A page has the keys from the end of the page before, up to before `upto`; the last one has an empty `upto`. In a
-difference, the row [key] stands for a deleted key. `core/backup_data.py` describes the other rows.
+difference, the row [key] stands for a deleted key. `data_model/backup_data.py` describes the other rows.
 """
 
 from bisect import bisect_left

@@ -16,8 +16,8 @@ from kvstore.client.backup.results import Location
 from kvstore.client.backup.retention import Reason, State, Stored
 from kvstore.client.backup.targets import Target, open_target
 from kvstore.client.deadlines import Duration, clocks, seconds_of
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import BackupError
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import origin_of
 
 _OWN_FILE: Final = re.compile(rf"(\d+\.data|{re.escape(FILE_NAME)})(\.part)?")

@@ -1,6 +1,6 @@
 """Computes the rows of a partition at an instant: applies the log of a backup to its pages.
 
-    log block := MessagePack [[item …] …]          the answers of nodes; `core/backup_data.py` has the items
+    log block := MessagePack [[item …] …]          the answers of nodes; `data_model/backup_data.py` has the items
 
 The log may be larger than the memory, so its writes are sorted by key in a temporary SQLite database.
 """
@@ -20,17 +20,18 @@ from kvstore.client.backup.catalog import Layer
 from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.pages import Page, Row, read_pages
 from kvstore.client.backup.targets import Target
-from kvstore.core import causality, edits
-from kvstore.core.backup_data import LoggedWrite
-from kvstore.core.causality import EMPTY_VERSIONS, Context, Dot, Sibling, Versions, covers, decode_context
-from kvstore.core.commands import Kind
-from kvstore.core.crdt.ordered_updates import value_after
-from kvstore.core.crdt.state import Refusal
-from kvstore.core.crdt.updates import keeps_expiry
+from kvstore.clocks import causality
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Dot, Sibling, Versions, covers, decode_context
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
+from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import BackupError
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import RECORD_BYTES_MAX
-from kvstore.core.session_token import LOG
+from kvstore.crdt.state import Refusal
+from kvstore.crdt.updates import keeps_expiry
+from kvstore.data_model import edits
+from kvstore.data_model.backup_data import LoggedWrite
+from kvstore.data_model.commands import Kind
+from kvstore.replication.crdt.ordered_updates import value_after
 from kvstore.replication.multileader.change_sets import Change, decode_change_set
 from kvstore.replication.multileader.conflict_policies import encode_record, policy_of
 

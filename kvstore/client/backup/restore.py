@@ -38,8 +38,10 @@ from kvstore.client.options import AsOf, snapshot_time_of
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core import causality
-from kvstore.core.causality import Versions
+from kvstore.clocks import causality
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX, Timestamp, timestamp_at, wall_of
+from kvstore.clocks.vector_clocks import draw_node_actor
 from kvstore.core.errors import (
     BackupError,
     InvalidRequest,
@@ -50,11 +52,9 @@ from kvstore.core.errors import (
     UnknownKeyspace,
 )
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
-from kvstore.core.vector_clocks import draw_node_actor
 from kvstore.partitioning.hashing import check_partitions
 from kvstore.partitioning.keyspaces import MERGE_FUNCTION_PREFIX, SERIALIZABLE, majority_of
 from kvstore.replication.leaderless.configuration import quorum_of

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from os import PathLike
 from typing import Literal
 
-from kvstore.core.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from kvstore.access.rights import BACKUP_SCHEDULE, CLUSTER, Right
+from kvstore.access.state import Access
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import KeyspaceView
@@ -19,11 +21,9 @@ from kvstore.client.deadlines import Duration, seconds_of
 from kvstore.client.options import Options
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.access.state import Access
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import BackupError, InvalidRequest, NotYetAvailable, UnknownKeyspace
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import origin_of
-from kvstore.core.rights import BACKUP_SCHEDULE, CLUSTER, Right
 from kvstore.core.text_format import format_names, quoted
 from kvstore.v1 import admin_pb2 as pb
 

@@ -21,8 +21,8 @@ from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpa
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.options import Ttl
 from kvstore.client.recipes.location import Location
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import InvalidRequest, WrongMode, WrongType
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import TTL_MS_MAX
 
 V = TypeVar("V")

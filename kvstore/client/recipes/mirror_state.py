@@ -11,7 +11,7 @@ from kvstore.client.codecs import Codec
 from kvstore.client.records import Record, Sibling
 from kvstore.client.results import EventKind
 from kvstore.client.siblings import Way
-from kvstore.core.versions import CausalVersion, Version
+from kvstore.clocks.versions import CausalVersion, Version
 
 V = TypeVar("V")
 UNREAD_CHANGES_MIN: Final = 256

@@ -22,17 +22,17 @@ from typing import Any, Final
 from kvstore.client.options import Options, ReadMode
 from kvstore.client.rpc.batching import LATEST
 from kvstore.client.rpc.bulk import cancel_all
+from kvstore.client.rpc.page_merger import PageMerger
 from kvstore.client.rpc.read_requests import HistoryCall, PageRow, Row, ScanPageCall
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.siblings import is_present
-from kvstore.core.causality import Versions
-from kvstore.core.commands import StoredVersion
+from kvstore.clocks.causality import Versions
 from kvstore.core.errors import WrongPartition
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import MERGED_PAGE_BYTES, MERGED_PAGE_ROWS, MERGED_PARTITIONS_MAX
-from kvstore.core.page_merger import PageMerger
 from kvstore.core.ranges import page_limit
+from kvstore.data_model.commands import StoredVersion
 from kvstore.v1 import kv_pb2 as pb
 
 PAGE_BYTES_MAX: Final = 1 << 20

@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
+from kvstore.access.reports import AccessReport, Identity
 from kvstore.client.aio.access_admin import AsyncAccessAdmin
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key
 from kvstore.client.options import RightName, Ttl
 from kvstore.client.sync.loop_thread import Handle
-from kvstore.core.access.reports import AccessReport, Identity
 
 
 class AccessAdmin(Handle):

@@ -8,8 +8,8 @@ from kvstore.client.keys import Key, Token
 from kvstore.client.method_hints import refers_to
 from kvstore.client.options import Ttl
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import KvError
-from kvstore.core.versions import Version
 
 V = TypeVar("V")
 

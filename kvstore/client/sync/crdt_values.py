@@ -21,8 +21,8 @@ from kvstore.client.method_hints import takes_no_value
 from kvstore.client.options import Ttl
 from kvstore.client.records import Written
 from kvstore.client.sync.loop_thread import Handle
-from kvstore.core.crdt.updates import Element, Scalar
-from kvstore.core.versions import Version
+from kvstore.clocks.versions import Version
+from kvstore.crdt.updates import Element, Scalar
 
 
 class CrdtHandle(Handle):

@@ -37,12 +37,12 @@ from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.exclusive_runner import exclusive
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT
+from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import (
     KvError,
     PreconditionFailed,
     TransactionConflict,
 )
-from kvstore.core.versions import CausalVersion, Version
 from kvstore.partitioning.ring import KeyLocation
 
 T = TypeVar("T")

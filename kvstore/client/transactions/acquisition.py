@@ -7,7 +7,7 @@ from typing import Any
 from kvstore.client.recipes.owned_key import OwnedKey
 from kvstore.client.recipes.renewal import Renewal
 from kvstore.client.transactions.lock_turn import LockTurn
-from kvstore.core.versions import Version
+from kvstore.clocks.versions import Version
 
 Caller = Task[Any] | Thread
 

@@ -40,7 +40,7 @@ from kvstore.client.transactions.requests import (
     release_locks,
     validate_reads,
 )
-from kvstore.core.commands import Command, Kind, Result, StoredValue
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -56,13 +56,13 @@ from kvstore.core.errors import (
     WrongType,
 )
 from kvstore.core.format_levels import Feature
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import OperationId, PartitionId
-from kvstore.core.intents import PUBLISHED
 from kvstore.core.mode_names import transaction_advice
 from kvstore.core.ranges import KeyRange
-from kvstore.core.transaction_messages import DURATION_MS_MAX, Branches, LockRequest, PrepareRequest
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Kind, Result, StoredValue
+from kvstore.transactions.intents import PUBLISHED
+from kvstore.transactions.messages import DURATION_MS_MAX, Branches, LockRequest, PrepareRequest
 from kvstore.v1 import kv_pb2 as pb
 
 DURATION_S_MAX: Final = DURATION_MS_MAX / 1000

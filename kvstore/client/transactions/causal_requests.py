@@ -13,10 +13,10 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.transactions.requests import SharedCall
-from kvstore.core.causal_commits import CausalCommit, CausalCommits
-from kvstore.core.commands import Command, Kind, decode_results, encode
 from kvstore.core.errors import Corruption, KvError, MalformedFrame, NoLeader, NotConnected, OutcomeUnknown, StorageFull
 from kvstore.core.ids import OperationId, PartitionId
+from kvstore.data_model.commands import Command, Kind, decode_results, encode
+from kvstore.transactions.causal_commits import CausalCommit, CausalCommits
 from kvstore.v1 import kv_pb2 as pb
 
 T = TypeVar("T")

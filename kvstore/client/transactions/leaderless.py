@@ -1,4 +1,5 @@
-"""The keys of leaderless keyspaces in an attempt, which reads, locks and writes their intents (`core/intents.py`).
+"""The keys of leaderless keyspaces in an attempt, which reads, locks and writes their intents
+(`transactions/intents.py`).
 
 A read gets the key's intent as of some timestamp, and then its record from a majority. An intent is deleted only after
 a majority has it, so the two together include every commit up to that timestamp. The commit checks that the key has got
@@ -22,16 +23,16 @@ from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.read_write_set import RoutedKey, conflict_error
-from kvstore.core import causality
-from kvstore.core.causality import EMPTY_VERSIONS, Versions
-from kvstore.core.commands import StoredValue
+from kvstore.clocks import causality
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import KvError, OutcomeUnknown, TransactionConflict
 from kvstore.core.format_levels import Feature
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import PartitionId
-from kvstore.core.intents import Intent, decode_intent, last_commit_of
 from kvstore.core.staged_names import intents_name
+from kvstore.data_model.commands import StoredValue
 from kvstore.partitioning.keyspaces import majority_of
+from kvstore.transactions.intents import Intent, decode_intent, last_commit_of
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:

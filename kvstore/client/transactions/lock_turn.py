@@ -2,8 +2,8 @@
 
 Without it, a holder that releases a lock and asks for it again is faster than every client that polls. So a client
 first takes its *turn*: the lock of a transaction on a key beside the lock's, which is never written. The leader grants
-these in the order of arrival (`txn/lock_queue.py`). The client keeps the turn until it releases the lock, so that the
-next one need not poll. A turn that is not renewed ends after a second.
+these in the order of arrival (`transactions/lock_queue.py`). The client keeps the turn until it releases the lock, so
+that the next one need not poll. A turn that is not renewed ends after a second.
 
 The queue only decides the order; the lock's key excludes other holders. So it may fail in any way: older clients ignore
 it, and a new leader begins with an empty one.
@@ -24,8 +24,8 @@ from kvstore.client.transactions.requests import lock_key, release_locks
 from kvstore.core.errors import ClientClosed, KvError, TransactionConflict
 from kvstore.core.ids import OperationId
 from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.core.transaction_messages import LockRequest
 from kvstore.partitioning.hashing import partition_of
+from kvstore.transactions.messages import LockRequest
 
 LEASE_S_MAX: Final = 1.0
 """Seconds for which a client that is paused or has crashed delays the next one."""

@@ -15,13 +15,13 @@ from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.request_batch import OPERATION_BYTES, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import PartitionPages, Range, ScanCursor
-from kvstore.core.commands import Command, Condition, Kind, StoredValue
-from kvstore.core.crdt import updates
-from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import HistoryGone, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.core.transaction_messages import (
+from kvstore.crdt import updates
+from kvstore.crdt.updates import Type, Update, Verb
+from kvstore.data_model.commands import Command, Condition, Kind, StoredValue
+from kvstore.transactions.messages import (
     OPERATIONS_MAX,
     Check,
     ExpiringBranch,

@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from kvstore.access.rights import BACKUP_SCHEDULE
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.backup.schedule_state import KEY, Lease, ScheduleState, decode_state
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import BackupError, KvError, UnknownKeyspace
 from kvstore.core.ids import origin_of
 from kvstore.core.limits import REPLICAS_DEFAULT
-from kvstore.core.rights import BACKUP_SCHEDULE
-from kvstore.core.versions import Version
 from kvstore.gateway.backups import turns
 from kvstore.gateway.backups.launcher import run_worker
 from kvstore.gateway.backups.messages import Job, Outcome

@@ -2,8 +2,8 @@
 
 from typing import Final
 
+from kvstore.access.rights import BACKUP_SCHEDULE
 from kvstore.client.backup.schedule_state import ScheduleState
-from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.node.status.document import BackupStatus
 
 PAUSED: Final = (

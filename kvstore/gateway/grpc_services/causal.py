@@ -3,13 +3,13 @@
 from kvstore.client.aio.causal_transaction import CausalSpace, CausalTransaction
 from kvstore.client.options import WriteMode
 from kvstore.client.records import Written
-from kvstore.core.causal_commits import CAUSAL
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_read_receipt, encode_record
 from kvstore.gateway.grpc_services.sessions import write_once
 from kvstore.gateway.grpc_services.space import CallSpace
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
+from kvstore.transactions.causal_commits import CAUSAL
 from kvstore.v1 import kv_pb2 as pb
 
 

@@ -11,8 +11,8 @@ from typing import Any, Final
 from google.protobuf.message import Message
 from msgspec.msgpack import encode
 
-from kvstore.core.commands import FINGERPRINT_MAX
 from kvstore.core.format_levels import Feature
+from kvstore.data_model.commands import FINGERPRINT_MAX
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
 from kvstore.v1 import kv_pb2 as pb

@@ -9,12 +9,12 @@ from kvstore.client.options import Level, is_above_majority
 from kvstore.client.records import Record
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions import leaderless
-from kvstore.core.causality import Versions
-from kvstore.core.commands import Command, Result
-from kvstore.core.intents import PUBLISHED, Intent
-from kvstore.core.transaction_messages import Check
+from kvstore.clocks.causality import Versions
+from kvstore.data_model.commands import Command, Result
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_record
+from kvstore.transactions.intents import PUBLISHED, Intent
+from kvstore.transactions.messages import Check
 from kvstore.v1 import kv_pb2 as pb
 
 _NO_VERSION: Final = 2

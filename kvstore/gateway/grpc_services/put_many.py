@@ -1,11 +1,11 @@
 """The call PutMany. The client sends the pairs of one Raft group together, and those of several groups concurrently."""
 
+from kvstore.access.rights import Right
 from kvstore.client.options import WriteMode, ttl_ms_of
 from kvstore.client.rpc.bulk import BulkWrite, Ended
-from kvstore.core.commands import Kind, alternative_to_atomic, check_key
 from kvstore.core.errors import InvalidRequest, KvError, ValueTooLarge
-from kvstore.core.rights import Right
-from kvstore.core.typed_values import escape_marked
+from kvstore.data_model.commands import Kind, alternative_to_atomic, check_key
+from kvstore.data_model.typed_values import escape_marked
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import split_messages
 from kvstore.gateway.grpc_services.space import CallSpace

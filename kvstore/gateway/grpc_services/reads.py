@@ -4,13 +4,13 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
+from kvstore.access.rights import Right
 from kvstore.client.options import ReadMode
 from kvstore.client.records import Record, Verdict
 from kvstore.client.rpc.scan import Range
 from kvstore.core.errors import InvalidRequest, RequestTooLarge
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.ranges import range_after
-from kvstore.core.rights import Right
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.direct_get import get_directly
 from kvstore.gateway.grpc_services.records import PART_BYTES, encode_read_receipt, encode_record, split_messages

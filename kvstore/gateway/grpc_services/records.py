@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import Message
 
 from kvstore.client.records import Receipt, Record
-from kvstore.core.versions import CausalVersion
+from kvstore.clocks.versions import CausalVersion
 from kvstore.v1 import kv_pb2 as pb
 
 PART_BYTES: Final = 1 << 20

@@ -11,9 +11,9 @@ from kvstore.client.records import KeyspaceInfo, Receipt, Record
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns
 from kvstore.client.rpc.read_requests import find_result
 from kvstore.client.rpc.scan import Range, history_pages
-from kvstore.core.causality import Versions
-from kvstore.core.commands import StoredResult
+from kvstore.clocks.causality import Versions
 from kvstore.core.ids import OperationId, TimelineId
+from kvstore.data_model.commands import StoredResult
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
 

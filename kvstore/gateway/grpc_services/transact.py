@@ -14,24 +14,16 @@ from typing import Final
 
 from kvstore.client.aio.leaderless_conditions import check_one_condition
 from kvstore.client.options import Level, Quorum
-from kvstore.core.causality import EMPTY_VERSIONS, encode_context
-from kvstore.core.commands import Command, Kind, Result, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, encode_context
+from kvstore.clocks.hybrid_clock import Timestamp
+from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
+from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
-from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import (
-    OPERATIONS_MAX,
-    Check,
-    CommitRequest,
-    ExpiringBranch,
-    FingerprintedBranch,
-    PrepareRequest,
-)
-from kvstore.core.typed_values import escape_marked
-from kvstore.core.vector_clocks import TRANSACTION_ACTOR
-from kvstore.core.versions import CausalVersion, Version
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Kind, Result, encode
+from kvstore.data_model.typed_values import escape_marked
 from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import fingerprint_for
@@ -40,6 +32,14 @@ from kvstore.gateway.grpc_services.reads import get
 from kvstore.gateway.grpc_services.versions import precondition_failed
 from kvstore.gateway.grpc_services.writer import Writer
 from kvstore.node.requests.messages import WriteRequest
+from kvstore.transactions.messages import (
+    OPERATIONS_MAX,
+    Check,
+    CommitRequest,
+    ExpiringBranch,
+    FingerprintedBranch,
+    PrepareRequest,
+)
 from kvstore.v1 import kv_pb2 as pb
 
 ATTEMPTS_MAX: Final = 8

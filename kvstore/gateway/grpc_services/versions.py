@@ -3,14 +3,14 @@
 from dataclasses import dataclass
 
 from kvstore.client.keys import WriteCondition
-from kvstore.core.commands import Condition, Result
-from kvstore.core.crdt.state import Refusal, error_of
+from kvstore.clocks.hybrid_clock import Timestamp, last_timestamp_at
+from kvstore.clocks.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
-from kvstore.core.hybrid_clock import Timestamp, last_timestamp_at
 from kvstore.core.ids import Millis, PartitionId, TimelineId
 from kvstore.core.text_format import quoted
-from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.core.write_status import Status
+from kvstore.crdt.state import Refusal, error_of
+from kvstore.data_model.commands import Condition, Result
 from kvstore.partitioning.hashing import key_hash
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.v1 import kv_pb2 as pb

@@ -9,16 +9,16 @@ from math import ceil, inf
 from time import monotonic
 from typing import Final
 
+from kvstore.access.rights import Right
 from kvstore.client.aio.view import view_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.records import Record
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage
-from kvstore.core.change_feed import Cursor, Source
 from kvstore.core.errors import NotConnected, QuorumUnreachable
 from kvstore.core.ids import PartitionId
-from kvstore.core.rights import Right
+from kvstore.data_model.change_feed import Cursor, Source
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import PART_BYTES, encode_record, split_messages
 from kvstore.node.status.readiness import reaches_majority

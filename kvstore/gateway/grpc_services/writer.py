@@ -10,10 +10,10 @@ from itertools import count
 
 import msgspec
 
-from kvstore.core.commands import Result, decode_results
 from kvstore.core.errors import InvalidRequest, OperationReused
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Result, decode_results
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.retry import WriteAttempts, retry
 from kvstore.node.requests.messages import Answer, Failure, WriteRequest, Written

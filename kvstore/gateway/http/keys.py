@@ -12,9 +12,9 @@ from msgspec import Meta
 from kvstore.client import records
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import view_of
+from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import ConflictError, InvalidRequest, NotFound, PreconditionFailed, WrongMode
 from kvstore.core.mode_names import transaction_advice
-from kvstore.core.versions import CausalVersion, Version
 from kvstore.gateway.http.routing import Call, Content, Route, decode_json
 from kvstore.gateway.http.schema import (
     KEYSPACE_PATH,

@@ -13,8 +13,8 @@ from kvstore.client.aio.causal_transaction import CausalSpace
 from kvstore.client.aio.leaderless_conditions import has_version_in
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.aio.view import view_of
+from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.versions import CausalVersion, Version
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import (
     INTEGER_MAX,

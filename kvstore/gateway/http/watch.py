@@ -8,11 +8,11 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from kvstore.access.rights import Right
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.results import Event, EventKind
-from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import ClientClosed, KvError, NotReady
-from kvstore.core.rights import Right
+from kvstore.data_model.change_feed import Cursor
 from kvstore.gateway.http.routing import Call, Content, Route
 from kvstore.gateway.http.schema import (
     KEYSPACE_PATH,

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from google.protobuf.wrappers_pb2 import BytesValue
 
+from kvstore.access.rights import Right
 from kvstore.core.errors import PermissionDenied
-from kvstore.core.rights import Right
 from kvstore.gateway.http.routing import Call
 from kvstore.gateway.http.schema import Input
 from kvstore.node.config import NodeConfig

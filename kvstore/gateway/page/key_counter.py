@@ -13,13 +13,13 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
+from kvstore.access.rights import KeyRange
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Record
 from kvstore.core.errors import KvError
 from kvstore.core.ids import KeyspaceId
-from kvstore.core.rights import KeyRange
 from kvstore.node.storage.row_sizes import measure_rows
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.server.runtime import NodeRuntime

@@ -7,9 +7,9 @@ from typing import Final
 
 import msgspec
 
+from kvstore.access.rights import KeyRange, Right
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import UnknownKeyspace
-from kvstore.core.rights import KeyRange, Right
 from kvstore.core.staged_names import is_hidden
 from kvstore.core.text_format import quoted
 from kvstore.gateway.page.key_counter import KeyCount, KeyCounter, Subject, keeps_siblings

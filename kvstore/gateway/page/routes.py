@@ -11,9 +11,9 @@ from typing import Annotated, Final
 
 import msgspec
 
+from kvstore.access.rights import Right
 from kvstore.client import codecs
-from kvstore.core.rights import Right
-from kvstore.core.typed_values import ValueType, to_plain_value, type_of
+from kvstore.data_model.typed_values import ValueType, to_plain_value, type_of
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import Input, KeyspaceName, Record, bytes_of
 from kvstore.gateway.page.faults import Faults, change_faults, faults_for

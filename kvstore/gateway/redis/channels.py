@@ -14,12 +14,12 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from kvstore.access.rights import Right
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.results import Event, EventKind
 from kvstore.core.errors import KvError, WrongMode
 from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.core.rights import Right
-from kvstore.core.typed_values import to_plain_value
+from kvstore.data_model.typed_values import to_plain_value
 from kvstore.gateway.redis.keys import CHANNELS, Database
 from kvstore.gateway.redis.patterns import compile_pattern, prefix_of
 from kvstore.gateway.redis.replies import Push, RedisError

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvstore.core.errors import KvError, Overloaded
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.core.transaction_messages import OPERATIONS_MAX
 from kvstore.gateway.redis import commands as commands  # fills the table
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.pipelines import TOGETHER_MIN, Pending, reply_to, run_in_order
@@ -28,6 +27,7 @@ from kvstore.gateway.redis.requests import LIMITS, LIMITS_BEFORE_LOGIN, Protocol
 from kvstore.gateway.redis.session import OpenMulti, Session
 from kvstore.gateway.redis.table import COMMANDS, Command, Flag, Shortcut, find_command
 from kvstore.server.access import limits
+from kvstore.transactions.messages import OPERATIONS_MAX
 
 if TYPE_CHECKING:
     from kvstore.gateway.redis.server import RedisServer

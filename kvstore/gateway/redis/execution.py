@@ -9,9 +9,9 @@ from typing import Final, TypeVar
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.deadlines import timeout
 from kvstore.client.options import TransactionStrategy
-from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError, PermissionDenied, TransactionConflict, TransactionExpired, WrongType
 from kvstore.core.ids import PartitionId
+from kvstore.data_model.commands import StoredValue
 from kvstore.gateway.redis.keys import Keys, NoKeys, TransactionKeys
 from kvstore.gateway.redis.replies import WRONG_TYPE, RedisError, Reply
 from kvstore.gateway.redis.session import Session

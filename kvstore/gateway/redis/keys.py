@@ -25,8 +25,6 @@ from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX, OPERATION_BYTE
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.transactions.attempt import Attempt, Precedence, Strategy
-from kvstore.core.commands import Kind, StoredValue
-from kvstore.core.edits import Edit, EditResult, Expire
 from kvstore.core.errors import (
     KvError,
     PermissionDenied,
@@ -37,7 +35,9 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.core.typed_values import escape
+from kvstore.data_model.commands import Kind, StoredValue
+from kvstore.data_model.edits import Edit, EditResult, Expire
+from kvstore.data_model.typed_values import escape
 from kvstore.gateway.redis.leases import LeasedAttempt
 from kvstore.gateway.redis.replies import RedisError
 from kvstore.partitioning.keyspaces import REDIS_CHANNELS
@@ -249,7 +249,7 @@ class Keys:
         return existed
 
     async def edit(self, key: bytes, edit: Edit) -> EditResult:
-        """Change a value or its expiry; see `kvstore.core.edits`."""
+        """Change a value or its expiry; see `kvstore.data_model.edits`."""
         route = await self.database.route()
         result = await self.database.edit(key, edit)
         self._note_write(route, key)

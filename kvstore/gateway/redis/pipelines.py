@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 from time import monotonic
 from typing import Final
 
+from kvstore.access.rights import Right
 from kvstore.core.errors import Corruption, KvError, StorageFull, TransactionConflict
-from kvstore.core.rights import Right
 from kvstore.gateway.redis.execution import count_existing, is_blind_write, keys_to_read, run_command, run_nested
 from kvstore.gateway.redis.keys import FetchedKeys, TransactionKeys, check_bytes_read
 from kvstore.gateway.redis.replies import RedisError, Reply, encode, error_reply

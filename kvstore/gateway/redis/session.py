@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import proxy
 
+from kvstore.access.rights import NO_RIGHTS
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.ids import PartitionId
-from kvstore.core.rights import NO_RIGHTS
 from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.replies import NO_AUTH, RedisError, Reply

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from inspect import Parameter, signature
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
-from kvstore.core.edits import parse_integer
+from kvstore.data_model.edits import parse_integer
 from kvstore.gateway.redis.replies import NOT_AN_INTEGER, RedisError, Reply, shown
 
 if TYPE_CHECKING:

@@ -14,13 +14,13 @@ from typing import Any
 
 from msgspec.msgpack import encode
 
-from kvstore.core import causality
-from kvstore.core.backup_data import BackupAnswer
-from kvstore.core.causality import Versions, encode_context
-from kvstore.core.change_feed import ACTOR_KEY
+from kvstore.clocks import causality
+from kvstore.clocks.causality import Versions, encode_context
+from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.core.ids import NodeId
-from kvstore.core.session_token import LOG, decode_position
+from kvstore.data_model.backup_data import BackupAnswer
+from kvstore.data_model.change_feed import ACTOR_KEY
 from kvstore.node.backup.sources import LOG_STEPS_MAX, PAGE_BYTES, Source, catching_up
 from kvstore.node.causal.client_records import decode_rows
 from kvstore.node.causal.state import CausalState

@@ -16,16 +16,15 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
-from kvstore.core.backup_data import BackupAnswer, LoggedWrite
-from kvstore.core.causality import encode_context
-from kvstore.core.commands import Command, Kind
+from kvstore.clocks.causality import encode_context
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
+from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import FeedCompacted, NotReady
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import NodeId
-from kvstore.core.log_entries import Entry
-from kvstore.core.session_token import LOG, decode_position
-from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
 from kvstore.core.write_status import Status
+from kvstore.data_model.backup_data import BackupAnswer, LoggedWrite
+from kvstore.data_model.commands import Command, Kind
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.backup.sources import LOG_STEPS_MAX, PAGE_BYTES, Source, catching_up
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.log_reader import LogReader, StretchEnd
@@ -33,6 +32,7 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.storage.answers import STATUS, TIMESTAMP, Answer
 from kvstore.partitioning.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
+from kvstore.transactions.messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
 
 STRETCHES_MAX: Final = 2
 """An answer ends after this many stretches, even if they had no writes of its partition."""

@@ -1,6 +1,6 @@
 """What a backup can read from a replica of any mode: its position in the log, pages of rows, and logged writes.
 
-`BackupService` creates a `Source` for each request. `core/backup_data.py` has the formats of the answers.
+`BackupService` creates a `Source` for each request. `data_model/backup_data.py` has the formats of the answers.
 
 A page shows a range of keys at one position of the log. A backup later applies to this range exactly the writes that
 come after that position. So, unlike a change feed, a log here never repeats or anticipates a write.
@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
-from kvstore.core.backup_data import BackupAnswer
-from kvstore.core.causality import Context, descends, encode_context
+from kvstore.clocks.causality import Context, descends, encode_context
+from kvstore.clocks.session_token import decode_position
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import NodeId
-from kvstore.core.session_token import decode_position
+from kvstore.data_model.backup_data import BackupAnswer
 from kvstore.node.requests.cluster_requests import BackupPageRequest
 
 PAGE_BYTES: Final = 512 << 10

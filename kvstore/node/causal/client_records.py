@@ -11,15 +11,15 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core import causality
-from kvstore.core.causality import Sibling, Versions
-from kvstore.core.commands import check_key
-from kvstore.core.crdt import deltas, state
-from kvstore.core.crdt.validation import check_actors
+from kvstore.clocks import causality
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.errors import Corruption, InvalidRequest
-from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import VALUE_BYTES_MAX
+from kvstore.crdt import deltas, state
+from kvstore.crdt.validation import check_actors
+from kvstore.data_model.commands import check_key
 from kvstore.replication.multileader.change_sets import ChangeSet, decode_change_set
 
 ROWS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])

@@ -10,13 +10,13 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
-from kvstore.core.causality import Sibling
-from kvstore.core.commands import WriteBatch
-from kvstore.core.dropped_values import DroppedValue, Reason
+from kvstore.clocks.causality import Sibling
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Instant, Millis, PartitionId
+from kvstore.data_model.commands import WriteBatch
 from kvstore.node.step_output import StepOutput
+from kvstore.replication.dropped_values import DroppedValue, Reason
 
 RETRY_WINDOW_MS: Final = 30_000
 """If a client retries for longer than this, its write may be in the ledger although it succeeded."""

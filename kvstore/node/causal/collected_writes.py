@@ -9,9 +9,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Generic, TypeVar
 
-from kvstore.core.commands import CommandBatch, Kind, WriteBatch
 from kvstore.core.errors import Corruption, RequestTooLarge
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.data_model.commands import CommandBatch, Kind, WriteBatch
 
 BATCH_BYTES_MAX = 1 << 20
 """Bytes of client commands that a replica gets together. Messages between replicas are larger: they have siblings."""

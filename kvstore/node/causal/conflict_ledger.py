@@ -19,15 +19,15 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.core.dropped_values import DroppedValue, Reason
+from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, PartitionId
 from kvstore.node.causal.ledger_log import LedgerLog, timestamp_of
 from kvstore.node.config import ConflictsConfig
 from kvstore.node.requests.messages import ConflictsRequest
 from kvstore.node.step_output import StepOutput
+from kvstore.replication.dropped_values import DroppedValue, Reason
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import Engine, Row
 
 SWEEP_BYTES: Final = 256 << 10

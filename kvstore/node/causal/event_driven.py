@@ -8,7 +8,7 @@ this translation, and implement `step_replica`. `out` collects what the node's p
 from typing import Any
 
 from kvstore.core.ids import NodeId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
 

@@ -8,8 +8,8 @@ it still names the old entry, and some rows are newer than that. So the first sl
 it, as `redo_until`: a replay of the log must merge the entries up to there with the rows, and not overwrite them.
 """
 
-from kvstore.core.checksummed import with_checksum
 from kvstore.node.leader.rows.meta_rows import PartitionMeta
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
 

@@ -17,10 +17,10 @@ from itertools import chain
 from struct import Struct
 from typing import Final
 
-from kvstore.core.checksummed import CHECKSUM_BYTES, verified_body, with_checksum
+from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.ids import Millis
+from kvstore.storage.checksummed import CHECKSUM_BYTES, verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine, Row
 from kvstore.storage.keys import conflict_index_key, conflict_key, conflict_totals_key, parse_conflict_key
 

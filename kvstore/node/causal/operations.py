@@ -10,10 +10,10 @@ timestamp that was ever recorded, and it is forgotten at the age of `WINDOW_TIME
 
 from contextlib import suppress
 
-from kvstore.core.causality import Sibling
-from kvstore.core.commands import StoredResult, WriteBatch, encode
+from kvstore.clocks.causality import Sibling
 from kvstore.core.errors import Corruption
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import StoredResult, WriteBatch, encode
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS, ClientTable, expired
 from kvstore.replication.leaderless.messages import OperationRun

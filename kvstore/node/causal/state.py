@@ -22,11 +22,10 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode
-from kvstore.core.checksummed import verified_body
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode
 from kvstore.core.errors import Corruption
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.causal.flush import CausalFlush
 from kvstore.node.causal.operations import RecentOperations
 from kvstore.node.leader.rows.meta_rows import PartitionMeta, load_meta
@@ -34,6 +33,7 @@ from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
 from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Record
+from kvstore.storage.checksummed import verified_body
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import value_prefix, value_range
 from kvstore.storage.prefetch import Keys, Span

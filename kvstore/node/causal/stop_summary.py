@@ -9,11 +9,11 @@ Only the next start of the node uses a summary. After a crash, or if the summary
 
 import msgspec
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Millis, PartitionId
 from kvstore.node.causal.merkle_tree import SavedTree
 from kvstore.node.causal.state import CausalState
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import stop_summary_key
 

@@ -18,7 +18,6 @@ import msgspec
 from kvstore.core.errors import KvError, Overloaded
 from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.core.request_failures import before_any_change
-from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_any
 from kvstore.node.cold_data.needed_rows import NeededRows, message_size, request_size
 from kvstore.node.effects import FrameArrived, OfflineLeaderMessages, PeerMessage
 from kvstore.node.requests.cluster_requests import BackupLogRequest, BackupPageRequest
@@ -28,6 +27,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless.messages import Fetch, FetchPage, ListLeaves, Store
 from kvstore.replication.multileader.messages import Commits, FetchState
 from kvstore.storage.prefetch import Load, Prefetcher
+from kvstore.transactions.messages import PLAIN_BATCHES, decode_any
 
 T = TypeVar("T")
 Frame = FrameArrived | OfflineLeaderMessages

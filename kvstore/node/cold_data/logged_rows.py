@@ -9,13 +9,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from kvstore.core.causality import Context
-from kvstore.core.change_feed import COMMANDS_OF_NEXT
+from kvstore.clocks.causality import Context
+from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId
-from kvstore.core.log_entries import Subentry, subentries_of
-from kvstore.core.session_token import LOG
-from kvstore.core.transaction_messages import PLAIN_BATCHES, decode_logged, keys_written
+from kvstore.data_model.change_feed import COMMANDS_OF_NEXT
+from kvstore.data_model.log_entries import Subentry, subentries_of
 from kvstore.node.cold_data.old_versions import OldVersions
 from kvstore.node.feeds.change_search import EXAMINED_MAX, EXPIRY_COST
 from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
@@ -35,6 +34,7 @@ from kvstore.replication.multileader.log import decode_step
 from kvstore.storage import entry_log, feed_archive
 from kvstore.storage.keys import archive_key, expiry_key, log_key, value_prefix
 from kvstore.storage.prefetch import RefersTo, Span
+from kvstore.transactions.messages import PLAIN_BATCHES, decode_logged, keys_written
 
 
 class _ChangedKey(msgspec.Struct, array_like=True, gc=False):

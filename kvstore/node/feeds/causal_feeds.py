@@ -16,10 +16,10 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import ACTOR_KEY, ChangeBatch, encode_row, feed_gap
+from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.session_token import LOG
 from kvstore.core.ids import Millis, NodeId
-from kvstore.core.session_token import LOG
+from kvstore.data_model.change_feed import ACTOR_KEY, ChangeBatch, encode_row, feed_gap
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.feed import LogOffset

@@ -11,12 +11,12 @@ from typing import Final
 
 from msgspec import Raw
 
-from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import FEED_BYTES_MAX, UNKNOWN_CHANGE, ChangeBatch, encode_feed
+from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.session_token import decode_position
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis
-from kvstore.core.session_token import decode_position
+from kvstore.data_model.change_feed import FEED_BYTES_MAX, UNKNOWN_CHANGE, ChangeBatch, encode_feed
 from kvstore.node.feeds.examined_keys import ExaminedKeys, ExpiryRange, Span
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.expiry_watermark import without_foreign_key

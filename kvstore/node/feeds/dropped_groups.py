@@ -1,4 +1,4 @@
-"""Deletes the state of the consumer groups whose keyspace was dropped (`core/watch_groups.py`).
+"""Deletes the state of the consumer groups whose keyspace was dropped (`data_model/watch_groups.py`).
 
 The leader of each partition of that state looks for such rows from time to time. That also finds the rows which a
 consumer wrote after the drop. Ids of keyspaces are never reused, so outdated metadata only delays the deletion.
@@ -6,13 +6,13 @@ consumer wrote after the drop. Ids of keyspaces are never reused, so outdated me
 
 from typing import Final
 
-from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.ranges import range_after
-from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
+from kvstore.data_model.commands import Command, CommandBatch, Kind, encode
+from kvstore.data_model.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import WriteRequest
 from kvstore.node.step_output import StepOutput

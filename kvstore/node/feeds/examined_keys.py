@@ -14,7 +14,7 @@ Expirations are not in the log, but ordered by time and key. A span can cover a 
 from bisect import bisect_left, insort
 from typing import Final, NamedTuple
 
-from kvstore.core.causality import Context
+from kvstore.clocks.causality import Context
 from kvstore.core.ids import Millis
 from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
 from kvstore.node.feeds.feed import KeyFilter, LogOffset

@@ -16,11 +16,11 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.causality import Context, decode_context, encode_context
-from kvstore.core.change_feed import UNKNOWN_CHANGE, ChangeBatch, FeedChange, encode_row
+from kvstore.clocks.causality import Context, decode_context, encode_context
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Millis
+from kvstore.data_model.change_feed import UNKNOWN_CHANGE, ChangeBatch, FeedChange, encode_row
 from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
 from kvstore.node.feeds.leader_feed import LogFeed
 

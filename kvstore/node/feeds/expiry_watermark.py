@@ -9,10 +9,10 @@ key, seven bytes in each, after a byte 1 that preserves leading zeros.
 
 from typing import Final, NamedTuple
 
-from kvstore.core.causality import Context, decode_context, encode_context
-from kvstore.core.change_feed import EXPIRY_WATERMARK
+from kvstore.clocks.causality import Context, decode_context, encode_context
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.data_model.change_feed import EXPIRY_WATERMARK
 from kvstore.node.feeds.feed import KeyFilter
 
 _AFTER_ALL_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)

@@ -10,9 +10,9 @@ translates it into a `LogOffset`, which is valid only here, but can be compared.
 from collections.abc import Iterator
 from typing import Any, NamedTuple, Protocol
 
-from kvstore.core.causality import Context
-from kvstore.core.change_feed import ChangeBatch
+from kvstore.clocks.causality import Context
 from kvstore.core.ids import Millis
+from kvstore.data_model.change_feed import ChangeBatch
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.requests.messages import Receipt

@@ -11,10 +11,10 @@ at the source, and `on_page` with its answer.
 from itertools import chain
 from typing import Final
 
-from kvstore.core.causality import Context, decode_context, encode_context
-from kvstore.core.change_feed import ACTOR_KEY, FEED_BYTES_MAX, ChangeBatch, encode_feed
+from kvstore.clocks.causality import Context, decode_context, encode_context
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import Millis, NodeId, PartitionId
+from kvstore.data_model.change_feed import ACTOR_KEY, FEED_BYTES_MAX, ChangeBatch, encode_feed
 from kvstore.node.feeds.change_search import EXAMINED_MAX
 from kvstore.node.feeds.inherited_feed import InheritedFeed
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed

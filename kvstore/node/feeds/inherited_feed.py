@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final
 
-from kvstore.core.causality import Context, decode_context
-from kvstore.core.change_feed import decode_records
+from kvstore.clocks.causality import Context, decode_context
+from kvstore.clocks.session_token import LOG
 from kvstore.core.ids import Millis, NodeId
-from kvstore.core.session_token import LOG
+from kvstore.data_model.change_feed import decode_records
 
 INHERITED_BYTES_MAX: Final = 4 << 20
 

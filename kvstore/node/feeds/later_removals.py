@@ -11,10 +11,10 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from kvstore.core.commands import CommandBatch, Kind
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.transaction_messages import Decision, LogBatch, PrepareRequest, decode_logged
+from kvstore.data_model.commands import CommandBatch, Kind
 from kvstore.storage.feed_archive import LoggedWrites
+from kvstore.transactions.messages import Decision, LogBatch, PrepareRequest, decode_logged
 
 COMMANDS_MAX = 4_000
 """Commands that are read ahead for one answer, so that a step of the node stays short."""

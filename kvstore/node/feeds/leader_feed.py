@@ -19,24 +19,22 @@ from collections.abc import Iterator
 
 from msgspec import Raw
 
-from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import COMMANDS_OF_NEXT, UNKNOWN_CHANGE, ChangeBatch, FeedChange, encode_row, log_position
-from kvstore.core.commands import Command, Condition, Kind, WriteBatch
+from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.session_token import LOG, UNKNOWN_WRITES
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
-from kvstore.core.log_entries import Entry
-from kvstore.core.session_token import LOG, UNKNOWN_WRITES
-from kvstore.core.transaction_messages import (
-    PLAIN_BATCHES,
-    Decision,
-    LogBatch,
-    PrepareRequest,
-    TransactionBatch,
-    decode_logged,
-    keys_written,
-)
 from kvstore.core.write_status import Status
+from kvstore.data_model.change_feed import (
+    COMMANDS_OF_NEXT,
+    UNKNOWN_CHANGE,
+    ChangeBatch,
+    FeedChange,
+    encode_row,
+    log_position,
+)
+from kvstore.data_model.commands import Command, Condition, Kind, WriteBatch
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.feed import LogOffset
 from kvstore.node.feeds.later_removals import LaterRemovals, SearchPaused
@@ -49,6 +47,15 @@ from kvstore.node.storage.answers import DECIDED, STATUS, TIMESTAMP, Answer
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.partitioning.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
+from kvstore.transactions.messages import (
+    PLAIN_BATCHES,
+    Decision,
+    LogBatch,
+    PrepareRequest,
+    TransactionBatch,
+    decode_logged,
+    keys_written,
+)
 
 _WRITTEN = Status.WRITTEN.value
 

@@ -14,11 +14,11 @@ replica has compared its records with those of the source, so its own log is nee
 from collections.abc import Iterator
 from typing import Final
 
-from kvstore.core.causality import Context, decode_context, encode_context
-from kvstore.core.change_feed import ACTOR_KEY, REPLICA_SENT_KEY, ChangeBatch, feed_gap
+from kvstore.clocks.causality import Context, decode_context, encode_context
+from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, NodeId
-from kvstore.core.session_token import LOG
+from kvstore.data_model.change_feed import ACTOR_KEY, REPLICA_SENT_KEY, ChangeBatch, feed_gap
 from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.feed import LogOffset
 from kvstore.node.feeds.inherited_feed import INHERITED_BYTES_MAX, InheritedFeed

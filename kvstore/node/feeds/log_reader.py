@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
-from kvstore.core.log_entries import Entry, EntryByPartition
+from kvstore.data_model.log_entries import Entry, EntryByPartition
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.replication.raft.log import Log
 

@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from kvstore.core.causality import decode_context
-from kvstore.core.change_feed import ACTOR_KEY, ChangeBatch, encode_feed
+from kvstore.clocks.causality import decode_context
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId, PartitionId
+from kvstore.data_model.change_feed import ACTOR_KEY, ChangeBatch, encode_feed
 from kvstore.node.feeds.inherited_feed import INHERITED_BYTES_MAX, InheritedFeed
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed

@@ -13,7 +13,7 @@ from itertools import product
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import Index, PartitionId, RaftGroupId, ReplicaSetId
-from kvstore.core.log_entries import Entry, decode_entry, has_commands
+from kvstore.data_model.log_entries import Entry, decode_entry, has_commands
 from kvstore.node.feeds.log_reader import LogReader
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.rows.expiry import ExpiryQueue

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from msgspec import Raw
 
-from kvstore.core.causality import Context
-from kvstore.core.change_feed import ChangeBatch, log_position
+from kvstore.clocks.causality import Context
 from kvstore.core.ids import Millis, NodeId
+from kvstore.data_model.change_feed import ChangeBatch, log_position
 from kvstore.node.feeds.change_search import ChangeSearch, ExpirySearch, FoundChanges
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.feed import Feed, KeyFilter

@@ -17,12 +17,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import encode_context
-from kvstore.core.change_feed import encode_feed
+from kvstore.clocks.causality import encode_context
+from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import KvError, NotReady, WrongMode
 from kvstore.core.ids import METADATA_GROUP, Millis, NodeId, PartitionId, ReplicaSetId
 from kvstore.core.request_failures import before_any_change
-from kvstore.core.session_token import LOG, decode_position
+from kvstore.data_model.change_feed import encode_feed
 from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.change_search import BEHIND_MS_MAX, FoundChanges
 from kvstore.node.feeds.expiry_feed import ExpiryFeed

@@ -7,7 +7,7 @@ propose.
 """
 
 from kvstore.core.ids import Millis, PartitionId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.causal.event_driven import EventDrivenReplica
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless.hint_store import LOG_TERM, HintStore, HintStoreEvent

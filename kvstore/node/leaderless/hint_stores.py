@@ -15,8 +15,7 @@ from random import Random
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId
-from kvstore.core.log_entries import LOG_START
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import LOG_START
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.hint_store_driver import HintStoreDriver
 from kvstore.node.leaderless.replica_changes import configuration_of
@@ -30,6 +29,7 @@ from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.replica_metadata import ReplicaMetadata, delete_metadata, put_metadata
+from kvstore.storage.voter_status import VoterStatus
 
 
 class HintStores:

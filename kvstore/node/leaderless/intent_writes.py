@@ -1,15 +1,11 @@
 """The writes of leaderless transactions.
 
-A transaction commits to a hidden keyspace of intents in leader mode (`core/intents.py`). The `Publisher` then sends
-its values to the leaderless replicas.
+A transaction commits to a hidden keyspace of intents in leader mode (`transactions/intents.py`). The `Publisher` then
+sends its values to the leaderless replicas.
 """
 
 from functools import partial
 
-from kvstore.core.transaction_messages import (
-    AnyBatch,
-    Publication,
-)
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.leaderless.publisher import Publisher, check_in_time
 from kvstore.node.replicas.registry import Replicas
@@ -20,6 +16,10 @@ from kvstore.node.requests.redirects import Redirects
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.partitioning.keyspace_table import Place
+from kvstore.transactions.messages import (
+    AnyBatch,
+    Publication,
+)
 
 
 class IntentWrites:

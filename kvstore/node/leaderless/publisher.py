@@ -1,4 +1,5 @@
-"""Publishes committed intents to the replicas of their leaderless keyspace, and then deletes them (`core/intents.py`).
+"""Publishes committed intents to the replicas of their leaderless keyspace, and then deletes them
+(`transactions/intents.py`).
 
 The leader of a partition of intents does so on three occasions:
 
@@ -21,25 +22,16 @@ from typing import Final, TypeGuard
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core import causality
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Result, StoredRow, StoredValue, encode
+from kvstore.clocks import causality
 from kvstore.core.errors import Corruption, NotReady
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import Instant, Millis, PartitionId
-from kvstore.core.intents import PUBLISHED, decode_intent, is_delete
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import is_intents
-from kvstore.core.transaction_messages import (
-    CommitBatch,
-    CommitRequest,
-    PrepareRequest,
-    Publication,
-    decode_any,
-    decode_commit_results,
-)
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, CommandBatch, Condition, Kind, Result, StoredRow, StoredValue, encode
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.txn.transaction_coordinator import OnAnswers, TransactionCoordinators
+from kvstore.node.leader.transactions.transaction_coordinator import OnAnswers, TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import (
     Answer,
@@ -53,7 +45,16 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.keyspaces import Keyspace
-from kvstore.txn.coordinator import Coordinator
+from kvstore.transactions.coordinator import Coordinator
+from kvstore.transactions.intents import PUBLISHED, decode_intent, is_delete
+from kvstore.transactions.messages import (
+    CommitBatch,
+    CommitRequest,
+    PrepareRequest,
+    Publication,
+    decode_any,
+    decode_commit_results,
+)
 
 SWEEP_INTERVAL_MS: Final = 500
 """Between two pages of one partition. Clients have this long to ask for the publication themselves."""

@@ -16,7 +16,7 @@ from typing import Final
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Millis, PartitionId
-from kvstore.core.log_entries import Entry
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.feeds.reader_hold import HELD_FACTOR, ReaderHold
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine

@@ -15,17 +15,17 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.commands import StoredRow
+from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.format_levels import Feature
-from kvstore.core.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.ids import KeyspaceId
-from kvstore.core.intents import SETTLING_MS
-from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.data_model.commands import StoredRow
+from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import Answer, PageFound, PageRequest, ReadLevel
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.leaderless.tombstone_gc import TombstoneCollector
+from kvstore.transactions.intents import SETTLING_MS
 
 PAGE_ROWS: Final = 2_000
 _ROWS: Final = msgspec.msgpack.Decoder(list[StoredRow])

@@ -12,13 +12,13 @@ after which the log is deleted.
 from collections.abc import Sequence
 from struct import Struct
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode, merged, newest_only
-from kvstore.core.checksummed import verified_body, with_checksum
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode, encode, merged, newest_only
 from kvstore.core.errors import Corruption
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.causal.state import CausalState
 from kvstore.node.leaderless.log import LoggedStep, log_payload, read_step
 from kvstore.replication.leaderless.messages import Operation, OperationRun, Record
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import rounds_key
 

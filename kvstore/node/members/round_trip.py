@@ -1,7 +1,7 @@
 """Estimates the round trip to a peer from its heartbeats, without messages of its own.
 
 A heartbeat has an *echo*: the receiver's monotonic clock as the sender knows it from the receiver's last heartbeat
-(`core/remote_clock.py`). The echo is behind by the way there when it is sent, and by the whole round trip when it
+(`clocks/remote_clock.py`). The echo is behind by the way there when it is sent, and by the whole round trip when it
 arrives. `Liveness` has one estimate for each peer.
 """
 

@@ -4,7 +4,7 @@ The server asks before it authenticates a client. An outdated copy could admit a
 login.
 """
 
-from kvstore.core.access.state import Access
+from kvstore.access.state import Access
 from kvstore.core.ids import NodeId
 from kvstore.node.replicas.registry import Replicas
 

@@ -19,8 +19,8 @@ from kvstore.core import format_levels
 from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, OutcomeUnknown, Unavailable
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP, ClusterId, Index, Millis, NodeId, Term, TimelineId
-from kvstore.core.log_entries import Entry
 from kvstore.core.request_failures import before_any_change
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import ChangeAccess
 from kvstore.node.metadata.commands.apply import MetadataCommand, apply_command, decode_command, encode_command

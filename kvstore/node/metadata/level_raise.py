@@ -17,7 +17,6 @@ A release counts only for the level that was the newest at that time.
 import msgspec
 
 from kvstore.core import format_levels
-from kvstore.core.checksummed import with_checksum
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.config import NodeConfig
@@ -27,6 +26,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.planning.ring_plan import single_partitions
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import LEVEL_HOLD
 

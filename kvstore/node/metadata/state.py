@@ -6,8 +6,8 @@ state is one immutable value. Only the commands in `commands/` change it, and ea
 
 import msgspec
 
+from kvstore.access.state import Access
 from kvstore.core import format_levels
-from kvstore.core.access.state import Access
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import ClusterId, NodeId, ReplicaSetId, TimelineId
 from kvstore.node.metadata.plan_state import PlanState

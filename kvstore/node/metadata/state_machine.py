@@ -19,14 +19,14 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core import format_levels
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId, RaftGroupId
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition, has_commands
+from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition, has_commands
 from kvstore.node.metadata.commands.apply import apply_command, decode_command
 from kvstore.node.metadata.state import Metadata
 from kvstore.partitioning.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.partitioning.keyspaces import Keyspace, Partition
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import VALUE, meta_key, table_range, value_prefix
 

@@ -1,11 +1,11 @@
-"""Gives clients the vectors of a leader without its former writers (`core/short_vectors.py`)."""
+"""Gives clients the vectors of a leader without its former writers (`clocks/short_vectors.py`)."""
 
 from typing import Final
 
-from kvstore.core import short_vectors
-from kvstore.core.causality import Context, encode_context
+from kvstore.clocks import short_vectors
+from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.short_vectors import find_common_writes
 from kvstore.core.ids import NEVER, Millis
-from kvstore.core.short_vectors import find_common_writes
 from kvstore.replication.multileader.replica import MultileaderReplica
 
 COMPARE_INTERVAL_MS: Final = 1_000

@@ -8,10 +8,10 @@ Where the last writer wins, an old put may have lost to a delete whose tombstone
 come back, so it goes to the conflict ledger instead.
 """
 
-from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, PartitionId, ReplicaSetId
 from kvstore.node.step_output import StepOutput
+from kvstore.replication.dropped_values import DroppedValue
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.kept_log import without_deleted_values
 from kvstore.replication.multileader.log import decode_step

@@ -7,11 +7,11 @@ Changes of replicas are numbered. `joined` is the number of the change that adde
 first; a smaller number means an older replica.
 """
 
-from kvstore.core.change_feed import ACTOR_KEY
+from kvstore.clocks.session_token import decode_position
 from kvstore.core.errors import OperationExpired
 from kvstore.core.ids import Index, NodeId
 from kvstore.core.limits import OUTCOME_WINDOW_MS
-from kvstore.core.session_token import decode_position
+from kvstore.data_model.change_feed import ACTOR_KEY
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.partitioning.replica_change import ReplicaSet
 from kvstore.replication.multileader.replica import MultileaderReplica

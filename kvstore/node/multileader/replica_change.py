@@ -14,7 +14,7 @@ A report that is not done says in words what the replica waits for; operators se
 
 from typing import Final
 
-from kvstore.core.hybrid_clock import HybridClock, Timestamp
+from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
 from kvstore.partitioning.replica_change import (
     MULTILEADER_ADMITTING,
     MULTILEADER_CLOSING,

@@ -12,11 +12,11 @@ rather try another leader than wait long.
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from kvstore.core.causality import Context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.session_token import BRIEF_WAIT, UNKNOWN_WRITES, decode_position
+from kvstore.clocks.short_vectors import has_applied
 from kvstore.core.errors import InvalidRequest, KvError, NotReady
 from kvstore.core.ids import Millis
-from kvstore.core.session_token import BRIEF_WAIT, UNKNOWN_WRITES, decode_position
-from kvstore.core.short_vectors import has_applied
 from kvstore.node.requests.messages import Failure
 from kvstore.node.step_output import StepOutput
 

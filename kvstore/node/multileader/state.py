@@ -8,7 +8,7 @@ the protocol asks both sides for a Merkle tree (`build_tree`).
 """
 
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
 from kvstore.replication.merkle import Tree

@@ -6,7 +6,7 @@ A periodic pass over all archives removes the writes that are too old. After a s
 
 from typing import Final
 
-from kvstore.core.hybrid_clock import timestamp_at
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.config.sections import StorageConfig
 from kvstore.node.step_output import StepOutput

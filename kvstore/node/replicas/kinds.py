@@ -15,7 +15,7 @@ from kvstore.node.multileader.partition import MultileaderPartition
 
 AnyRaftGroup = MetadataGroup | PartitionGroup
 CausalReplica = LeaderlessPartition | MultileaderPartition
-"""Partitions in which any replica accepts writes. Their records of keys are `core.causality.Versions`."""
+"""Partitions in which any replica accepts writes. Their records of keys are `clocks.causality.Versions`."""
 DataReplica = PartitionGroup | CausalReplica
 AnyReplica = MetadataGroup | DataReplica
 """What is stored and replicated as one: a Raft group, or a partition of another mode."""

@@ -7,8 +7,8 @@ starts them as RECOVERING whenever the node learns of them. Later ones are new t
 
 from struct import Struct
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.ids import Index
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import RECOVERY_INDEX
 

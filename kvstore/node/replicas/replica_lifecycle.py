@@ -33,7 +33,6 @@ from kvstore.core.ids import (
     level1_group,
     level1_partition,
 )
-from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import check_founders
 from kvstore.node.feeds.split_feeds import SplitFeeds
@@ -58,6 +57,7 @@ from kvstore.planning.ring_plan import single_partitions
 from kvstore.planning.spreading import UsageCounter
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.replica_metadata import ReplicaMetadata, load_all_metadata, load_metadata, put_metadata
+from kvstore.storage.voter_status import VoterStatus
 
 DROPPED = "the keyspace was dropped"
 MOVED = "the partition has moved to another group"

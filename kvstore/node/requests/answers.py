@@ -5,7 +5,7 @@ calls `deliver`, which leaves only the answers for clients there. A request may 
 and by its result; only the first answer counts.
 """
 
-from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import Answer, Failure
 from kvstore.node.requests.open_requests import OpenRequests

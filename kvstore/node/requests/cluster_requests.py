@@ -8,9 +8,9 @@ where partitions are. A *report* is repeated by its sender, which does not wait 
 
 import msgspec
 
-from kvstore.core.access.actions import AccessAction
+from kvstore.access.actions import AccessAction
 from kvstore.core.ids import METADATA_GROUP, Incarnation, KeyspaceId, NodeId, PartitionId, RaftGroupId, ReplicaSetId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.partitioning.nodes import NodeInfo
 from kvstore.partitioning.replica_change import Progress
@@ -259,7 +259,7 @@ class StopNotice(msgspec.Struct, frozen=True, gc=False):
 class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the position of the replica on `node`, and set its clock beyond the timestamp `closes`.
 
-    admin.proto describes the requests of backups. Their answer is MessagePack, a `core.backup_data.BackupAnswer`.
+    admin.proto describes the requests of backups. Their answer is MessagePack, a `data_model.backup_data.BackupAnswer`.
     """
 
     group: PartitionId

@@ -6,9 +6,9 @@ expiry, even while the setting changes.
 
 from msgspec.structs import replace
 
-from kvstore.core.commands import Command, CommandBatch, Kind, PutBatch, check_sequence, encode
-from kvstore.core.transaction_messages import CommitBatch, PrepareRequest, decode_any
+from kvstore.data_model.commands import Command, CommandBatch, Kind, PutBatch, check_sequence, encode
 from kvstore.node.requests.messages import WriteRequest
+from kvstore.transactions.messages import CommitBatch, PrepareRequest, decode_any
 
 
 def with_default_ttl(request: WriteRequest, ttl_ms: int) -> WriteRequest:

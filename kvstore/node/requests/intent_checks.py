@@ -1,4 +1,4 @@
-"""Checks the writes to a keyspace of intents (`core/intents.py`) against the limits of its owner.
+"""Checks the writes to a keyspace of intents (`transactions/intents.py`) against the limits of its owner.
 
 A transaction in a leaderless keyspace, the *owner*, commits its writes as *intents* to a hidden keyspace in leader
 mode. They are *published* to the owner's replicas later. The checks precede the commit, because the publication of a
@@ -7,13 +7,13 @@ committed intent must not be refused.
 
 from collections.abc import Callable
 
-from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import InvalidRequest, ValueTooLarge
-from kvstore.core.intents import decode_intent
 from kvstore.core.staged_names import is_intents
-from kvstore.core.transaction_messages import PLAIN_BATCHES, AnyBatch, CommitBatch, PrepareRequest
+from kvstore.data_model.commands import Command, Kind
 from kvstore.partitioning.keyspace_table import Place
 from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.transactions.intents import decode_intent
+from kvstore.transactions.messages import PLAIN_BATCHES, AnyBatch, CommitBatch, PrepareRequest
 
 
 def check_intents(batch: AnyBatch, owner: Keyspace, check_quota: Callable[[Keyspace], None], *, is_own: bool) -> None:

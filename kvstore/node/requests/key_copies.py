@@ -6,7 +6,7 @@ may have *hints*: leaderless writes that it keeps for replicas that were down, t
 
 import msgspec
 
-from kvstore.core.causality import encode_context
+from kvstore.clocks.causality import encode_context
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.causal.reader_view import check_response_size

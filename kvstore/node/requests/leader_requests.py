@@ -8,8 +8,8 @@ came from a peer and not from a client.
 
 from kvstore.core.errors import NotReady, WrongMode
 from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId
-from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.request_failures import before_any_change
+from kvstore.crdt.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.leader import LeaderRequest, MetadataLeader
 from kvstore.node.replicas.kinds import CausalReplica

@@ -2,13 +2,6 @@
 
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import is_intents
-from kvstore.core.transaction_messages import (
-    AnyBatch,
-    CommitBatch,
-    CommitRequest,
-    Publication,
-    Release,
-)
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leaderless.intent_writes import IntentWrites
 from kvstore.node.replicas.registry import Replicas
@@ -18,6 +11,13 @@ from kvstore.node.requests.transaction_writes import TransactionWrites
 from kvstore.node.requests.write_intake import WriteIntake
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.keyspace_table import Place
+from kvstore.transactions.messages import (
+    AnyBatch,
+    CommitBatch,
+    CommitRequest,
+    Publication,
+    Release,
+)
 
 
 class LeaderWrites:

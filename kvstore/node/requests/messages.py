@@ -15,8 +15,8 @@ import msgspec
 
 from kvstore.core.errors import KvError, NotLeader, error_from_wire
 from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
+from kvstore.data_model.log_entries import Seal
 from kvstore.node.requests.cluster_requests import (
     AccessRequest,
     AcknowledgeLossRequest,
@@ -133,13 +133,13 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     read_quorum: int = 0
     """Leaderless: how many replicas must answer; 0: the setting of the keyspace."""
     after: bytes = b""
-    """What the client has seen of the partition, encoded as in `core/session_token.py`. Only a replica that has all
+    """What the client has seen of the partition, encoded as in `clocks/session_token.py`. Only a replica that has all
     of it may answer. Empty: any replica.
     """
     as_of: int = 0
     """A timestamp, see `ReadLevel.SNAPSHOT`."""
     lock: bytes = b""
-    """Leader mode: an encoded `core.transaction_messages.LockRequest`, if the keys are to be locked. With
+    """Leader mode: an encoded `transactions.messages.LockRequest`, if the keys are to be locked. With
     `spans`, a list with one for each key.
     """
     spans: bool = False
@@ -213,8 +213,8 @@ class OutcomeRequest(msgspec.Struct, frozen=True, gc=False):
 class FeedRequest(msgspec.Struct, frozen=True, gc=False):
     """Read what is written in a partition after a position. The answer comes with the first change, or after `wait_ms`.
 
-    `after` is the position of an earlier answer (`core/change_feed.py`). If it is empty, the answer comes at once, with
-    the present position.
+    `after` is the position of an earlier answer (`data_model/change_feed.py`). If it is empty, the answer comes at
+    once, with the present position.
     """
 
     group: PartitionId
@@ -560,8 +560,8 @@ def _short(fact: str | int | bytes | None) -> str | int | bytes | None:
 
 
 class Written(msgspec.Struct, frozen=True, gc=False):
-    """Results of a write. MessagePack, Results of `core.commands`; leaderless: [[status, timestamp, decided, context]
-    …].
+    """Results of a write. MessagePack, Results of `data_model.commands`; leaderless: [[status, timestamp, decided,
+    context] …].
     """
 
     results: bytes
@@ -569,7 +569,7 @@ class Written(msgspec.Struct, frozen=True, gc=False):
 
 
 class Found(msgspec.Struct, frozen=True, gc=False):
-    """Versions of keys. MessagePack [StoredValue | nil …] in key order (`core.commands`); leaderless: [encoded
+    """Versions of keys. MessagePack [StoredValue | nil …] in key order (`data_model.commands`); leaderless: [encoded
     versions | nil …].
     """
 
@@ -578,7 +578,7 @@ class Found(msgspec.Struct, frozen=True, gc=False):
 
 
 class PageFound(msgspec.Struct, frozen=True, gc=False):
-    """Rows of a range. MessagePack [StoredRow …] (`core.commands`), and whether more follow; leaderless: [[key,
+    """Rows of a range. MessagePack [StoredRow …] (`data_model.commands`), and whether more follow; leaderless: [[key,
     versions] …].
 
     Of a history: [StoredVersion …].
@@ -601,7 +601,9 @@ class OutcomeFound(msgspec.Struct, frozen=True, gc=False):
 
 
 class FeedFound(msgspec.Struct, frozen=True, gc=False):
-    """Changes (a feed of `core.change_feed`), and the position after them and after all changes that did not match."""
+    """Changes (a feed of `data_model.change_feed`), and the position after them and after all changes that did not
+    match.
+    """
 
     feed: bytes
     position: bytes

@@ -18,18 +18,18 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.commands import CommandBatch
 from kvstore.core.errors import InvalidRequest, VersionSkew
 from kvstore.core.format_levels import FIRST_LEVEL, Feature
 from kvstore.core.ids import KeyspaceId, Millis, PartitionId
 from kvstore.core.text_format import format_names, quoted
-from kvstore.core.transaction_messages import decode_any, partitions_of_commit
-from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
+from kvstore.data_model.commands import CommandBatch
+from kvstore.data_model.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.requests.messages import DataRequest, WriteRequest
 from kvstore.partitioning.keyspace_table import KeyspaceTable
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.multileader.needed_levels import level_of_change_set, level_of_record
+from kvstore.transactions.messages import decode_any, partitions_of_commit
 
 REMEMBERED_MINUTES: Final = 15
 """For this long after the end of its connection, a client may be about to connect again."""

@@ -11,13 +11,13 @@ do not answer (`forwards.py`).
 
 import msgspec
 
-from kvstore.core.commands import check_client
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NotReady, Overloaded, RequestTooLarge
 from kvstore.core.ids import CLIENT_ID_MAX, Millis
-from kvstore.core.transaction_messages import check_client_batch, frees_locks
+from kvstore.data_model.commands import check_client
 from kvstore.node.config import LimitsConfig
 from kvstore.node.requests.messages import Failure, FeedRequest, OutcomeRequest, ReadRequest, Request, WriteRequest
 from kvstore.node.step_output import StepOutput
+from kvstore.transactions.messages import check_client_batch, frees_locks
 
 SMALL_REQUEST_BYTES = 64
 """The size that is counted for a request without commands or keys."""

@@ -12,26 +12,26 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.causality import EMPTY_VERSIONS, decode
-from kvstore.core.commands import StoredValue
+from kvstore.clocks.causality import EMPTY_VERSIONS, decode
 from kvstore.core.errors import KvError, NotReady, StorageFull, reason_of
 from kvstore.core.ids import PartitionId
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import owner_name
-from kvstore.core.transaction_messages import (
+from kvstore.data_model.commands import StoredValue
+from kvstore.node.leader.transactions.transaction_coordinator import OnVerdict, TransactionCoordinators
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.messages import Answer, Failure, Found, ReadLevel, ReadRequest, WriteRequest
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.growth import AtomicWrites, Growth, Row, atomic_parts
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.transactions.coordinator import Coordinator
+from kvstore.transactions.messages import (
     PLAIN_BATCHES,
     CommitBatch,
     CommitRequest,
     PrepareRequest,
     decode_any,
 )
-from kvstore.node.leader.txn.transaction_coordinator import OnVerdict, TransactionCoordinators
-from kvstore.node.replicas.registry import Replicas
-from kvstore.node.requests.messages import Answer, Failure, Found, ReadLevel, ReadRequest, WriteRequest
-from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.growth import AtomicWrites, Growth, Row, atomic_parts
-from kvstore.partitioning.keyspaces import Keyspace
-from kvstore.txn.coordinator import Coordinator
 
 _VALUES: Final = msgspec.msgpack.Decoder(list[StoredValue | None])
 _RECORDS: Final = msgspec.msgpack.Decoder(list[bytes | None])

@@ -19,7 +19,7 @@ import msgspec
 
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import PartitionId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 
 ITEMS_TAG: Final = b"\xc1"
 """No MessagePack value begins with it."""

@@ -19,7 +19,7 @@ import msgspec
 
 from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_partition
-from kvstore.core.log_entries import Entry, subentries_of
+from kvstore.data_model.log_entries import Entry, subentries_of
 from kvstore.replication.raft.log import Log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, LoggedWrites

@@ -13,7 +13,7 @@ A chunk has one of three kinds of content:
 """
 
 from kvstore.core.ids import PartitionId, RaftGroupId, level1_partition
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.snapshots.chunks import ITEMS_TAG, Action, decode_chunk, decode_sections
 from kvstore.node.snapshots.inherited_feed import FEED_CURSOR, ReceivedFeed
 from kvstore.node.snapshots.store import SnapshotStore

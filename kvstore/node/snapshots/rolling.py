@@ -21,7 +21,7 @@ from typing import Final
 
 from kvstore.core.errors import Unavailable
 from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
-from kvstore.core.log_entries import LOG_START
+from kvstore.data_model.log_entries import LOG_START
 from kvstore.node.snapshots.chunks import OWN_ROWS, Action, Chunk, Item, encode_items
 from kvstore.node.snapshots.throttle import ChunkSize
 from kvstore.node.storage.state_rows import STORAGE_ID_BYTES, check_row, checked_rows, load_applied, row_key, row_range

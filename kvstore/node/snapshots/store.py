@@ -18,7 +18,7 @@ import msgspec
 
 from kvstore.core.errors import Corruption, Unavailable
 from kvstore.core.ids import NodeId, RaftGroupId, ReplicaSetId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.snapshots.chunks import Chunk
 from kvstore.node.snapshots.rolling import RollingSnapshot
 from kvstore.node.storage.state_rows import checked_rows, load_applied

@@ -4,9 +4,9 @@ A child gets a metadata row. In multileader mode it also gets one log entry with
 contexts which clients hold stay valid. No child inherits an actor: it draws its own, and so no dot is used twice.
 """
 
-from kvstore.core.causality import Context
+from kvstore.clocks.causality import Context
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.multileader.log import LoggedStep, encode_step
 from kvstore.storage import entry_log

@@ -7,7 +7,7 @@ did not know of the switch. The keys go into a file, and the node reports it (`s
 
 from collections.abc import Iterator
 
-from kvstore.core.causality import decode, descends
+from kvstore.clocks.causality import decode, descends
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, PartitionId
 from kvstore.node.causal.state import CausalState

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kvstore.core.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis
 from kvstore.node.replicas.registry import Replicas
 

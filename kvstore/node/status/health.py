@@ -7,7 +7,7 @@ The status report and the HTTP probes call `Health.problems`. It is this node's 
 from collections.abc import Iterator
 
 from kvstore.core.ids import NodeId
-from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.crdt.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
 from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.members.identity import Identity

@@ -3,11 +3,11 @@
 from typing import Any
 
 from kvstore.core.ids import Instant
-from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.crdt.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.config import NodeConfig
-from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.members.identity import Identity
 from kvstore.node.members.liveness import Liveness

@@ -9,7 +9,7 @@ from collections import Counter
 from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.leader.group.partition_group import PartitionGroup
-from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.status.document import ConflictsStatus, HintsStatus, TransactionsStatus
 

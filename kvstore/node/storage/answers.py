@@ -13,8 +13,8 @@ from heapq import merge
 from operator import itemgetter
 from typing import Final
 
-from kvstore.core.commands import TimestampRun
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import TimestampRun
 from kvstore.node.storage.amortized import DeferredFree
 
 Answer = tuple[int, ...]

@@ -50,16 +50,16 @@ from itertools import islice, repeat, starmap
 from operator import itemgetter
 from struct import Struct
 
-from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.core.commands import SEQUENCE_MAX, fingerprints_differ
+from kvstore.clocks.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.errors import Corruption, OperationExpired
-from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import SEQUENCE_MAX, fingerprints_differ
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, TIMESTAMP, Answer, AnswerRun, Part, Recent, Window
 from kvstore.partitioning.hashing import key_hash
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 

@@ -16,12 +16,12 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis, RaftGroupId
-from kvstore.core.log_entries import LOG_START, LogPosition
+from kvstore.data_model.log_entries import LOG_START, LogPosition
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.step_output import StepOutput
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import Reader
 from kvstore.storage.keys import COMMITS
 

@@ -15,11 +15,10 @@ slow disk, gets data only as fast as it flushes it.
 
 from typing import Final
 
-from kvstore.core.causality import decode
+from kvstore.clocks.causality import decode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import ReplicaSetId
-from kvstore.core.log_entries import Entry, batches_of
-from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
+from kvstore.data_model.log_entries import Entry, batches_of
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.kinds import AnyReplica, DataReplica
@@ -30,6 +29,7 @@ from kvstore.replication.leaderless.messages import PageFetched, Pulled, Repair,
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.raft.messages import AppendRequest
 from kvstore.storage.engine import Engine
+from kvstore.transactions.messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 
 UNLIMITED: Final = 1 << 60
 WRITES_PER_BYTE: Final = 2

@@ -6,19 +6,19 @@ The result is an estimate, like the quota with which it is compared: other write
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kvstore.core import edits
-from kvstore.core.causal_commits import CausalCommits
-from kvstore.core.causality import Context, Versions, covers, decode_context
-from kvstore.core.commands import Command, Condition, Kind, StoredValue, WriteBatch
-from kvstore.core.crdt import updates
-from kvstore.core.crdt.ordered_updates import value_after
-from kvstore.core.crdt.state import Refusal
+from kvstore.clocks.causality import Context, Versions, covers, decode_context
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis
-from kvstore.core.intents import decode_intent, last_commit_of
-from kvstore.core.transaction_messages import Check
+from kvstore.crdt import updates
+from kvstore.crdt.state import Refusal
+from kvstore.data_model import edits
+from kvstore.data_model.commands import Command, Condition, Kind, StoredValue, WriteBatch
 from kvstore.partitioning.keyspaces import Settings
+from kvstore.replication.crdt.ordered_updates import value_after
+from kvstore.transactions.causal_commits import CausalCommits
+from kvstore.transactions.intents import decode_intent, last_commit_of
+from kvstore.transactions.messages import Check
 
 ROW_BYTES: Final = 32
 """The size of a row besides its key and value. Without it, many small values could replace a large one."""

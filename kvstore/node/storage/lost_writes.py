@@ -17,12 +17,12 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.text_format import format_count
 from kvstore.node.effects import LostKey, SetAside
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import LostSuffix, StepOutput
 from kvstore.partitioning.keyspace_table import KeyspaceTable
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import Reader
 from kvstore.storage.keys import LOSSES
 

@@ -19,8 +19,7 @@ that were accepted together could elect one another, and contradict what a third
 
 from kvstore.core.errors import Corruption, ForeignData
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Index, ReplicaSetId, Term, has_same_origin
-from kvstore.core.log_entries import LOG_START, HardState
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import LOG_START, HardState
 from kvstore.node.members.identity import Identity
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.node.storage.peer_disks import load_peer_disks
@@ -41,6 +40,7 @@ from kvstore.storage.replica_metadata import (
     next_storage_id,
     put_metadata,
 )
+from kvstore.storage.voter_status import VoterStatus
 
 _TERMS_SKIPPED = 1 << 32
 """More terms than can have passed since the copy was made. It is unknown in which of them this node has voted."""

@@ -14,11 +14,11 @@ from collections.abc import Mapping
 
 import msgspec
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, Millis, NodeId
 from kvstore.node.effects import DiskSeen
 from kvstore.node.members.liveness import Peer
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import PEER_DISKS
 

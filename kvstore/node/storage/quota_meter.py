@@ -18,11 +18,10 @@ from contextlib import suppress
 from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
-from kvstore.core.causality import decode, fully_expired_at
-from kvstore.core.checksummed import CHECKSUM_BYTES
+from kvstore.clocks.causality import decode, fully_expired_at
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, KeyspaceId, Millis, NodeId, PartitionId
-from kvstore.core.watch_groups import quota_of
+from kvstore.data_model.watch_groups import quota_of
 from kvstore.node.leader.rows.row_format import expiry_of
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.replicas.registry import Replicas
@@ -32,6 +31,7 @@ from kvstore.node.storage.quota_reports import REPORT_INTERVAL_MS, ReportedSizes
 from kvstore.node.storage.row_sizes import SCAN_ROWS, TableScan, continue_pass
 from kvstore.partitioning.keyspace_table import NO_KEYSPACES
 from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.storage.checksummed import CHECKSUM_BYTES
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import VALUE, value_prefix
 

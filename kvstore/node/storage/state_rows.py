@@ -11,10 +11,10 @@ id.
 from collections.abc import Iterable, Iterator
 from struct import Struct
 
-from kvstore.core.checksummed import verified_body
 from kvstore.core.errors import Corruption
-from kvstore.core.log_entries import LOG_START, LogPosition
+from kvstore.data_model.log_entries import LOG_START, LogPosition
 from kvstore.node.leader.rows.row_format import unpack_superseded
+from kvstore.storage.checksummed import verified_body
 from kvstore.storage.engine import DiskBatch, Reader, Snapshot
 from kvstore.storage.keys import (
     EDIT_REPLY,

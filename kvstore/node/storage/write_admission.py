@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 from kvstore.core.errors import Overloaded, StorageFull
 from kvstore.core.ids import NodeId
-from kvstore.core.watch_groups import quota_of
+from kvstore.data_model.watch_groups import quota_of
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import WRITES_PER_BYTE, DiskSpace
 from kvstore.node.storage.quota_meter import QuotaMeter

@@ -5,9 +5,9 @@
                    └───────Stored────────┘
 
 The design follows DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", SOSP 2007. The sources for
-versions are named in `core/causality.py`.
+versions are named in `clocks/causality.py`.
 
-*Write*: the coordinator merges the write into its own record of the key (`core.causality.after_write`), sends the
+*Write*: the coordinator merges the write into its own record of the key (`clocks.causality.after_write`), sends the
 result to all other replicas, and answers when W of the N have it on disk. *Read*: the coordinator queries R replicas,
 merges their records, and repairs those that lacked something. Writes are not ordered: two writes that did not see each
 other become siblings.
@@ -30,14 +30,14 @@ clock, and a write replaces expired values. So replicas stay equal whatever thei
 (`Effects.lost`), and sends nothing until that report is on its disk: to the other replicas the dropped values look
 replaced, so they would not report them.
 
-*CRDTs* (`core/crdt`): a coordinator joins all siblings, applies the update, and replaces them with the result
+*CRDTs* (`kvstore.crdt`): a coordinator joins all siblings, applies the update, and replaces them with the result
 (`crdt_updates.py`). Everything else treats such values like any other.
 
-*Merge functions* (`core/merge_functions`): replicas use them only when a key has many siblings. The replica that
+*Merge functions* (`crdt/merge_functions`): replicas use them only when a key has many siblings. The replica that
 accepts a write merges the siblings that the write did not replace. Readers get one value from the node.
 
 *Crashes*: a replica never loses what it acknowledged, because its log entry is on disk before `Stored` leaves. Other
-replicas may still have what it sent before that, so it writes as a new actor afterwards (`core/causality.py`).
+replicas may still have what it sent before that, so it writes as a new actor afterwards (`clocks/causality.py`).
 
     messages.py        messages between replicas; read this first
     effects.py         client requests, results and effects       settings.py       limits, times and throttle

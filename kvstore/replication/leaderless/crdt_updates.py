@@ -7,19 +7,17 @@ The state after an update contains not only this update but everything that its 
 attempts of one operation may replace the other, as is done for plain values (`record_store.py`).
 
 A *dot* (actor, counter) identifies a write, and a *context* is the set of writes that a client or a record has seen
-(`core/causality.py`). A put carries a whole CRDT, which is merged into the present one.
+(`clocks/causality.py`). A put carries a whole CRDT, which is merged into the present one.
 """
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from kvstore.core.causality import Context, Versions, includes, joined
-from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt import causal_records
-from kvstore.core.crdt.causal_writes import CrdtWrite
-from kvstore.core.crdt.data_types import Dot
-from kvstore.core.crdt.imports import imported_with_history
-from kvstore.core.crdt.state import (
+from kvstore.clocks.causality import Context, Versions, includes, joined
+from kvstore.core.errors import InvalidRequest, NotReady
+from kvstore.core.ids import Millis
+from kvstore.crdt.data_types import Dot
+from kvstore.crdt.state import (
     EMPTY_EXPIRES,
     Refusal,
     State,
@@ -27,8 +25,10 @@ from kvstore.core.crdt.state import (
     emptied,
     merge_states,
 )
-from kvstore.core.errors import InvalidRequest, NotReady
-from kvstore.core.ids import Millis
+from kvstore.data_model.commands import Command, Kind
+from kvstore.replication.crdt import causal_records
+from kvstore.replication.crdt.causal_writes import CrdtWrite
+from kvstore.replication.crdt.imports import imported_with_history
 
 _PUT = int(Kind.PUT)
 _DELETE = int(Kind.DELETE)

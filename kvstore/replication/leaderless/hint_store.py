@@ -24,10 +24,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.causality import decode, encode, merged
+from kvstore.clocks.causality import decode, encode, merged
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId, Term
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import Message, NotStored, Propose, Record, Store, Stored, Voted

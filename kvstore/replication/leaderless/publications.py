@@ -1,4 +1,5 @@
-"""Stores the records of committed transactions (`core/intents.py`). They have their dots, and no limit refuses them.
+"""Stores the records of committed transactions (`transactions/intents.py`). They have their dots, and no limit refuses
+them.
 
 A transaction commits in a hidden keyspace in leader mode, whose leader then *publishes* each write to the leaderless
 replicas. The record already names its write by a *dot* (actor, counter), so a repeated publication changes nothing.

@@ -14,8 +14,8 @@ change, a quorum of the pending replicas may have to store the result as well, e
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, encode, merged
-from kvstore.core.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, covers, decode, encode, merged
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Instant, NodeId
 from kvstore.replication.leaderless.configuration import copies_in_both, count_among
 from kvstore.replication.leaderless.effects import Effects

@@ -16,7 +16,7 @@ from hashlib import pbkdf2_hmac
 from random import Random
 from typing import Final
 
-from kvstore.core.vector_clocks import draw_node_actor
+from kvstore.clocks.vector_clocks import draw_node_actor
 
 _ITERATIONS: Final = 256
 """An actor has only 62 free bits, so the search for its proof is slowed down. Stored actors depend on this number."""

@@ -6,7 +6,7 @@ the last write that a leader has applied (`change_sets.py`).
 
 from typing import Final
 
-from kvstore.core.causality import Context
+from kvstore.clocks.causality import Context
 from kvstore.replication.multileader.change_sets import ChangeSet, is_ready
 
 BYTES_PER_STEP: Final = 64 << 10

@@ -8,7 +8,7 @@ An *offline leader* is a database outside the cluster that also leads the partit
 if it has only the keys with a prefix. Each of its *links* has the vector that one node has reported.
 """
 
-from kvstore.core.causality import Context
+from kvstore.clocks.causality import Context
 from kvstore.replication.multileader.replica import MultileaderReplica
 
 

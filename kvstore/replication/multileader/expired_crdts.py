@@ -1,4 +1,4 @@
-"""Deletes the CRDTs that have expired, and the resets that deleted counters leave (`core/crdt/counter_resets.py`).
+"""Deletes the CRDTs that have expired, and the resets that deleted counters leave (`crdt/counter_resets.py`).
 
 A leader cannot remove such a row on its own, as it does with a plain value. Writes are changes of the value, so a
 concurrent one would leave different rows at the leaders. It writes a delete instead, which all leaders apply.
@@ -9,12 +9,13 @@ stable, because a leader that has not applied it may still add to an old sum. Wh
 
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.causality import EMPTY_VERSIONS, Context, Sibling, Versions, descends
-from kvstore.core.crdt import causal_records, deltas
-from kvstore.core.crdt.state import merge_states
-from kvstore.core.crdt.updates import Type
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Sibling, Versions, descends
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis
+from kvstore.crdt import deltas
+from kvstore.crdt.state import merge_states
+from kvstore.crdt.updates import Type
+from kvstore.replication.crdt import causal_records
 from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.vector_rounds import INTERVAL_MS_MIN
 from kvstore.replication.table_scans import Tombstones

@@ -7,7 +7,7 @@ A peer that is down, or whose disk is full or stalled, must not fill the disk of
 
 from typing import Final
 
-from kvstore.core.causality import Context
+from kvstore.clocks.causality import Context
 from kvstore.core.ids import Index, Millis
 
 STALLED_MS: Final = 60_000

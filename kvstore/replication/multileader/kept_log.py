@@ -11,9 +11,9 @@ write, and its timestamp decides which write is the last.
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import Context, Sibling, write_order
-from kvstore.core.dropped_values import DroppedValue, Reason
+from kvstore.clocks.causality import Context, Sibling, write_order
 from kvstore.core.errors import Corruption
+from kvstore.replication.dropped_values import DroppedValue, Reason
 from kvstore.replication.multileader.change_sets import RecordTable, decode_change_set, encode_change_set
 
 

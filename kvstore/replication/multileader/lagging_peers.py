@@ -18,7 +18,7 @@ the log has grown by a quarter of its limit in one round, until a shorter round 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.causality import Context, descends
+from kvstore.clocks.causality import Context, descends
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.replication.multileader.log_shipping import Link
 

@@ -6,7 +6,7 @@ a *source* unless it is an offline leader, a database outside the cluster (`log_
 
 from typing import TYPE_CHECKING
 
-from kvstore.core.causality import joined
+from kvstore.clocks.causality import joined
 from kvstore.core.ids import Index
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ leader has a *link* to each other one, with the vector that this peer has report
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.core.causality import Context, descends
+from kvstore.clocks.causality import Context, descends
 from kvstore.core.ids import NodeId
 from kvstore.partitioning.replica_change import (
     MULTILEADER_COPYING,

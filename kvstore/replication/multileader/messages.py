@@ -1,6 +1,6 @@
 """Messages between the leaders of a partition, and the conditions for sending them.
 
-A vector (`change_sets.py`) is encoded by `core.causality.encode_context`.
+A vector (`change_sets.py`) is encoded by `clocks.causality.encode_context`.
 """
 
 from typing import Final
@@ -39,7 +39,7 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     consistent yet, see `state_transfer.py`. `actor`: the actor as which the sender writes. `stable`, for an offline
     leader: once it has applied `vector`, it can receive no more writes whose leaders had not applied `stable`.
 
-    Between nodes, the vector that acknowledges change sets may be short (`core/short_vectors.py`).
+    Between nodes, the vector that acknowledges change sets may be short (`clocks/short_vectors.py`).
     """
 
     id: int

@@ -4,10 +4,10 @@ Backups, restores and the streams to offline leaders need it, because their othe
 records of leaderless mode have the same form. `merges` says that the values are CRDTs. Both functions raise Corruption.
 """
 
-from kvstore.core import causality
-from kvstore.core.crdt import deltas, state
-from kvstore.core.crdt.causal_records import level_of
+from kvstore.clocks import causality
 from kvstore.core.format_levels import FIRST_LEVEL, Feature
+from kvstore.crdt import deltas, state
+from kvstore.replication.crdt.causal_records import level_of
 from kvstore.replication.multileader.change_sets import decode_change_set
 
 

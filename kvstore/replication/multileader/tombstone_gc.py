@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import Context, Sibling, Versions, covers, descends, joined, write_order
+from kvstore.clocks.causality import Context, Sibling, Versions, covers, descends, joined, write_order
+from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.expired_values import ExpiredValues
 from kvstore.replication.multileader import expired_crdts

@@ -11,17 +11,17 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from kvstore.core.causal_commits import CausalCommit, record_digest
-from kvstore.core.causality import EMPTY_VERSIONS, Context, visible_at
-from kvstore.core.commands import Command
-from kvstore.core.crdt import causal_records
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context, visible_at
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Instant
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command
+from kvstore.replication.crdt import causal_records
 from kvstore.replication.multileader.conflict_policies import CRDT
 from kvstore.replication.multileader.effects import WriteRequested
 from kvstore.replication.write_rules import Decision, Proposal
+from kvstore.transactions.causal_commits import CausalCommit, record_digest
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica

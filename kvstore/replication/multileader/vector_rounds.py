@@ -9,7 +9,7 @@ An offline leader does not know the other offline leaders. It adopts the time th
 from functools import reduce
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.causality import Context, descends, joined
+from kvstore.clocks.causality import Context, descends, joined
 from kvstore.core.ids import Instant, Millis
 from kvstore.replication.multileader.effects import Effects
 

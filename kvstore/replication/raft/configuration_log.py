@@ -13,7 +13,7 @@ import msgspec
 
 from kvstore.core.errors import VersionSkew
 from kvstore.core.ids import Index
-from kvstore.core.log_entries import CONFIGURATION_PREFIX, Entry
+from kvstore.data_model.log_entries import CONFIGURATION_PREFIX, Entry
 from kvstore.replication.raft.configuration import Configuration
 
 _DECODER = msgspec.msgpack.Decoder(tuple[Configuration, int])

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.replication.raft.effects import Contradiction, Effects
 from kvstore.replication.raft.log import Log, checksum_of
 from kvstore.replication.raft.messages import AppendRequest, Landmark, SnapshotChunk

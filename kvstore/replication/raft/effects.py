@@ -18,10 +18,10 @@ begins.
 import msgspec
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
-from kvstore.core.log_entries import Entry, HardState, LogPosition
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import Entry, HardState, LogPosition
 from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.messages import Message, SnapshotChunk
+from kvstore.storage.voter_status import VoterStatus
 
 # --- events -----------------------------------------------------------------------------------------------------------
 

@@ -7,13 +7,13 @@ state, so a partitioned node cannot raise terms. Only then does it vote for itse
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
-from kvstore.core.log_entries import HardState
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import HardState
 from kvstore.replication.quorum import VoteResult, verdict
 from kvstore.replication.raft import follower, membership, quiesce
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
+from kvstore.storage.voter_status import VoterStatus
 
 if TYPE_CHECKING:
     from kvstore.replication.raft.replica import RaftReplica

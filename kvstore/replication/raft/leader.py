@@ -21,7 +21,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from kvstore.core.ids import Index, Millis, NodeId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft.configuration import Configuration
 

@@ -24,7 +24,7 @@ from zlib import crc32
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
-from kvstore.core.log_entries import AreEntriesLoaded, Entry, LogPosition
+from kvstore.data_model.log_entries import AreEntriesLoaded, Entry, LogPosition
 from kvstore.replication.raft.messages import Landmark
 
 BATCH_ENTRIES_MAX = 1024

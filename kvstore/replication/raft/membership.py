@@ -14,13 +14,13 @@ when its removal is committed (§4.2.2).
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
-from kvstore.core.log_entries import Entry
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import Entry
 from kvstore.replication.raft import append, follower, leader_transfer, lease, quiesce, read_index
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import encode_configuration
 from kvstore.replication.raft.effects import ChangeRequested, Effects, TransferLeadership, VoterForced
 from kvstore.replication.raft.leader import LeaderState, ProgressState
+from kvstore.storage.voter_status import VoterStatus
 
 if TYPE_CHECKING:
     from kvstore.replication.raft.replica import RaftReplica

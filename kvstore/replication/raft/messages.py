@@ -8,7 +8,7 @@ Entries of one message are consecutive: the first follows `previous`, so the wir
 import msgspec
 
 from kvstore.core.ids import Index, Millis, Term
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition
+from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition
 
 ROLLING_CURSOR = b"\xffr"
 """Begins the cursors of a snapshot whose last included entry advances while it is sent. Each is used for only one chunk

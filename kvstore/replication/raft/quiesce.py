@@ -11,11 +11,11 @@ To *stop the clock* is to set no timer (`wake_at`): a leader then has no ticks, 
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
-from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft import follower, leader_transfer, lease, membership
 from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp
 from kvstore.replication.raft.leader import LeaderState
 from kvstore.replication.raft.messages import Heartbeat, HeartbeatReply, VoteRequest
+from kvstore.storage.voter_status import VoterStatus
 
 if TYPE_CHECKING:
     from kvstore.replication.raft.leader import Progress

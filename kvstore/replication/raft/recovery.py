@@ -47,12 +47,12 @@ becomes ready for its promotion even while a voter is dead.
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
-from kvstore.core.log_entries import HardState, LogPosition
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import HardState, LogPosition
 from kvstore.replication.raft import follower, lease, membership, quiesce, read_index
 from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import RecoveryQuery, RecoveryReply, TermQuery, TermReply
+from kvstore.storage.voter_status import VoterStatus
 
 if TYPE_CHECKING:
     from kvstore.replication.raft.replica import RaftReplica

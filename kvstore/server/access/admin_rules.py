@@ -5,12 +5,12 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from kvstore.access.rights import ALL_RIGHTS, Right
 from kvstore.core.errors import PermissionDenied
 from kvstore.core.ids import METADATA_GROUP, METADATA_PARTITION, PartitionId
-from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.staged_names import final_name, is_staged
 from kvstore.core.text_format import quoted
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.node.causal.client_records import decode_rows
 from kvstore.node.node import Node
 from kvstore.server.access.caller import Caller

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from kvstore.core.access.tokens import TOKEN
+from kvstore.access.tokens import TOKEN
 from kvstore.core.errors import KvError, PermissionDenied, Unauthenticated
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.server.access.admin_rules import WITH_KNOWN_RIGHTS

@@ -11,9 +11,9 @@ import time
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.access.actions import NAME
-from kvstore.core.access.state import Access, Login
-from kvstore.core.access.tokens import token_id
+from kvstore.access.actions import NAME
+from kvstore.access.state import Access, Login
+from kvstore.access.tokens import token_id
 from kvstore.core.errors import NotReady, Unauthenticated
 from kvstore.server.access.freshness import Freshness
 from kvstore.server.access.password_checks import PasswordChecks, RecentCounts

@@ -5,11 +5,11 @@ from typing import Final
 
 from prometheus_client import Counter
 
-from kvstore.core.access.state import Access, Login, UserLimits
+from kvstore.access.rights import ALL_RIGHTS, CLUSTER, NO_RIGHTS, Grant, Right, Rights
+from kvstore.access.state import Access, Login, UserLimits
 from kvstore.core.errors import NotReady, PermissionDenied, Unauthenticated
 from kvstore.core.ids import Millis
 from kvstore.core.ranges import range_after
-from kvstore.core.rights import ALL_RIGHTS, CLUSTER, NO_RIGHTS, Grant, Right, Rights
 from kvstore.core.text_format import quoted
 from kvstore.server.access.authentication import NO_METADATA, Authenticator
 

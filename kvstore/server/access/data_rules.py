@@ -15,25 +15,13 @@ group* is a consumer group of a watch. It keeps its state in the keyspace `WATCH
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.core.causal_commits import CausalCommits
-from kvstore.core.commands import Command, CommandBatch, FingerprintedBatch, Kind, PutBatch
+from kvstore.access.rights import ALL_RIGHTS, NO_RIGHTS, Right
 from kvstore.core.errors import InvalidRequest, PermissionDenied
 from kvstore.core.ids import PartitionId
-from kvstore.core.rights import ALL_RIGHTS, NO_RIGHTS, Right
 from kvstore.core.staged_names import owner_name
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import (
-    CommitBatch,
-    CommitRequest,
-    ExpiringBranch,
-    FingerprintedBranch,
-    PrepareRequest,
-    Release,
-    decode_any,
-    decode_lock_request,
-    latest_earlier_timestamp,
-)
-from kvstore.core.watch_groups import WATCH_GROUPS, parse_state_key
+from kvstore.data_model.commands import Command, CommandBatch, FingerprintedBatch, Kind, PutBatch
+from kvstore.data_model.watch_groups import WATCH_GROUPS, parse_state_key
 from kvstore.node.requests.messages import (
     DataRequest,
     FeedRequest,
@@ -46,6 +34,18 @@ from kvstore.node.requests.messages import (
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.operation_ids import is_plain_batch
 from kvstore.server.access.timestamps import check_reached
+from kvstore.transactions.causal_commits import CausalCommits
+from kvstore.transactions.messages import (
+    CommitBatch,
+    CommitRequest,
+    ExpiringBranch,
+    FingerprintedBranch,
+    PrepareRequest,
+    Release,
+    decode_any,
+    decode_lock_request,
+    latest_earlier_timestamp,
+)
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime

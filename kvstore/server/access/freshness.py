@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvstore.core.access.state import Access
+from kvstore.access.state import Access
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.metadata.access import known_access
 from kvstore.node.requests.messages import LEADERS_EPOCH, AdminResult, Answer, RingRequest, StatusRequest

@@ -4,7 +4,7 @@ from asyncio import TimerHandle
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.access.state import Access, Login
+from kvstore.access.state import Access, Login
 from kvstore.server.access.authentication import Authenticator, Credentials
 from kvstore.server.access.caller import Caller, NodeCaller
 from kvstore.server.access.fairness import Scheduler

@@ -8,14 +8,14 @@ from typing import Final
 
 import prometheus_client as prometheus
 
+from kvstore.access.rights import Right
 from kvstore.core.errors import Overloaded
-from kvstore.core.rights import Right
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, PrepareRequest, decode_any
 from kvstore.node.config import LimitsConfig
 from kvstore.node.requests.messages import DataRequest, ReadRequest, WriteRequest
 from kvstore.server.access.authentication import host_of
 from kvstore.server.access.caller import Caller
+from kvstore.transactions.messages import PLAIN_BATCHES, CommitBatch, CommitRequest, PrepareRequest, decode_any
 
 CONNECTION_RETRY_MS: Final = 1_000
 LOGIN_GRACE_S: Final = 2.0

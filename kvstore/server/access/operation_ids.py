@@ -11,9 +11,11 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from kvstore.core.commands import encode
 from kvstore.core.ids import CLIENT_ID_MAX
-from kvstore.core.transaction_messages import (
+from kvstore.data_model.commands import encode
+from kvstore.node.requests.messages import DataRequest, OutcomeRequest, ReadRequest, WriteRequest
+from kvstore.replication.multileader.change_sets import decode_change_set, encode_change_set
+from kvstore.transactions.messages import (
     AnyBatch,
     CommitBatch,
     DecisionForgotten,
@@ -22,8 +24,6 @@ from kvstore.core.transaction_messages import (
     decode_lock_batch,
     decode_lock_request,
 )
-from kvstore.node.requests.messages import DataRequest, OutcomeRequest, ReadRequest, WriteRequest
-from kvstore.replication.multileader.change_sets import decode_change_set, encode_change_set
 
 _PLAIN_HEADS: Final = frozenset(bytes([0x90 + size, tag, 0xCF]) for size in range(2, 16) for tag in (0, 1))
 """MessagePack: a short array, the tag of CommandBatch or PutBatch, and the marker of a client id of 8 bytes."""

@@ -9,8 +9,8 @@ import hmac
 import secrets
 from typing import Final
 
-from kvstore.core.access.state import PasswordHash
-from kvstore.core.access.tokens import token_id
+from kvstore.access.state import PasswordHash
+from kvstore.access.tokens import token_id
 from kvstore.core.errors import InvalidRequest
 
 SCRYPT_N = 1 << 15

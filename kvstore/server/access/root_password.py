@@ -9,7 +9,7 @@ import logging
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.access.actions import SetRoot
+from kvstore.access.actions import SetRoot
 from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.node.metadata.access import known_access
 from kvstore.node.requests.cluster_requests import AccessRequest

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import Sibling
+from kvstore.access.rights import ALL_RIGHTS, Right
+from kvstore.clocks.causality import Sibling
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import Corruption, MalformedFrame
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import PartitionId
-from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.text_format import quoted
 from kvstore.node.causal.client_records import checked_change_set, checked_record
 from kvstore.node.replicas.registry import Replicas

@@ -8,8 +8,8 @@ once, apart from the delay of a heartbeat.
 from statistics import median_high
 from typing import TYPE_CHECKING
 
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import NotReady
-from kvstore.core.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis
 
 if TYPE_CHECKING:

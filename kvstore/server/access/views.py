@@ -9,10 +9,10 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from kvstore.access.rights import METRICS, NO_RIGHTS, Right
 from kvstore.core.errors import UnknownKeyspace
-from kvstore.core.rights import METRICS, NO_RIGHTS, Right
 from kvstore.core.text_format import quoted
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.server.access.caller import Caller
 from kvstore.server.monitoring.metrics import Metrics
 from kvstore.v1 import admin_pb2, ring_pb2

@@ -1,10 +1,11 @@
 """Prepares the drop of a keyspace in leader mode, so that it undoes no transaction in another keyspace.
 
 The primary partition's log is the only record that a two-phase commit has happened. Without it, a participant in
-another keyspace would abort its branch (`node/leader/txn/transaction_coordinator.py`). So a drop has three steps:
+another keyspace would abort its branch (`node/leader/transactions/transaction_coordinator.py`). So a drop has three
+steps:
 
 1. The keyspace is marked as dropping, in a new revision. Its partitions then decide no transactions of other keyspaces
-   (`node/leader/txn/drop_fence.py`). Format level 1 has no revisions, and lacks this step.
+   (`node/leader/transactions/drop_fence.py`). Format level 1 has no revisions, and lacks this step.
 2. Each partition confirms that it has this revision, and that all participants have its earlier decisions.
 3. Group 0 drops the keyspace if it still has this revision. So the flag may be removed at any time: by a drop that is
    refused, or by the leader of group 0 if the drop's node has failed (`node/metadata/abandoned_drops.py`).
@@ -18,19 +19,19 @@ from typing import Final
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import decode_results
 from kvstore.core.errors import ChangeIncomplete, KvError, MalformedFrame, Unavailable, UnknownKeyspace, reason_of
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import DecisionForgotten
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import decode_results
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import Acks, Failure, Request, WriteRequest, Written
 from kvstore.partitioning.alteration import altered
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.partitioning.ring import Ring
 from kvstore.server.admin.maintenance import NodeHandle, now
+from kvstore.transactions.messages import DecisionForgotten
 
 WAIT_MS_MAX: Final = 5_000
 """The longest wait for one partition, unless two elections take longer."""

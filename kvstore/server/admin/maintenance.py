@@ -13,11 +13,10 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from kvstore.core.causality import Sibling
-from kvstore.core.commands import check_key
-from kvstore.core.dropped_values import Reason
+from kvstore.clocks.causality import Sibling
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, WrongMode
 from kvstore.core.ids import Instant, NodeId, OperationId
+from kvstore.data_model.commands import check_key
 from kvstore.node.causal.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.node.config import NodeConfig
 from kvstore.node.node import Node
@@ -40,6 +39,7 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.partitioning.keyspaces import Keyspace, Partition
 from kvstore.partitioning.ring import Ring
+from kvstore.replication.dropped_values import Reason
 from kvstore.v1 import admin_pb2 as pb
 
 

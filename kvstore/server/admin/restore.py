@@ -18,9 +18,9 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from kvstore.core.backup_data import SWITCHES_MAX
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError
 from kvstore.core.ids import KeyspaceId
+from kvstore.data_model.backup_data import SWITCHES_MAX
 from kvstore.node.metadata.commands.restores import replaced_by
 from kvstore.node.requests.cluster_requests import KeyspaceSwitch, SwitchKeyspacesRequest
 from kvstore.node.requests.messages import Request

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
-from kvstore.core.access import actions
-from kvstore.core.access.reports import identity_of, report_of
-from kvstore.core.access.state import Access, PasswordHash, Token, UserLimits
-from kvstore.core.access.tokens import RANDOM_BYTES, format_token, token_id
+from kvstore.access import actions
+from kvstore.access.reports import identity_of, report_of
+from kvstore.access.rights import Grant, Right
+from kvstore.access.state import Access, PasswordHash, Token, UserLimits
+from kvstore.access.tokens import RANDOM_BYTES, format_token, token_id
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.limits import TTL_MS_MAX
-from kvstore.core.rights import Grant, Right
 from kvstore.core.text_format import quoted
 from kvstore.node.metadata.state import check_founded
 from kvstore.node.requests.cluster_requests import AccessRequest

@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 
 import grpc
 
+from kvstore.access.rights import Right
 from kvstore.core.errors import PermissionDenied
-from kvstore.core.rights import Right
 from kvstore.server.access.admin_rules import RULES
 from kvstore.server.access.audit import client_address
 from kvstore.server.access.authentication import host_of, parse_authorization

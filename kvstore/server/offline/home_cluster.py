@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc
 import msgspec
 
+from kvstore.clocks.causality import encode_context
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core import format_levels
-from kvstore.core.causality import encode_context
 from kvstore.core.errors import (
     ClockTooFarAhead,
     ConfigError,
@@ -36,7 +37,6 @@ from kvstore.core.errors import (
     WrongCluster,
     WrongTimeline,
 )
-from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.text_format import format_count
 from kvstore.node.effects import HomeTimeReceived, OfflineLeaderConnected, PeerRefused

@@ -1,6 +1,6 @@
 """The condition for which `sync` waits in each partition of an offline leader."""
 
-from kvstore.core.causality import Context, descends
+from kvstore.clocks.causality import Context, descends
 from kvstore.core.ids import NodeId
 from kvstore.replication.multileader.divergence import count_unsendable_writes
 from kvstore.replication.multileader.replica import MultileaderReplica

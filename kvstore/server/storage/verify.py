@@ -25,7 +25,6 @@ from typing import NamedTuple
 from lmdb.verify import VerifyError
 from lmdb.verify import verify as walk_pages
 
-from kvstore.core.checksummed import verified_body
 from kvstore.core.errors import ConfigError, Corruption, KvError, Unavailable
 from kvstore.core.ids import ReplicaSetId
 from kvstore.core.text_format import quoted
@@ -40,6 +39,7 @@ from kvstore.server.storage.data_directory import (
     parse_manifest,
 )
 from kvstore.storage import entry_log, replica_metadata
+from kvstore.storage.checksummed import verified_body
 from kvstore.storage.engine import ROW_KEY_BYTES_MAX, DiskBatch, Reader
 from kvstore.storage.journal import PendingRows, load_position, read_records
 from kvstore.storage.keys import (

@@ -1,4 +1,4 @@
-"""The checkers accept every history of replicas that follow `core.causality`, and reject those of faulty ones."""
+"""The checkers accept every history of replicas that follow `clocks.causality`, and reject those of faulty ones."""
 
 from dataclasses import dataclass, field
 from random import Random
@@ -10,7 +10,7 @@ from chaos.checkers.siblings import check as check_siblings
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation
 from chaos.models.causal_register import KeyHistory, Version
-from kvstore.core.causality import (
+from kvstore.clocks.causality import (
     EMPTY_VERSIONS,
     Context,
     Dot,

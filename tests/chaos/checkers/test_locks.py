@@ -1,7 +1,7 @@
 """The checker of locks, and the resource that a lock protects."""
 
 from chaos.checkers.locks import FENCES, LATE_WRITES, ONE_HOLDER, Grant, LockChecker, Resource
-from kvstore.core.hybrid_clock import timestamp_at
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis
 
 

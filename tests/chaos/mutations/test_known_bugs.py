@@ -3,10 +3,10 @@
 import pytest
 
 from chaos.mutations.rules import RULES
-from kvstore.core.causality import encode_context
-from kvstore.core.change_feed import log_position
-from kvstore.core.commands import Command
+from kvstore.clocks.causality import encode_context
 from kvstore.core.errors import FeedCompacted, InvalidRequest, LockLost
+from kvstore.data_model.change_feed import log_position
+from kvstore.data_model.commands import Command
 from kvstore.faults import Crash, Restart, SlowDisk
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests.messages import Failure, FeedRequest, Written

@@ -1,7 +1,7 @@
 """Fault limits: one bad disk at a time, and bits flip on one machine only."""
 
 from chaos.nemesis.limits import FaultLimits, has_all_replicas
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.faults import BitRot, Crash, Mend, Restart, WipeDisk, isolated
 from kvstore.faults.units import SECOND
 from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure, Request, WriteRequest

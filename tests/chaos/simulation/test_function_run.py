@@ -12,9 +12,9 @@ from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, run_seed
 from chaos.workloads.merge_function import FUNCTION, elements_in
-from kvstore.core.causality import Sibling
-from kvstore.core.merge_functions import merger
-from kvstore.core.merge_functions.merger import Merger, has_surplus
+from kvstore.clocks.causality import Sibling
+from kvstore.crdt.merge_functions import merger
+from kvstore.crdt.merge_functions.merger import Merger, has_surplus
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 from tests.support.seeds import heavy_after

@@ -13,9 +13,9 @@ from chaos.simulation.config.leaderless_config import LEADERLESS_FAULT_KINDS, QU
 from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import Report, SimulationRun, run_seed
-from kvstore.core.commands import Command, CommandBatch, Kind
 from kvstore.core.ids import OperationId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, CommandBatch, Kind
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.requests.messages import Receipt, WriteRequest, Written
 from kvstore.partitioning.keyspaces import Settings

@@ -18,7 +18,7 @@ from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.format_levels import Feature
-from kvstore.core.log_entries import LOG_START, Entry
+from kvstore.data_model.log_entries import LOG_START, Entry
 from kvstore.faults import AddNode, LoseNode, MoveReplicas, RemoveNode, ReplaceNode
 from kvstore.faults.units import SECOND
 from kvstore.node.metadata.replica_changes import ReplicaChangeCoordinator

@@ -14,8 +14,8 @@ from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
-from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted, KvError
+from kvstore.data_model.change_feed import Cursor
 from kvstore.testing import SimCluster
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.real_client import command_line_on

@@ -5,7 +5,7 @@ import json
 import pytest
 
 import kvstore
-from kvstore.core.typed_values import MAGIC
+from kvstore.data_model.typed_values import MAGIC
 from tests.support.cli.fake_shell import ShellDriver
 from tests.support.cli.real_client import command_line_on
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvstore
-from kvstore.core.crdt.state import MAGIC
+from kvstore.crdt.state import MAGIC
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.real_client import command_line_on
 

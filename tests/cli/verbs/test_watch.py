@@ -8,8 +8,8 @@ import pytest
 
 from kvstore.client.records import Sibling
 from kvstore.client.results import Event, EventKind
-from kvstore.core.change_feed import Cursor
 from kvstore.core.ids import PartitionId, TimelineId
+from kvstore.data_model.change_feed import Cursor
 from tests.support.cli.fake_client import CommandLine, FakeClient, version
 
 

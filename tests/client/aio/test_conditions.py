@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore import codecs, errors
-from kvstore.core.causality import Sibling, Versions, decode_context, encode_context
+from kvstore.clocks.causality import Sibling, Versions, decode_context, encode_context
+from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.token_text import token_bytes
-from kvstore.core.versions import CausalVersion, Version
 from kvstore.testing import SimCluster
 
 SETTINGS = {"leader": {}, "multileader": {}, "leaderless": {"transactions": True}}

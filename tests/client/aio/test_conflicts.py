@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
-from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import ClientId, Millis, OperationId
 from kvstore.testing import SimCluster
 from tests.support.client.fake_cluster import FakeCluster

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.core.causality import merged
-from kvstore.core.commands import Kind, decode_batch
+from kvstore.clocks.causality import merged
 from kvstore.core.errors import InvalidRequest, KvError, NotConnected, NotReady, OutcomeUnknown, QuorumNotMet
+from kvstore.data_model.commands import Kind, decode_batch
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client.fake_cluster import Answer, FakeCluster
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster

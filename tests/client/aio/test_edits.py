@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from kvstore import codecs, edits
-from kvstore.core import format_levels, typed_values
+from kvstore.core import format_levels
 from kvstore.core.errors import (
     InvalidRequest,
     NotANumber,
@@ -19,7 +19,8 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
-from kvstore.core.vectors import vector_of
+from kvstore.data_model import typed_values
+from kvstore.data_model.vectors import vector_of
 from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.node.leader.state import edit_commands
 from kvstore.testing import SimCluster

@@ -7,7 +7,7 @@ import pytest
 from kvstore.client.aio.group_subscription import Subscription, SubscriptionGuard
 from kvstore.client.aio.group_watch import AsyncGroupWatch
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.testing import SimCluster
 from tests.support.client.split_watches import Reader, drain, keys_of, pairs
 

@@ -14,7 +14,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
 from kvstore.core.errors import InvalidRequest, NoLeader
 from kvstore.core.ids import ClientId
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.testing import SimCluster
 from tests.support.client import virtual_client
 from tests.support.client.fake_feeds import FeedCluster

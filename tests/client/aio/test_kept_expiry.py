@@ -5,8 +5,8 @@ import pytest
 from kvstore.client.aio import crdt_values
 from kvstore.client.transactions import read_write_set
 from kvstore.core import format_levels
-from kvstore.core.crdt import updates
 from kvstore.core.errors import KvError, NotYetAvailable
+from kvstore.crdt import updates
 from kvstore.testing import SimCluster
 
 KEYSPACES = [

@@ -8,6 +8,7 @@ import pytest
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.deadlines import timeout
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import (
     CodecError,
     ConsistencyNotSupported,
@@ -22,7 +23,6 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.core.ids import OperationId, TimelineId
-from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.virtual_client import CLIENT, play

@@ -6,11 +6,11 @@ from itertools import takewhile
 import pytest
 
 from kvstore import EventKind
-from kvstore.core.causality import decode_context, encode_context
-from kvstore.core.change_feed import Cursor
+from kvstore.clocks.causality import decode_context, encode_context
+from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.core.limits import VALUE_BYTES_MAX
-from kvstore.core.session_token import LOG
+from kvstore.data_model.change_feed import Cursor
 from kvstore.node.feeds import reader_hold
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import log_range

@@ -8,6 +8,8 @@ import pytest
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.records import Record, Sibling, Verdict
+from kvstore.clocks.hybrid_clock import Timestamp
+from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import (
     ConflictError,
     ConsistencyNotSupported,
@@ -21,9 +23,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongTimeline,
 )
-from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import TimelineId
-from kvstore.core.versions import CausalVersion, Version
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client import virtual_client
 from tests.support.client.fake_cluster import FakeCluster

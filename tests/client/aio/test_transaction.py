@@ -20,7 +20,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
-from kvstore.core.transaction_messages import CommitRequest, PrepareRequest, Release
+from kvstore.transactions.messages import CommitRequest, PrepareRequest, Release
 from tests.support.client.fake_store import TransactionalCluster
 from tests.support.client.virtual_client import play
 

@@ -9,9 +9,9 @@ from kvstore.client.backup import destination, restore
 from kvstore.client.backup.destination import Destination
 from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.restore import RestoreRun, _in_requests, fitted_settings
+from kvstore.clocks.causality import Sibling, Versions, encode
 from kvstore.core import format_levels
-from kvstore.core.causality import Sibling, Versions, encode
-from kvstore.core.merge_functions.functions import BUILT_IN, merge_function
+from kvstore.crdt.merge_functions.functions import BUILT_IN, merge_function
 from kvstore.faults import ClockJump
 from kvstore.testing import SimCluster
 

@@ -7,7 +7,7 @@ import pytest
 from kvstore import codecs
 from kvstore.client.recipes.mirror_state import UNREAD_CHANGES_MIN, MirrorState
 from kvstore.client.records import Record, expiry_time
-from kvstore.core.versions import Version
+from kvstore.clocks.versions import Version
 from tests.support.client import virtual_client
 from tests.support.client.fake_feeds import FeedCluster
 

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX
-from kvstore.core.commands import PutBatch, decode_batch
+from kvstore.data_model.commands import PutBatch, decode_batch
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.virtual_client import play

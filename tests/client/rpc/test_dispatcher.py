@@ -10,7 +10,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.core.commands import PutBatch, Result, WriteBatch, decode_batch, encode
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -35,6 +34,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import OperationId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import PutBatch, Result, WriteBatch, decode_batch, encode
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client.fake_cluster import Answer, FakeCluster
 from tests.support.client.virtual_client import CLIENT, client_of, play

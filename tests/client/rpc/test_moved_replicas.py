@@ -7,10 +7,10 @@ import pytest
 
 from kvstore import EventKind
 from kvstore.client.rpc import long_polls
-from kvstore.core import change_feed
-from kvstore.core.causality import Sibling, Versions, encode
-from kvstore.core.change_feed import Cursor
+from kvstore.clocks.causality import Sibling, Versions, encode
 from kvstore.core.errors import FeedCompacted
+from kvstore.data_model import change_feed
+from kvstore.data_model.change_feed import Cursor
 from kvstore.node.feeds import feed_copy, inherited_feed, reader_hold
 from kvstore.testing import SimCluster
 

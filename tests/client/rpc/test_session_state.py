@@ -14,9 +14,9 @@ from kvstore.client.records import KeyspaceInfo
 from kvstore.client.rpc.read_requests import SingleReads
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.session_state import SessionTracker
-from kvstore.core.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.session_token import KEYS_MAX
 from kvstore.core.errors import InvalidRequest, NotReady, QuorumUnreachable, WrongTimeline
-from kvstore.core.session_token import KEYS_MAX
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2

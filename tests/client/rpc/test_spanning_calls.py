@@ -6,7 +6,8 @@ import pytest
 
 from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
 from kvstore.client.rpc.routing import Route
-from kvstore.core.causality import decode_context, encode_context
+from kvstore.clocks.causality import decode_context, encode_context
+from kvstore.clocks.versions import CausalVersion
 from kvstore.core.errors import (
     DeadlineExceeded,
     InvalidRequest,
@@ -16,7 +17,6 @@ from kvstore.core.errors import (
     StorageFull,
     TransactionConflict,
 )
-from kvstore.core.versions import CausalVersion
 from kvstore.node.requests import write_intake
 from kvstore.node.requests.messages import Failure
 from kvstore.testing import SimCluster

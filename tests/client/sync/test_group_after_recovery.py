@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 
 from kvstore import EventKind
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.testing import SimCluster
 
 

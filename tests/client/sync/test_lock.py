@@ -12,8 +12,8 @@ import kvstore
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.sync.loop_thread import LoopThread
-from kvstore.core.commands import Kind, decode_batch
 from kvstore.core.errors import InvalidRequest, LockHeld, LockLost, WrongMode
+from kvstore.data_model.commands import Kind, decode_batch
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.virtual_client import play

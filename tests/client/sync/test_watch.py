@@ -11,7 +11,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc import long_polls
-from kvstore.core.causality import Sibling, Versions
+from kvstore.clocks.causality import Sibling, Versions
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, InvalidRequest, NotConnected, UnknownKeyspace
 from tests.support.client import virtual_client
 from tests.support.client.fake_feeds import FeedCluster, ReplicaCluster

@@ -9,7 +9,7 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.requests import Commits, LockBatch, LockedReads, TransactionEnd
 from kvstore.core.errors import KvError, OutcomeUnknown, RequestTooLarge, StorageFull, TransactionConflict, WrongType
-from kvstore.node.leader.txn.one_phase_commit import OnePhaseCommit
+from kvstore.node.leader.transactions.one_phase_commit import OnePhaseCommit
 from kvstore.node.requests import write_intake
 from kvstore.node.requests.messages import Failure
 from kvstore.testing import SimCluster

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from kvstore import errors
 from kvstore.client.transactions import attempt
+from kvstore.clocks.causality import encode_context
+from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core import format_levels
-from kvstore.core.causality import encode_context
-from kvstore.core.vector_clocks import TRANSACTION_ACTOR
 from kvstore.faults import MoveReplicas
 from kvstore.node.leaderless.publisher import Publisher
 from kvstore.replication.leaderless.replica import LeaderlessReplica

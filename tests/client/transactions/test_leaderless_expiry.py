@@ -8,13 +8,13 @@ import pytest
 from kvstore import errors
 from kvstore.cli.verbs.inspect import _headline
 from kvstore.client.cluster_view import combine_reports
-from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.leaderless import publisher, settled_intents
 from kvstore.node.leaderless.publisher import Publisher
 from kvstore.node.requests.messages import WriteRequest
 from kvstore.replication.leaderless import tombstone_gc
 from kvstore.testing import SimCluster
-from kvstore.txn.coordinator import Coordinator, Phase
+from kvstore.transactions.coordinator import Coordinator, Phase
 
 SETTINGS = {"leaderless": {"collect_after_ms": 200}, "limits": {"clock_ahead_ms_max": 1000}}
 STRATEGIES = ["optimistic", "pessimistic"]

@@ -9,8 +9,8 @@ from kvstore.node.leader.group.apply_budget import range_rows
 from kvstore.node.leader.group.proposals import Proposals
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.testing import SimCluster
-from kvstore.txn.coordinator import Coordinator
-from kvstore.txn.locks import LockTable, PreparedLocks
+from kvstore.transactions.coordinator import Coordinator
+from kvstore.transactions.locks import LockTable, PreparedLocks
 from tests.support.seeds import heavy_after
 
 
@@ -112,7 +112,7 @@ async def write_both(db, one, other, key):
 
 
 def test_a_burst_of_two_phase_commits_runs_a_few_at_a_time(cluster, monkeypatch):
-    monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.BRANCHES_AT_ONCE", 10)
+    monkeypatch.setattr("kvstore.node.leader.transactions.transaction_coordinator.BRANCHES_AT_ONCE", 10)
     prepared, add = [], PreparedLocks.add
     monkeypatch.setattr(PreparedLocks, "add", lambda self, new: add(self, new) or prepared.append(len(self.prepared)))
 
@@ -136,7 +136,7 @@ def stuck_keys(monkeypatch):
             write(self, out, request_id, request, batch)
 
     monkeypatch.setattr(LeaderPartition, "write", write_unless_stuck)
-    monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.BRANCHES_AT_ONCE", 2)
+    monkeypatch.setattr("kvstore.node.leader.transactions.transaction_coordinator.BRANCHES_AT_ONCE", 2)
 
 
 def begin_stuck(db, names, count):

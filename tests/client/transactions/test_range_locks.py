@@ -9,7 +9,7 @@ import pytest
 from kvstore.client.transactions.attempt import LOCKED_RANGES_MAX
 from kvstore.errors import DeadlineExceeded, TransactionConflict
 from kvstore.testing import SimCluster
-from kvstore.txn.locks import LockTable
+from kvstore.transactions.locks import LockTable
 from tests.support.client.steady_load import steadily
 
 

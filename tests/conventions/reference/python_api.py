@@ -37,9 +37,9 @@ ALIASES = {
     "client.options": "AcksLevel AsOf ConflictHandling ConflictResolution ConsistencyLevel ReplicaCount "
     "ReplicationMode ReplicationTopology RightName TransactionLevel TransactionStrategy Ttl Undecodable",
     "client.rpc.read_requests": "OperationReference",
-    "core.crdt.updates": "Element Scalar",
-    "core.merge_functions.functions": "Merge",
-    "core.vectors": "Dtype",
+    "crdt.updates": "Element Scalar",
+    "crdt.merge_functions.functions": "Merge",
+    "data_model.vectors": "Dtype",
     "testing.cluster": "Node Side",
     "tls.certificates": "FilePath",
 }
@@ -47,10 +47,10 @@ ALIASES = {
 REPORTS = {
     "client.discovery": "RunningCluster",
     "client.transactions.read_write_set": "Remaining",
-    "core.access.reports": "AccessReport Identity TokenInfo UserInfo",
-    "core.access.state": "UserLimits",
-    "core.commands": "StoredValue",
-    "core.rights": "Grant",
+    "access.reports": "AccessReport Identity TokenInfo UserInfo",
+    "access.state": "UserLimits",
+    "data_model.commands": "StoredValue",
+    "access.rights": "Grant",
     "partitioning.guarantees": "Guarantee",
     "partitioning.nodes": "NodeInfo",
     "partitioning.ring": "KeyLocation",

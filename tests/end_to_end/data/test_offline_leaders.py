@@ -12,7 +12,8 @@ import kvstore
 from kvstore.client.cluster_view import combine_reports
 from kvstore.client.config import parse_url
 from kvstore.client.sync.client import Client
-from kvstore.core.causality import decode_context
+from kvstore.clocks.causality import decode_context
+from kvstore.clocks.short_vectors import OMITTED_MIN, TOTAL_KEY
 from kvstore.core.errors import (
     ClonedLeader,
     DeadlineExceeded,
@@ -22,7 +23,6 @@ from kvstore.core.errors import (
     OutsidePrefix,
     WrongTimeline,
 )
-from kvstore.core.short_vectors import OMITTED_MIN, TOTAL_KEY
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology

@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from kvstore import errors, verify_backups
+from kvstore.access.rights import BACKUP_SCHEDULE, CLUSTER
 from kvstore.client.backup.schedule import settings_of
 from kvstore.client.backup.schedule_state import KEY
-from kvstore.core.rights import BACKUP_SCHEDULE, CLUSTER
 from kvstore.gateway.backups import launcher, scheduler
 from kvstore.testing import SimCluster
 from tests.support.server.locked_cluster import add_user, lock, may

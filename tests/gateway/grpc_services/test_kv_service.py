@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
+from kvstore.clocks.versions import Version
 from kvstore.core import errors
-from kvstore.core.versions import Version
 from kvstore.gateway.grpc_services import reads
 from kvstore.node.leader.rows import mvcc_store
 from kvstore.node.status.readiness import Readiness

@@ -8,10 +8,10 @@ import grpc
 import msgspec
 import pytest
 
+from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core import errors
-from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.ids import NodeId
-from kvstore.core.versions import CausalVersion, Version
+from kvstore.data_model.commands import Command, CommandBatch, Kind, encode
 from kvstore.node.config import LeaderlessConfig
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.v1 import admin_pb2

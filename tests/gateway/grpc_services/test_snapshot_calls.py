@@ -7,9 +7,9 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.clocks.versions import Version
 from kvstore.core import errors
 from kvstore.core.ids import PartitionId, TimelineId
-from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.real_nodes import InProcessCluster, refused, running_cluster
 

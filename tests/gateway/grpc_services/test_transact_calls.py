@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient, errors
-from kvstore.core.transaction_messages import OPERATIONS_MAX
+from kvstore.transactions.messages import OPERATIONS_MAX
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster

@@ -9,8 +9,8 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient, errors
-from kvstore.core.causality import encode_context
-from kvstore.core.change_feed import Cursor
+from kvstore.clocks.causality import encode_context
+from kvstore.data_model.change_feed import Cursor
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster, until

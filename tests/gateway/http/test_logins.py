@@ -10,9 +10,9 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from kvstore.core.access.actions import AddToken, AlterRole, DeleteToken
-from kvstore.core.access.state import Token
-from kvstore.core.access.tokens import RANDOM_BYTES, format_token, token_id
+from kvstore.access.actions import AddToken, AlterRole, DeleteToken
+from kvstore.access.state import Token
+from kvstore.access.tokens import RANDOM_BYTES, format_token, token_id
 from kvstore.gateway.http import watch
 from kvstore.gateway.http.api import API_ROUTES
 from kvstore.gateway.http.routing import Call

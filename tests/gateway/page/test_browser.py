@@ -11,8 +11,8 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.client.sync.client import Client
-from kvstore.core.edits import SetFields
 from kvstore.core.errors import SiblingsExceeded
+from kvstore.data_model.edits import SetFields
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.fault_store import faults_in_force
 from kvstore.local.process import wait_until

@@ -7,7 +7,7 @@ from importlib.resources import files
 import pytest
 import pytest_asyncio
 
-from kvstore.core.edits import SetFields
+from kvstore.data_model.edits import SetFields
 from kvstore.gateway.page import key_counter, keyspaces, overview
 from kvstore.node.config import StorageConfig
 from kvstore.partitioning.hashing import partition_of

@@ -6,9 +6,9 @@ import ssl
 import pytest
 import redis as redis_py
 
+from kvstore.access.actions import AlterRole, AlterUser
 from kvstore.client.aio import transaction
 from kvstore.client.transactions import attempt
-from kvstore.core.access.actions import AlterRole, AlterUser
 from kvstore.core.errors import TransactionConflict
 from kvstore.node.config import LimitsConfig
 from kvstore.server.access.passwords import hash_password

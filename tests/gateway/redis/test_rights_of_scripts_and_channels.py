@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.access.actions import AlterRole
+from kvstore.access.actions import AlterRole
 from kvstore.gateway.redis.keys import CHANNELS
 from tests.support.gateway.redis_nodes import RedisNodes
 from tests.support.server.locked_cluster import PASSWORD, add_user, change, lock, may

@@ -9,10 +9,10 @@ import pytest
 import redis as redis_py
 
 from kvstore.core.errors import WrongPartition
-from kvstore.core.transaction_messages import decode_lock_request
 from kvstore.gateway.redis import connection, keys
 from kvstore.gateway.redis.commands import cluster as cluster_commands
 from kvstore.node.requests.messages import Failure, ReadRequest
+from kvstore.transactions.messages import decode_lock_request
 from tests.support.gateway.redis_nodes import Error, cluster_client, packed, wait_until
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.commands import PutBatch, encode
+from kvstore.data_model.commands import PutBatch, encode
 from kvstore.faults import ClockJump
 from kvstore.node.members.peer_clocks import PeerClocks
 from kvstore.node.requests.messages import Failure, WriteRequest

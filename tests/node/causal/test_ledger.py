@@ -4,14 +4,14 @@ from collections import deque
 
 import pytest
 
-from kvstore.core.causality import Sibling
-from kvstore.core.dropped_values import DroppedValue, Reason
+from kvstore.clocks.causality import Sibling
 from kvstore.core.ids import Instant, Millis, PartitionId
 from kvstore.node.causal.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, LedgerPage
 from kvstore.node.causal.ledger_log import LedgerLog
 from kvstore.node.config import ConflictsConfig
 from kvstore.node.requests.messages import ConflictsRequest
 from kvstore.node.step_output import StepOutput
+from kvstore.replication.dropped_values import DroppedValue, Reason
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import CONFLICT, CONFLICT_INDEX, CONFLICT_TABLES, CONFLICT_TOTALS
 from kvstore.storage.memory_engine import MemoryEngine

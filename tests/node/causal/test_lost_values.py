@@ -2,13 +2,13 @@
 
 import msgspec
 
-from kvstore.core.commands import decode_results
-from kvstore.core.dropped_values import Reason
 from kvstore.core.ids import NodeId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import decode_results
 from kvstore.node.causal.clock_refusals import RETRY_WINDOW_MS, WAITING_BYTES_MAX
 from kvstore.node.causal.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.node.requests.messages import AdminResult, ConflictsRequest, Failure, Written
+from kvstore.replication.dropped_values import Reason
 from tests.support.node.carts import N1, N2, N3, Carts
 from tests.support.node.three_nodes import SteppedCluster
 

@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from kvstore.core.causality import covers, decode_context
-from kvstore.core.commands import Command, Kind, PutBatch, batch_of, decode_results, encode
+from kvstore.clocks.causality import covers, decode_context
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import NodeId
-from kvstore.core.merge_functions.functions import BUILT_IN, lines, merge_function
-from kvstore.core.merge_functions.merger import SURPLUS_SIBLINGS, MergeFunctionRegistry
+from kvstore.crdt.merge_functions.functions import BUILT_IN, lines, merge_function
+from kvstore.crdt.merge_functions.merger import SURPLUS_SIBLINGS, MergeFunctionRegistry
+from kvstore.data_model.commands import Command, Kind, PutBatch, batch_of, decode_results, encode
 from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import (

@@ -1,6 +1,6 @@
 """The state of consumer groups ends with their keyspace, and only then."""
 
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.faults import ClockJump
 from kvstore.node.feeds import dropped_groups
 from kvstore.testing import SimCluster

@@ -6,17 +6,17 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from kvstore.core.change_feed import log_position
-from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, batch_of, encode
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import Index, NodeId, PartitionId, Term
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch, PrepareRequest
+from kvstore.data_model.change_feed import log_position
+from kvstore.data_model.commands import Command, CommandBatch, Condition, EntryPayload, Kind, batch_of, encode
+from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.feeds.change_search import FoundChanges
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.log_reader import LogReader
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.replication.raft.log import Log
+from kvstore.transactions.messages import Decision, DecisionQuery, LogBatch, PrepareRequest
 
 FIRST, CLIENT = 1_000, 7
 PUT, DELETE = Kind.PUT.value, Kind.DELETE.value

@@ -5,10 +5,10 @@ from random import Random
 import msgspec
 import pytest
 
-from kvstore.core.causality import Versions, decode, includes
-from kvstore.core.change_feed import decode_records
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.clocks.causality import Versions, decode, includes
 from kvstore.core.ids import NodeId
+from kvstore.data_model.change_feed import decode_records
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,

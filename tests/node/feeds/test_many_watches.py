@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.commands import Command
+from kvstore.data_model.commands import Command
 from kvstore.node.effects import ClientRequest
 from kvstore.node.feeds import change_search, examined_keys, watchers
 from kvstore.node.feeds.expiry_feed import ExpiryFeed

@@ -5,11 +5,11 @@ from random import Random
 import msgspec
 import pytest
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode_context
-from kvstore.core.change_feed import decode_records
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode, encode_context
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import NodeId
+from kvstore.data_model.change_feed import decode_records
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.config import MultileaderConfig
 from kvstore.node.requests.messages import (
     AdminResult,

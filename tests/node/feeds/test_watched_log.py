@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from kvstore.core.change_feed import decode_changes
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.data_model.change_feed import decode_changes
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.feeds import leader_feed, log_reader, watchers
 from kvstore.node.requests.messages import (

@@ -1,9 +1,9 @@
 """Watches on a partition in leader mode: all writes in order, from any position, at any leader."""
 
-from kvstore.core.change_feed import decode_changes
-from kvstore.core.commands import Command, Condition, encode
-from kvstore.core.crdt import updates
 from kvstore.core.errors import FeedCompacted, InvalidRequest
+from kvstore.crdt import updates
+from kvstore.data_model.change_feed import decode_changes
+from kvstore.data_model.commands import Command, Condition, encode
 from kvstore.node.config import RaftConfig
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest

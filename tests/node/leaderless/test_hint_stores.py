@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, encode
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived

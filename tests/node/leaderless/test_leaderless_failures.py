@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, encode
 from kvstore.core.ids import Instant, Millis, NodeId, PartitionId
 from kvstore.node.effects import Event, FrameArrived
 from kvstore.node.requests.messages import (

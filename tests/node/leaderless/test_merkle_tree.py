@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
 from kvstore.partitioning.hashing import key_hash, record_digest

@@ -3,12 +3,12 @@
 import msgspec
 import pytest
 
-from kvstore.core.causality import EMPTY_VERSIONS, decode_context, encode_context
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, decode_batch, decode_results, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, decode_context, encode_context
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, CommandBatch, Condition, Kind, decode_batch, decode_results, encode
 from kvstore.node.effects import ClientRequest
 from kvstore.node.requests.messages import (
     Acks,

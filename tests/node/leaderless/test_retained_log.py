@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.log_entries import Entry
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.feeds.reader_hold import HELD_FACTOR, PERIOD_MS
 from kvstore.node.leaderless.retained_log import ROW_OVERHEAD_BYTES, SEGMENTS_MAX, RetainedLog
 from kvstore.storage import entry_log

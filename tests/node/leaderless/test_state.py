@@ -7,7 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from kvstore.core.causality import (
+from kvstore.clocks.causality import (
     EMPTY_VERSIONS,
     Context,
     Sibling,
@@ -20,7 +20,7 @@ from kvstore.core.causality import (
 )
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.causal import state as state_module
 from kvstore.node.leaderless.log import log_payload, read_payload
 from kvstore.node.leaderless.state import LeaderlessState

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvstore.core.causality import decode_context
-from kvstore.core.commands import decode_results
+from kvstore.clocks.causality import decode_context
+from kvstore.data_model.commands import decode_results
 from tests.support.node.carts import N1, N2, N3, Carts
 
 

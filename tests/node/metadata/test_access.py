@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvstore.core.access.actions import AddRole, AddUser, DeleteUser, SetRoot
-from kvstore.core.access.state import PasswordHash
+from kvstore.access.actions import AddRole, AddUser, DeleteUser, SetRoot
+from kvstore.access.state import PasswordHash
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.config import RaftConfig
 from kvstore.node.metadata.access import known_access

@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import NotConnected, UnknownKeyspace
-from kvstore.core.log_entries import Entry
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.metadata.commands.apply import apply_command, encode_command
 from kvstore.node.metadata.commands.cluster import RaiseLevel
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace

@@ -6,7 +6,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core import format_levels
-from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import (
     Corruption,
     InvalidRequest,
@@ -17,7 +16,7 @@ from kvstore.core.errors import (
     WrongMode,
 )
 from kvstore.core.ids import ClusterId, Index, NodeId, Term, TimelineId
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.apply import MetadataCommand, apply_command, encode_command
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
@@ -32,6 +31,7 @@ from kvstore.node.metadata.state import Metadata
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.partitioning.nodes import NodeInfo, OfflineLeader
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import meta_key
 from kvstore.storage.memory_engine import MemoryEngine

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions, encode
 from kvstore.core.errors import Corruption
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix

@@ -1,6 +1,6 @@
 """Busy leaders in whole nodes send what no client waits for in batches, and everything else at once."""
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.effects import ClientRequest, Stopping
 from kvstore.node.requests.messages import Acks, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest
 from kvstore.partitioning.keyspaces import RING, Settings

@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
+from kvstore.clocks.causality import decode_context, descends
+from kvstore.clocks.short_vectors import TOTAL_KEY, completed, cursor_covers, find_common_writes, has_applied
 from kvstore.core import format_levels
-from kvstore.core.causality import decode_context, descends
 from kvstore.core.errors import KvError
-from kvstore.core.short_vectors import TOTAL_KEY, completed, cursor_covers, find_common_writes, has_applied
 from kvstore.testing import SimCluster
 from tests.support.node.former_writers import add_former_actors, leader_at
 

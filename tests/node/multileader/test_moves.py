@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.change_feed import decode_records
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import OperationExpired
-from kvstore.core.hybrid_clock import timestamp_at
+from kvstore.data_model.change_feed import decode_records
 from kvstore.faults import Mend, Partition, between
 from kvstore.node.requests.messages import FeedRequest, OutcomeRequest
 from kvstore.sim.machine import NullObserver

@@ -6,8 +6,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvstore.core.commands import Command, Condition, Kind, batch_of, encode
 from kvstore.core.ids import NodeId, PartitionId
+from kvstore.data_model.commands import Command, Condition, Kind, batch_of, encode
 from kvstore.node import replication_backlog
 from kvstore.node.config import MultileaderConfig, StorageConfig
 from kvstore.node.requests.messages import (

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from kvstore.core.causality import Sibling
+from kvstore.clocks.causality import Sibling
 from kvstore.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.replication.multileader.change_sets import Change, ChangeSet, decode_change_set, encode_change_set
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record

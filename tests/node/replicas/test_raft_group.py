@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from kvstore.core.checksummed import verified_body
 from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import Persisted
@@ -16,6 +15,7 @@ from kvstore.node.requests.messages import (
     TransferRequest,
 )
 from kvstore.partitioning.keyspaces import Settings
+from kvstore.storage.checksummed import verified_body
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, META, OUTCOME, VALUE, meta_key, table_range
 from tests.support.node.three_nodes import SteppedCluster

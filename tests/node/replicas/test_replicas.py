@@ -5,7 +5,6 @@ from collections.abc import Callable
 import pytest
 
 from kvstore.core.ids import METADATA_GROUP, Index, PartitionId
-from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.node.replicas.recovery_index import put_recovery_index
@@ -14,6 +13,7 @@ from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage import replica_metadata
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import hard_state_key, log_range
+from kvstore.storage.voter_status import VoterStatus
 from tests.support.node.disks import partition_ids_of
 from tests.support.node.three_nodes import SteppedCluster
 

@@ -4,10 +4,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvstore.core.commands import Kind, encode
-from kvstore.core.crdt.state import MAGIC
-from kvstore.core.crdt.updates import Type, Verb
 from kvstore.core.errors import InvalidRequest, RequestFailed, WrongType
+from kvstore.crdt.state import MAGIC
+from kvstore.crdt.updates import Type, Verb
+from kvstore.data_model.commands import Kind, encode
 from kvstore.sim.machine import NodeFailed
 from kvstore.testing import SimCluster
 from tests.support.node.changed_calls import nested

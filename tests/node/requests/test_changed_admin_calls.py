@@ -8,10 +8,10 @@ import pytest
 from msgspec.msgpack import encode
 from msgspec.structs import asdict
 
-from kvstore.core.causality import Sibling, encode_single
+from kvstore.clocks.causality import Sibling, encode_single
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest, KvError, RequestFailed
 from kvstore.core.format_levels import CLIENT_LEVEL, NEWEST_LEVEL
-from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.node.requests.cluster_requests import JoinRequest
 from kvstore.partitioning.nodes import NodeInfo
 from kvstore.server.admin.api import CALLS

@@ -13,20 +13,20 @@ from random import Random
 import pytest
 from msgspec.structs import astuple, replace
 
-from kvstore.core import edits
-from kvstore.core.commands import CommandBatch, FingerprintedBatch, encode
 from kvstore.core.errors import WrongType
 from kvstore.core.format_levels import CLIENT_LEVEL
-from kvstore.core.transaction_messages import (
+from kvstore.data_model import edits
+from kvstore.data_model.commands import CommandBatch, FingerprintedBatch, encode
+from kvstore.data_model.vectors import Vector
+from kvstore.testing import SimCluster
+from kvstore.testing.sim_transport import SimSession
+from kvstore.transactions.messages import (
     CommitBatch,
     CommitRequest,
     FingerprintedBranch,
     PrepareRequest,
     decode_any,
 )
-from kvstore.core.vectors import Vector
-from kvstore.testing import SimCluster
-from kvstore.testing.sim_transport import SimSession
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.node.changed_calls import change_call
 from tests.support.node.raw_writes import restart_all

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.core.commands import Command, Kind, batch_of, decode_results, encode
 from kvstore.core.limits import OUTCOME_WINDOW_MS
+from kvstore.data_model.commands import Command, Kind, batch_of, decode_results, encode
 from kvstore.node.requests.messages import (
     AdminResult,
     Answer,

@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
-from kvstore.core.commands import encode
 from kvstore.core.errors import Overloaded
-from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionQuery, Release
+from kvstore.data_model.commands import encode
 from kvstore.node.config import LimitsConfig
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import ReadRequest, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.testing import SimCluster
+from kvstore.transactions.messages import CommitRequest, Decision, DecisionQuery, Release
 
 SHORT_QUEUE = {"limits": {"queue_requests_max": 2}}
 

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from kvstore.core.commands import Command, CommandBatch, Kind, PutBatch, encode
 from kvstore.core.errors import (
     ClockTooFarAhead,
     DeadlineExceeded,
@@ -24,6 +23,7 @@ from kvstore.core.errors import (
     WrongPartition,
 )
 from kvstore.core.ids import Instant, KeyspaceId, Millis, NodeId, PartitionId, PartitionNumber
+from kvstore.data_model.commands import Command, CommandBatch, Kind, PutBatch, encode
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.members.clock_guard import ClockGuard

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from kvstore import errors
-from kvstore.core.commands import PutBatch, encode
+from kvstore.data_model.commands import PutBatch, encode
 from kvstore.faults import FullDisk
 from kvstore.node.config import LimitsConfig
 from kvstore.node.requests.messages import WriteRequest

@@ -2,7 +2,7 @@
 
 from kvstore.sim.faults import LeaderTransfer
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests.messages import Found, ReadLevel, ReadRequest, WriteRequest, Written
 from kvstore.testing import SimCluster
 

@@ -5,10 +5,10 @@ from random import Random
 import pytest
 
 from kvstore.core import format_levels
-from kvstore.core.commands import Command, FingerprintedBatch, Kind, encode
-from kvstore.core.crdt.updates import Type, Update, Verb
-from kvstore.core.transaction_messages import CommitRequest, FingerprintedBranch
+from kvstore.crdt.updates import Type, Update, Verb
+from kvstore.data_model.commands import Command, FingerprintedBatch, Kind, encode
 from kvstore.testing import SimCluster
+from kvstore.transactions.messages import CommitRequest, FingerprintedBranch
 from tests.support.node.raw_writes import begin_write, restart_all, write
 from tests.support.seeds import heavy_after
 

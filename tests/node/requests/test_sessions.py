@@ -3,10 +3,10 @@
 import msgspec
 import pytest
 
-from kvstore.core.causality import encode_context
-from kvstore.core.commands import StoredValue
+from kvstore.clocks.causality import encode_context
+from kvstore.clocks.session_token import LOG, UNKNOWN_WRITES
 from kvstore.core.ids import Millis, NodeId
-from kvstore.core.session_token import LOG, UNKNOWN_WRITES
+from kvstore.data_model.commands import StoredValue
 from kvstore.node.config import MultileaderConfig
 from kvstore.node.requests.messages import (
     AdminResult,

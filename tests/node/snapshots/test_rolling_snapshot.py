@@ -5,15 +5,15 @@ from random import Random
 
 import pytest
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.log_entries import LogPosition, PartitionSettings
+from kvstore.data_model.log_entries import LogPosition, PartitionSettings
 from kvstore.node.snapshots import rolling as rolling_snapshot
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.snapshots.rolling import ROUND_MS, RollingSnapshot
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage.state_rows import row_key, row_range
 from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, NodeArchives
 from kvstore.storage.keys import DELETING, META, OUTCOME, STATE_TABLES, VALUE, table_range

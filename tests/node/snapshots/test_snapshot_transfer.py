@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.core.commands import Command, CommandBatch, EntryPayload, Kind, encode
 from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import Index, NodeId, RaftGroupId, Term
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition
+from kvstore.data_model.commands import Command, CommandBatch, EntryPayload, Kind, encode
+from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.history import HistoryLimits

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions, encode
 from kvstore.core.errors import Corruption
 from kvstore.faults import Crash, FullDisk, Heal
 from kvstore.node.effects import FrameArrived

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.commands import SEQUENCE_MAX
 from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.limits import OUTCOME_WINDOW_MS
+from kvstore.data_model.commands import SEQUENCE_MAX
 from kvstore.node.storage import client_table
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.answers import ROW_SEQUENCES, Answer

@@ -9,8 +9,8 @@ from random import Random
 import pytest
 
 from chaos.simulation.run import SimulationRun, config_of
-from kvstore.core.commands import encode
 from kvstore.core.errors import Overloaded
+from kvstore.data_model.commands import encode
 from kvstore.faults.units import SECOND
 from kvstore.node.requests.cluster_requests import RestorePageRequest
 from kvstore.node.requests.messages import AdminResult

@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvstore.core.causality import Sibling, encode_single
-from kvstore.core.commands import Command, EntryPayload, Kind, batch_of, encode
+from kvstore.clocks.causality import Sibling, encode_single
 from kvstore.core.ids import Index, Millis, Term
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.commands import Command, EntryPayload, Kind, batch_of, encode
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.effects import PeerMessage
 from kvstore.node.storage.disk_space import needs_disk_space
 from kvstore.replication.leaderless.messages import Pulled, Repair, Store, Stored

@@ -5,9 +5,9 @@ from collections import deque
 import pytest
 from msgspec.structs import replace
 
-from kvstore.core.commands import Command, Kind, decode_results
 from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Kind, decode_results
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest, Effects, Event, Persisted, RowsWritten
 from kvstore.node.leader.rows.flush import Flush

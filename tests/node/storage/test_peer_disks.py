@@ -6,9 +6,9 @@ from copy import deepcopy
 import pytest
 from msgspec.structs import replace
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.faults import CopyDisk, Crash, Restart, RestoreDisk, Stop
 from kvstore.faults.units import SECOND
 from kvstore.node.effects import REPLACED, DiskSeen, NodeHeartbeat, Stopping

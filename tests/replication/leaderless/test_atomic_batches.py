@@ -4,12 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.core.causality import encode_context
-from kvstore.core.commands import Command, Kind
-from kvstore.core.dropped_values import Reason
+from kvstore.clocks.causality import encode_context
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Kind
+from kvstore.replication.dropped_values import Reason
 from kvstore.replication.leaderless.effects import Refused, WriteRequested
 from kvstore.replication.leaderless.messages import Store
 from tests.support.leaderless.cluster import LeaderlessCluster

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.causality import decode, decode_context, encoded_context_of
-from kvstore.core.commands import PutBatch, TimestampRun
+from kvstore.clocks.causality import decode, decode_context, encoded_context_of
 from kvstore.core.ids import Millis, NodeId
+from kvstore.data_model.commands import PutBatch, TimestampRun
 from kvstore.replication.events import Received
 from kvstore.replication.leaderless import replica, writes
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested, WritesRequested

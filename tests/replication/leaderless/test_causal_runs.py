@@ -5,7 +5,7 @@ import pytest
 from chaos.checkers import leaderless_durability, regular, siblings
 from chaos.checkers.verdict import Answer
 from chaos.models.causal_register import key_histories
-from kvstore.core.causality import EMPTY_VERSIONS
+from kvstore.clocks.causality import EMPTY_VERSIONS
 from tests.support.leaderless.causal_run import CausalRun, N, reported
 from tests.support.seeds import heavy_after
 

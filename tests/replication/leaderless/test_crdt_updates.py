@@ -6,16 +6,16 @@ from typing import Any
 import pytest
 
 from chaos.workloads.crdt import value_in
-from kvstore.core.causality import Context, encode_context
-from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt import updates
-from kvstore.core.crdt.causal_records import content_at
-from kvstore.core.crdt.ordered_updates import LEADER
-from kvstore.core.crdt.state import State, encode, merge_states, value_of
-from kvstore.core.crdt.updates import Type, Update, Verb
+from kvstore.clocks.causality import Context, encode_context
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.write_status import Status
+from kvstore.crdt import updates
+from kvstore.crdt.state import State, encode, merge_states, value_of
+from kvstore.crdt.updates import Type, Update, Verb
+from kvstore.data_model.commands import Command, Kind
+from kvstore.replication.crdt.causal_records import content_at
+from kvstore.replication.crdt.ordered_updates import LEADER
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested
 from tests.support.leaderless.cluster import LeaderlessCluster

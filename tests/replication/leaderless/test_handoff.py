@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import KvError, QuorumNotMet, QuorumUnreachable
 from kvstore.core.ids import Millis, NodeId
+from kvstore.data_model.commands import Command, Kind
 from kvstore.partitioning.nodes import fallback_nodes_of
 from kvstore.replication.leaderless.effects import Refused, WriteRequested, WritesRequested
 from kvstore.replication.leaderless.messages import NotStored, Store

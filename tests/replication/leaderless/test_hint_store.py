@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from kvstore.core.causality import Sibling, Versions, decode, encode, merged
+from kvstore.clocks.causality import Sibling, Versions, decode, encode, merged
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
 from kvstore.replication.leaderless.hint_store import (
     LOG_TERM,

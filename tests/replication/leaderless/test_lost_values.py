@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.causality import Sibling
-from kvstore.core.dropped_values import DroppedValue, Reason, operation_id_of
+from kvstore.clocks.causality import Sibling
 from kvstore.core.ids import NodeId, OperationId
+from kvstore.replication.dropped_values import DroppedValue, Reason, operation_id_of
 from kvstore.replication.leaderless.effects import WriteDone
 from tests.support.leaderless.causal_run import KEY, CausalRun
 from tests.support.leaderless.cluster import LeaderlessCluster

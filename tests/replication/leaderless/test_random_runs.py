@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, merged
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, merged
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import Answer, ReadDone, WriteDone

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.causality import Dot, covers
+from kvstore.clocks.causality import Dot, covers
 from kvstore.core.errors import NotReady, QuorumUnreachable
 from kvstore.partitioning.replica_change import STEPS, Kind
 from kvstore.replication.events import Received, TimePassed

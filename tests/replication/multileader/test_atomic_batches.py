@@ -3,11 +3,11 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.core.causality import encode_context
-from kvstore.core.commands import Command, Kind
-from kvstore.core.dropped_values import Reason
+from kvstore.clocks.causality import encode_context
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Kind
+from kvstore.replication.dropped_values import Reason
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.change_sets import decode_change_set
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from kvstore.core.causality import encode_context
-from kvstore.core.commands import PutBatch, TimestampRun
+from kvstore.clocks.causality import encode_context
 from kvstore.core.ids import Millis, NodeId
+from kvstore.data_model.commands import PutBatch, TimestampRun
 from kvstore.replication.multileader import writes
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS, Policy
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core import edits
-from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt.updates import Type, Update, Verb
+from kvstore.crdt.updates import Type, Update, Verb
+from kvstore.data_model import edits
+from kvstore.data_model.commands import Command, Kind
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS
 from kvstore.replication.multileader.effects import WriteRequested, WritesRequested

@@ -3,8 +3,8 @@
 import pytest
 
 from chaos.workloads.crdt import value_in
-from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.ids import NodeId
+from kvstore.crdt.updates import Type, Update, Verb
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS
 from kvstore.replication.multileader.messages import Commits, FetchState, Message
 from tests.support.multileader.cluster import MultileaderCluster

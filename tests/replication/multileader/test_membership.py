@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from kvstore.core.causality import covers
+from kvstore.clocks.causality import covers
 from kvstore.partitioning.keyspaces import TOPOLOGIES
 from kvstore.partitioning.replica_change import Kind, ReplicaChange, ReplicaSet
 from kvstore.replication.events import TimePassed

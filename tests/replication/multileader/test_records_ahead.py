@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.crdt.state import decode, value_of
-from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.ids import NodeId
+from kvstore.crdt.state import decode, value_of
+from kvstore.crdt.updates import Type, Update, Verb
 from kvstore.replication.events import RowDamaged
 from kvstore.replication.multileader.conflict_policies import CRDT, SIBLINGS
 from kvstore.replication.multileader.effects import Refused

@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvstore.core.causality import decode, encode_context
-from kvstore.core.commands import Command, Kind
+from kvstore.clocks.causality import decode, encode_context
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet, QuorumUnreachable
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Kind
 from kvstore.replication.events import Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.change_sets import Change, ChangeSet, decode_change_set, encode_change_set
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.commands import PutBatch
+from kvstore.data_model.commands import PutBatch
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS

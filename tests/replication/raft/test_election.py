@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
-from kvstore.core.log_entries import LOG_START, Entry, HardState, LogPosition
+from kvstore.data_model.log_entries import LOG_START, Entry, HardState, LogPosition
 from kvstore.replication.raft.effects import Effects, Received, TimePassed
 from kvstore.replication.raft.messages import (
     AppendRequest,

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition
+from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition
 from kvstore.replication.raft.log import Log
 
 

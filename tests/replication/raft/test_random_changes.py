@@ -7,10 +7,10 @@ import sys
 from collections import Counter
 from contextlib import suppress
 
-from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft.configuration import Configuration, Membership, RefusedChangeError
 from kvstore.replication.raft.configuration_log import ConfigurationLog, decode_configuration
 from kvstore.replication.raft.effects import ChangeRequested, Damaged, PeerDown, PreferenceChanged
+from kvstore.storage.voter_status import VoterStatus
 from tests.support.raft.random_events import RandomRun
 
 SEEDS, STEPS = 25, 4_000

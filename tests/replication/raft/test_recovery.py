@@ -3,8 +3,7 @@
 import pytest
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
-from kvstore.core.log_entries import HardState, LogPosition
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import HardState, LogPosition
 from kvstore.replication.raft.effects import Effects, Received, TimePassed
 from kvstore.replication.raft.messages import (
     AppendReply,
@@ -20,6 +19,7 @@ from kvstore.replication.raft.messages import (
     VoteRequest,
 )
 from kvstore.replication.raft.recovery import VOTE_USED
+from kvstore.storage.voter_status import VoterStatus
 from tests.support.raft.invariants import RaftInvariants
 from tests.support.raft.raft_cluster import RaftCluster
 

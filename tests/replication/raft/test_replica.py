@@ -6,12 +6,12 @@ from random import Random
 import pytest
 
 from kvstore.core.ids import Index, Millis, NodeId, RaftGroupId, Term
-from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
 from kvstore.replication.raft import effects, messages
 from kvstore.replication.raft.effects import Effects, Persisted, Received, TimePassed
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat, RecoveryReply, TermQuery, VoteRequest
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
+from kvstore.storage.voter_status import VoterStatus
 from tests.support.raft.invariants import RaftInvariants
 from tests.support.raft.raft_cluster import RaftCluster
 

@@ -10,9 +10,9 @@ from google.protobuf import descriptor_pool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from kvstore.core.access.actions import AlterRole, DeleteUser
-from kvstore.core.causality import Sibling, encode_single
-from kvstore.core.commands import PutBatch
+from kvstore.access.actions import AlterRole, DeleteUser
+from kvstore.clocks.causality import Sibling, encode_single
+from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX, timestamp_at, wall_of
 from kvstore.core.errors import (
     ClockTooFarAhead,
     Corruption,
@@ -21,7 +21,7 @@ from kvstore.core.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from kvstore.core.hybrid_clock import TIMESTAMP_MAX, timestamp_at, wall_of
+from kvstore.data_model.commands import PutBatch
 from kvstore.node.causal.client_records import checked_change_set
 from kvstore.node.status.document import NodeStatus
 from kvstore.replication.multileader.actors import actor_of

@@ -8,16 +8,21 @@ import grpc
 import msgspec
 import pytest
 
-from kvstore.core import edits
-from kvstore.core.causal_commits import CausalCommit, CausalCommits
-from kvstore.core.causality import decode_context
-from kvstore.core.change_feed import decode_changes
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
-from kvstore.core.crdt import updates
+from kvstore.clocks.causality import decode_context
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import NotReady, PermissionDenied, TransactionConflict, TransactionExpired, UnknownKeyspace
-from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ranges import KeyRange
-from kvstore.core.transaction_messages import (
+from kvstore.crdt import updates
+from kvstore.data_model import edits
+from kvstore.data_model.change_feed import decode_changes
+from kvstore.data_model.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
+from kvstore.node.feeds import change_search
+from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
+from kvstore.node.requests.messages import DataRequest, StatusRequest
+from kvstore.server.access import data_rules
+from kvstore.server.access.operation_ids import client_id_of
+from kvstore.transactions.causal_commits import CausalCommit, CausalCommits
+from kvstore.transactions.messages import (
     AnyBatch,
     Check,
     CommitBatch,
@@ -31,11 +36,6 @@ from kvstore.core.transaction_messages import (
     RangeCheck,
     Release,
 )
-from kvstore.node.feeds import change_search
-from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
-from kvstore.node.requests.messages import DataRequest, StatusRequest
-from kvstore.server.access import data_rules
-from kvstore.server.access.operation_ids import client_id_of
 from kvstore.v1 import coordination_pb2 as coordination
 from kvstore.v1 import coordination_pb2_grpc as services
 from kvstore.v1 import kv_pb2 as pb

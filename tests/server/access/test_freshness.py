@@ -3,7 +3,7 @@
 import pytest
 
 import kvstore
-from kvstore.core.access.actions import AddRole, AlterRole
+from kvstore.access.actions import AddRole, AlterRole
 from kvstore.core.errors import ConfigError, NotReady, PermissionDenied, Unavailable
 from kvstore.faults import NetworkFaults, Weather
 from kvstore.node.config import AuthConfig

@@ -6,11 +6,11 @@ import grpc
 import pytest
 from prometheus_client import CollectorRegistry
 
-from kvstore.core.commands import PutBatch, encode
 from kvstore.core.errors import Overloaded, StorageFull
-from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest, Release
+from kvstore.data_model.commands import PutBatch, encode
 from kvstore.node.requests.messages import FeedRequest, Found, ReadRequest, WriteRequest
 from kvstore.server.access import fairness, limits
+from kvstore.transactions.messages import CommitBatch, CommitRequest, PrepareRequest, Release
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.locked_cluster import User, add_user, error_of, may, shares_the_loop
 from tests.support.server.real_nodes import DEADLINE_MS, RawFramedSession, get, refused, running_cluster, until

@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 
 import kvstore
-from kvstore.core.causality import Sibling
+from kvstore.clocks.causality import Sibling
 from kvstore.core.errors import MalformedFrame, PermissionDenied
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, ChangeSet, encode_change_set

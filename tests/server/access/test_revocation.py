@@ -6,9 +6,9 @@ from unittest.mock import Mock
 import grpc
 import pytest
 
-from kvstore.core.access.actions import AddToken, AlterRole, AlterUser, DeleteUser
-from kvstore.core.access.state import Token
-from kvstore.core.access.tokens import RANDOM_BYTES, format_token, token_id
+from kvstore.access.actions import AddToken, AlterRole, AlterUser, DeleteUser
+from kvstore.access.state import Token
+from kvstore.access.tokens import RANDOM_BYTES, format_token, token_id
 from kvstore.core.errors import PermissionDenied, Unauthenticated
 from kvstore.gateway.grpc_services import reads, records
 from kvstore.gateway.grpc_services.call import Call

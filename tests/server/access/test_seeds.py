@@ -9,8 +9,8 @@ from random import Random
 
 import pytest
 
+from kvstore.access.rights import Grant, Right
 from kvstore.core.errors import KvError, UnknownKeyspace
-from kvstore.core.rights import Grant, Right
 from kvstore.node.config import AuthConfig
 from kvstore.v1 import access_pb2, admin_pb2
 from tests.support.server.gated_simulation import GatedCluster

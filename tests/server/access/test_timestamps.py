@@ -3,13 +3,13 @@
 import msgspec
 import pytest
 
-from kvstore.core.causality import Sibling, encode_single
-from kvstore.core.commands import Command, Kind, encode
+from kvstore.clocks.causality import Sibling, encode_single
+from kvstore.clocks.hybrid_clock import timestamp_at, wall_of
 from kvstore.core.errors import ClockTooFarAhead, NotReady
-from kvstore.core.hybrid_clock import timestamp_at, wall_of
-from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest
+from kvstore.data_model.commands import Command, Kind, encode
 from kvstore.faults import ClockJump
 from kvstore.node.requests.messages import PageRequest, ReadLevel, ReadRequest, WriteRequest
+from kvstore.transactions.messages import CommitBatch, CommitRequest, PrepareRequest
 from kvstore.v1 import admin_pb2
 from tests.support.server.gated_simulation import GatedCluster
 from tests.support.server.locked_cluster import may

@@ -8,8 +8,8 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient
+from kvstore.access.rights import Grant, Right
 from kvstore.core.errors import ConfigError, InvalidRequest, NotReady, PermissionDenied, Unauthenticated
-from kvstore.core.rights import Grant, Right
 from kvstore.embedded.database import open_database_async
 from kvstore.node.config import AuthConfig, RaftConfig
 from kvstore.server.access import authentication, passwords

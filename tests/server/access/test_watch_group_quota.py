@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvstore.core import watch_groups
-from kvstore.core.commands import PutBatch, encode
 from kvstore.core.errors import StorageFull
-from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.data_model import watch_groups
+from kvstore.data_model.commands import PutBatch, encode
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.node.requests.messages import WriteRequest
 from kvstore.server.access.admin_rules import CREATE_WATCH_GROUPS
 from tests.support.server.gated_simulation import GatedCluster

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import grpc
 
+from kvstore.clocks.causality import Sibling
 from kvstore.core import errors
-from kvstore.core.causality import Sibling
-from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.causal.conflict_ledger import LedgerEntry, LedgerPage
+from kvstore.replication.dropped_values import DroppedValue, Reason
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.server.admin import api as admin
 from kvstore.server.admin.maintenance import merge_pages

@@ -8,6 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import (
     ClockTooFarAhead,
     ClonedLeader,
@@ -20,7 +21,6 @@ from kvstore.core.errors import (
     WrongMode,
     WrongTimeline,
 )
-from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.multileader.messages import Truncated
 from kvstore.server.offline.sync_streams import SyncStream

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 import kvstore
+from kvstore.access.actions import AlterRole, DeleteUser
 from kvstore.client.rpc import direct_channel
-from kvstore.core.access.actions import AlterRole, DeleteUser
 from kvstore.core.errors import DeadlineExceeded, PermissionDenied, Unauthenticated
 from kvstore.node import config
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import ConfigError, Unavailable
 from kvstore.core.ids import ClusterId, Index, NodeId, ReplicaSetId, Term
-from kvstore.core.log_entries import Entry, HardState, LogPosition
+from kvstore.data_model.log_entries import Entry, HardState, LogPosition
 from kvstore.node.leader.rows.row_format import pack_superseded
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, JOURNAL_FILE, MANIFEST_FILE, DataDirectory
 from kvstore.server.storage.verify import FINDINGS_MAX, VerifyReport, verify_directory
 from kvstore.storage import entry_log
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.entry_log import put_hard_state
 from kvstore.storage.keys import (

@@ -1,7 +1,7 @@
 """A simulated cluster whose steps are checked by the invariants."""
 
 from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.faults.units import SECOND
 from kvstore.node.config import LeaderlessConfig, RaftConfig, StorageConfig
 from kvstore.node.requests.messages import CreateKeyspaceRequest, Failure, WriteRequest

@@ -11,7 +11,7 @@ from chaos.history import Operation, Outcome
 from chaos.models.causal_register import key_histories
 from chaos.models.register import RegisterModel
 from chaos.recording import CheckResult, FaultInterval, Recording
-from kvstore.core.vector_clocks import draw_node_actor
+from kvstore.clocks.vector_clocks import draw_node_actor
 
 NASTY = "</script><script>alert(1)</script>\"'&\x00\u202e\ud800"
 RAW_VALUE = re.compile(r"\(\(|\('[^']*',|, (?:False|True|None)\b|frozenset|\] process | -> |\d{15}")

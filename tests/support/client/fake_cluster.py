@@ -13,13 +13,13 @@ from itertools import count
 import msgspec
 
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.commands import Command, Condition, Kind, Result, TimestampRun, decode_batch, encode
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
-from kvstore.core.transaction_messages import Release, decode_any
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Condition, Kind, Result, TimestampRun, decode_batch, encode
 from kvstore.partitioning.hashing import partition_of
 from kvstore.partitioning.split import SplitView
 from kvstore.server.admin.api import CALLS
+from kvstore.transactions.messages import Release, decode_any
 from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from kvstore.core.commands import Command, Kind, Result, encode
-from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.errors import TransactionConflict
-from kvstore.core.transaction_messages import CommitRequest, LockRequest, PrepareRequest, Release, decode_any, digest_of
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Kind, Result, encode
+from kvstore.replication.crdt.ordered_updates import value_after
+from kvstore.transactions.messages import CommitRequest, LockRequest, PrepareRequest, Release, decode_any, digest_of
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client.fake_cluster import Answer, FakeCluster, FakeNode, FakePartition, page_of
 

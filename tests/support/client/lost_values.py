@@ -1,6 +1,6 @@
 """Entries of a conflict ledger."""
 
-from kvstore.core.hybrid_clock import timestamp_at
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis
 from kvstore.v1 import admin_pb2 as pb
 

@@ -4,7 +4,7 @@ from random import Random
 
 from chaos.history import HistoryRecorder
 from chaos.models.causal_register import Version
-from kvstore.core.causality import EMPTY_VERSIONS, Context, Versions, decode_context, merged, newest_only
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Versions, decode_context, merged, newest_only
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import ReadDone, WriteDone

@@ -8,14 +8,14 @@ from random import Random
 
 import msgspec
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode, encode_context, merged, newest_only
-from kvstore.core.commands import Command, Kind, PutBatch, TimestampRun, batch_of
-from kvstore.core.dropped_values import DroppedValue
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode, encode, encode_context, merged, newest_only
+from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import Index, Instant, Millis, NodeId
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.data_model.commands import Command, Kind, PutBatch, TimestampRun, batch_of
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.partitioning.hashing import digests_of_change, key_hash, record_digest
+from kvstore.replication.dropped_values import DroppedValue
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
 from kvstore.replication.leaderless.configuration import Configuration
 from kvstore.replication.leaderless.effects import (

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Iterable
 from random import Random
 
-from kvstore.core.causality import Sibling, Versions, decode, encode, merged
-from kvstore.core.hybrid_clock import timestamp_at
+from kvstore.clocks.causality import Sibling, Versions, decode, encode, merged
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult

@@ -9,14 +9,14 @@ from collections.abc import Callable, Mapping
 from random import Random
 
 from chaos.simulation.checks.multileader_invariants import merge_changes
-from kvstore.core.causality import EMPTY_VERSIONS, Dot, Versions, covers, decode, encode_context
-from kvstore.core.commands import Command, Kind, PutBatch
-from kvstore.core.crdt.updates import Update
-from kvstore.core.crdt.updates import encode as encode_update
+from kvstore.clocks.causality import EMPTY_VERSIONS, Dot, Versions, covers, decode, encode_context
+from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.ids import Index, Instant, Millis, NodeId
-from kvstore.core.log_entries import LogPosition
+from kvstore.crdt.updates import Update
+from kvstore.crdt.updates import encode as encode_update
+from kvstore.data_model.commands import Command, Kind, PutBatch
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
 from kvstore.replication.multileader.change_sets import Change, decode_change_set
 from kvstore.replication.multileader.effects import (

@@ -3,8 +3,8 @@
 from collections import Counter
 from random import Random
 
-from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.ids import NodeId
+from kvstore.crdt.updates import Type, Update, Verb
 from kvstore.partitioning.keyspaces import TOPOLOGIES
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.conflict_policies import CRDT

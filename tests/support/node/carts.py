@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import msgspec
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode_context
-from kvstore.core.commands import Command, CommandBatch, Kind, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode, encode_context
 from kvstore.core.ids import NodeId, PartitionId
+from kvstore.data_model.commands import Command, CommandBatch, Kind, encode
 from kvstore.node.config import LeaderlessConfig, StorageConfig
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest, Written
 from kvstore.partitioning.keyspaces import Settings

@@ -1,8 +1,8 @@
 """Reads the change feed of a leaderless or multi-leader partition."""
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode
-from kvstore.core.change_feed import decode_records
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode
 from kvstore.core.ids import NodeId
+from kvstore.data_model.change_feed import decode_records
 from kvstore.node.requests.messages import FeedFound
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")

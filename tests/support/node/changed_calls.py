@@ -4,7 +4,7 @@ from google.protobuf.message import Message
 from msgspec import DecodeError, Raw
 from msgspec.msgpack import Ext, decode, encode
 
-from kvstore.core.crdt.state import MAGIC
+from kvstore.crdt.state import MAGIC
 
 UNSIGNED = [0, 1, 2, 3, 4, 9, 255, 2**16, 2**31, 2**32 - 1, 2**32, 2**48, 2**62, 2**63 - 1, 2**63, 2**64 - 2, 2**64 - 1]
 NEGATIVE = [-1, -2, -(2**31), -(2**63)]

@@ -2,10 +2,9 @@
 
 import pytest
 
-from kvstore.core.commands import decode_payload
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
-from kvstore.core.log_entries import Entry, GroupEntry, PartitionSettings, Subentry, encode_entry
-from kvstore.core.transaction_messages import decode_logged
+from kvstore.data_model.commands import decode_payload
+from kvstore.data_model.log_entries import Entry, GroupEntry, PartitionSettings, Subentry, encode_entry
 from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.state.partition_state import PartitionState
@@ -14,6 +13,7 @@ from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.storage.replica_metadata import PartitionRow
+from kvstore.transactions.messages import decode_logged
 
 GROUP = 1
 PARTITION = 2

@@ -2,9 +2,9 @@
 
 import msgspec
 
-from kvstore.core.causality import encode_context
-from kvstore.core.change_feed import decode_changes
-from kvstore.core.session_token import LOG
+from kvstore.clocks.causality import encode_context
+from kvstore.clocks.session_token import LOG
+from kvstore.data_model.change_feed import decode_changes
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest, Found, ReadLevel, ReadRequest
 from tests.support.node.three_nodes import SteppedCluster

@@ -3,7 +3,7 @@
 from random import Random
 
 from kvstore.core.ids import ClusterId, NodeId, TimelineId
-from kvstore.core.log_entries import Seal
+from kvstore.data_model.log_entries import Seal
 from kvstore.node.metadata.commands.apply import apply_command
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
 from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver, BeginHandOver

@@ -7,7 +7,7 @@ from collections import Counter
 from random import Random
 
 from kvstore.core.ids import METADATA_GROUP, ClusterId, TimelineId
-from kvstore.core.log_entries import Seal
+from kvstore.data_model.log_entries import Seal
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata import keyspace_planning
 from kvstore.node.metadata.commands.apply import apply_command, decode_command, encode_command

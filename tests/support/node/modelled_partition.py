@@ -1,9 +1,9 @@
 """A partition that takes writes without a log of Raft, beside a model of what it must contain."""
 
-from kvstore.core.commands import Command, EntryPayload, Kind, batch_of, encode
-from kvstore.core.hybrid_clock import COUNTER_BITS
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Index, Term
-from kvstore.core.log_entries import Entry
+from kvstore.data_model.commands import Command, EntryPayload, Kind, batch_of, encode
+from kvstore.data_model.log_entries import Entry
 from tests.support.node.crashing_state import Replica
 from tests.support.node.partition_model import PartitionModel
 

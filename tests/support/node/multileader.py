@@ -4,9 +4,9 @@ from typing import Any
 
 import msgspec
 
-from kvstore.core.causality import Versions, decode
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.clocks.causality import Versions, decode
 from kvstore.core.ids import NodeId, PartitionId
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest
 from tests.support.node.three_nodes import SteppedCluster

@@ -2,17 +2,17 @@
 
 from itertools import takewhile
 
-from kvstore.core.commands import Command, Condition, Kind, WriteBatch, decode_batch, decode_payload
-from kvstore.core.crdt.ordered_updates import value_after
-from kvstore.core.crdt.state import Refusal
-from kvstore.core.hybrid_clock import COUNTER_BITS
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
-from kvstore.core.log_entries import Entry
 from kvstore.core.write_status import Status
+from kvstore.crdt.state import Refusal
+from kvstore.data_model.commands import Command, Condition, Kind, WriteBatch, decode_batch, decode_payload
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.leader.rows.mvcc_store import PageRow, Row
 from kvstore.node.leader.rows.row_format import Version
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
+from kvstore.replication.crdt.ordered_updates import value_after
 
 Whole = tuple[int, int, int]
 """status, timestamp, decided"""
@@ -84,7 +84,7 @@ class PartitionModel:
         if command.kind == Kind.DELETE and current is None:
             return (Status.NOT_FOUND.value, 0, timestamp)
         value = None if command.kind == Kind.DELETE else command.value
-        if command.kind == Kind.UPDATE:  # the effect on a value is tested in tests/core/crdt
+        if command.kind == Kind.UPDATE:  # the effect on a value is tested in tests/crdt
             made = value_after(
                 current[1] if current is not None else None, command.value, timestamp, VALUE_BYTES_DEFAULT
             )

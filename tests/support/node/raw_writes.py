@@ -1,7 +1,7 @@
 """Writes that the client would not send, for the nodes of a SimCluster."""
 
-from kvstore.core.commands import decode_results, encode
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import decode_results, encode
 from kvstore.node.requests.messages import Failure, WriteRequest
 
 

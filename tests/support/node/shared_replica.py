@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.hybrid_clock import COUNTER_BITS
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import RaftGroupId
-from kvstore.core.log_entries import Entry
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch

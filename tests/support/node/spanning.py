@@ -2,10 +2,10 @@
 
 import pytest
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
-from kvstore.core.transaction_messages import PrepareRequest
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests.messages import Acks, WriteRequest
+from kvstore.transactions.messages import PrepareRequest
 from tests.support.node.three_nodes import SteppedCluster
 
 KEYS = [b"key:%d" % i for i in range(24)]

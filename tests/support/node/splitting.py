@@ -1,6 +1,6 @@
 """A simulated cluster whose default keyspace the test splits, stage by stage."""
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests.cluster_requests import CancelSplitRequest, SplitRequest
 from kvstore.node.requests.messages import WriteRequest, Written
 from kvstore.partitioning.split import SplitStage

@@ -3,8 +3,8 @@
 from collections import deque
 from random import Random
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.config import ClusterConfig, ListenConfig, MemberConfig, NodeConfig, SelfConfig, StorageConfig
 from kvstore.node.effects import (
     Addressed,

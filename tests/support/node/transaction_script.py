@@ -26,10 +26,13 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from kvstore.core.commands import Command, Kind, decode_results, encode
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.core.log_entries import has_commands, subentries_of
-from kvstore.core.transaction_messages import (
+from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Kind, decode_results, encode
+from kvstore.data_model.log_entries import has_commands, subentries_of
+from kvstore.node.requests.messages import Failure, Found, ReadLevel, ReadRequest, WriteRequest, Written
+from kvstore.replication.raft.messages import AppendRequest
+from kvstore.transactions.messages import (
     Check,
     CommitRequest,
     Decision,
@@ -40,9 +43,6 @@ from kvstore.core.transaction_messages import (
     Release,
     decode_any,
 )
-from kvstore.core.write_status import Status
-from kvstore.node.requests.messages import Failure, Found, ReadLevel, ReadRequest, WriteRequest, Written
-from kvstore.replication.raft.messages import AppendRequest
 from tests.support.golden import parse
 from tests.support.node.three_nodes import SteppedCluster
 

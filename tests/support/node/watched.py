@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.core.change_feed import FeedChange, decode_changes
-from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import NodeId
+from kvstore.data_model.change_feed import FeedChange, decode_changes
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,

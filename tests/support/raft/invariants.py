@@ -6,13 +6,13 @@ guarantees of reads. The configuration in force must be the last one in a replic
 """
 
 from kvstore.core.ids import Index, NodeId, Term
-from kvstore.core.log_entries import CONFIGURATION_PREFIX, Entry, HardState, LogPosition
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import CONFIGURATION_PREFIX, Entry, HardState, LogPosition
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import decode_configuration
 from kvstore.replication.raft.effects import Effects, Event, ReadRequested
 from kvstore.replication.raft.messages import AppendReply, Message, SnapshotReply, TermReply, VoteReply, VoteRequest
+from kvstore.storage.voter_status import VoterStatus
 from tests.support.raft.raft_cluster import RaftCluster, RaftNode, StepObserver
 
 

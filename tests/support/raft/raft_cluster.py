@@ -13,8 +13,7 @@ from random import Random
 import msgspec
 
 from kvstore.core.ids import Index, Millis, NodeId, RaftGroupId
-from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
 from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.effects import (
     ChangeRequested,
@@ -31,6 +30,7 @@ from kvstore.replication.raft.effects import (
 )
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
+from kvstore.storage.voter_status import VoterStatus
 
 Rows = tuple[Entry, ...]
 CHUNK_ROWS = 2

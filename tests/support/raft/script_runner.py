@@ -20,7 +20,7 @@ status   followers n1   log n1
 from collections.abc import Callable
 
 from kvstore.core.ids import Index, Millis, NodeId
-from kvstore.core.log_entries import Entry
+from kvstore.data_model.log_entries import Entry
 from kvstore.replication.raft.effects import (
     Damaged,
     Effects,

@@ -3,8 +3,8 @@
 import asyncio
 from dataclasses import replace
 
-from kvstore.core.access.actions import AddRole, AddUser, AlterRole, SetRoot
-from kvstore.core.access.state import PasswordHash
+from kvstore.access.actions import AddRole, AddUser, AlterRole, SetRoot
+from kvstore.access.state import PasswordHash
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.config import AuthConfig

@@ -8,11 +8,11 @@ from itertools import count
 import grpc
 import pytest
 
-from kvstore.core.access.actions import AddRole, AddUser, AlterRole, SetEnabled
-from kvstore.core.access.state import UserLimits
-from kvstore.core.commands import encode
+from kvstore.access.actions import AddRole, AddUser, AlterRole, SetEnabled
+from kvstore.access.rights import Grant, Right
+from kvstore.access.state import UserLimits
 from kvstore.core.errors import PermissionDenied
-from kvstore.core.rights import Grant, Right
+from kvstore.data_model.commands import encode
 from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.server.access.authentication import Credentials
 from kvstore.server.access.passwords import hash_password

@@ -11,9 +11,9 @@ import grpc
 import msgspec
 import pytest
 
-from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import PartitionId
+from kvstore.data_model.commands import Command, CommandBatch, Kind, encode
 from kvstore.gateway.gateways import Gateways
 from kvstore.local.ports import free_ports
 from kvstore.node.config import ClusterConfig, ListenConfig, MemberConfig, NodeConfig, SelfConfig, StorageConfig

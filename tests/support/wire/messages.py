@@ -6,10 +6,10 @@ from typing import Any, NewType, Union, get_args, get_origin, get_type_hints
 import msgspec
 from hypothesis import strategies as st
 
-from kvstore.core.access.actions import AlterRole
+from kvstore.access.actions import AlterRole
+from kvstore.access.rights import Grant, Right
 from kvstore.core.ids import NodeId
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.core.rights import Grant, Right
+from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.effects import Addressed, Channel, DiskCondition, Forward, ForwardReply, NodeHeartbeat, Ping
 from kvstore.node.requests import cluster_requests
 from kvstore.node.requests import messages as requests

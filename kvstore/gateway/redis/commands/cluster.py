@@ -15,10 +15,10 @@ import msgspec
 
 from kvstore.client.options import Acks
 from kvstore.client.rpc.routing import Route
+from kvstore.clocks.hybrid_clock import Timestamp
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import DeadlineExceeded, PreconditionFailed, Unavailable, UnknownKeyspace
-from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import PartitionId
-from kvstore.core.versions import Version
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.replies import OK, RedisError, Reply
 from kvstore.gateway.redis.session import Session

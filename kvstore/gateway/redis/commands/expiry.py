@@ -2,8 +2,8 @@
 
 from typing import Final, NamedTuple
 
-from kvstore.core.edits import Expire
 from kvstore.core.limits import TTL_MS_MAX
+from kvstore.data_model.edits import Expire
 from kvstore.gateway.redis.replies import RedisError, Reply, shown
 from kvstore.gateway.redis.table import Call, Flag, command, integer_of
 

@@ -2,9 +2,9 @@
 
 from collections.abc import Collection, Sequence
 
-from kvstore.core.edits import DeleteFields, Increment, IncrementFloat, SetFields
 from kvstore.core.errors import NotANumber, NumberOutOfRange
-from kvstore.core.typed_values import fields_of, length_of
+from kvstore.data_model.edits import DeleteFields, Increment, IncrementFloat, SetFields
+from kvstore.data_model.typed_values import fields_of, length_of
 from kvstore.gateway.redis.commands.scanning import parse_scan
 from kvstore.gateway.redis.commands.strings import pairs_of
 from kvstore.gateway.redis.keys import within_limit

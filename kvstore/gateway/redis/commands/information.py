@@ -4,7 +4,7 @@ import sys
 from time import monotonic
 from typing import Final
 
-from kvstore.core.edits import parse_integer
+from kvstore.data_model.edits import parse_integer
 from kvstore.gateway.redis.commands.handshake import REDIS_VERSION
 from kvstore.gateway.redis.keys import DATABASES
 from kvstore.gateway.redis.patterns import compile_pattern

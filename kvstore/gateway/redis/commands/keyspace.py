@@ -1,9 +1,9 @@
 """Commands for keys of any type, and for whole databases."""
 
-from kvstore.core.commands import StoredValue
+from kvstore.access.rights import Right
 from kvstore.core.errors import KvError, OutcomeUnknown, UnknownKeyspace, reason_of
-from kvstore.core.rights import Right
-from kvstore.core.typed_values import type_of
+from kvstore.data_model.commands import StoredValue
+from kvstore.data_model.typed_values import type_of
 from kvstore.gateway.redis.execution import count_existing
 from kvstore.gateway.redis.keys import DATABASES, NUMBERED, Keys, TransactionKeys
 from kvstore.gateway.redis.replies import OK, SYNTAX, RedisError, Reply, shown

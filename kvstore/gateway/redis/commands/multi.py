@@ -2,13 +2,13 @@
 
 from typing import Final
 
-from kvstore.core.commands import StoredValue
-from kvstore.core.transaction_messages import OPERATIONS_MAX
+from kvstore.data_model.commands import StoredValue
 from kvstore.gateway.redis.execution import count_existing, keys_to_read, read_all, run_in_transaction, run_nested
 from kvstore.gateway.redis.keys import Database, TransactionKeys, check_bytes_read
 from kvstore.gateway.redis.replies import OK, NullArray, RedisError, Reply, encode
 from kvstore.gateway.redis.session import OpenMulti, WatchedKey
 from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, find_command
+from kvstore.transactions.messages import OPERATIONS_MAX
 
 UNREAD: Final = WatchedKey(True, -1)
 """The state of a key whose WATCH failed. It counts as changed: EXEC may follow in the same pipeline."""

@@ -5,8 +5,8 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-from kvstore.core.edits import AddMembers, RemoveMembers
-from kvstore.core.typed_values import length_of, members_of
+from kvstore.data_model.edits import AddMembers, RemoveMembers
+from kvstore.data_model.typed_values import length_of, members_of
 from kvstore.gateway.redis.commands.scanning import parse_scan
 from kvstore.gateway.redis.keys import within_limit
 from kvstore.gateway.redis.patterns import filter_names

@@ -4,13 +4,13 @@ from asyncio import Future
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from kvstore.core.commands import StoredValue
-from kvstore.core.edits import Append, Assign, Expire, Increment, IncrementFloat, Take, parse_integer
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import NotANumber, NumberOutOfRange, WrongType
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import TTL_MS_MAX
-from kvstore.core.typed_values import escape, string_of
-from kvstore.core.versions import Version
+from kvstore.data_model.commands import StoredValue
+from kvstore.data_model.edits import Append, Assign, Expire, Increment, IncrementFloat, Take, parse_integer
+from kvstore.data_model.typed_values import escape, string_of
 from kvstore.gateway.redis.commands.expiry import UNITS_MS, Expiry, expiry_of
 from kvstore.gateway.redis.execution import count_existing, read_all
 from kvstore.gateway.redis.keys import Database, within_limit

@@ -7,12 +7,12 @@ before it proposed the writes (`cold_data/disk_waits.py`).
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from kvstore.core.commands import CommandBatch
 from kvstore.core.ids import Millis, PartitionId
-from kvstore.core.log_entries import Entry, PartitionRun, decode_entry, has_commands
-from kvstore.core.transaction_messages import PrepareRequest, decode_logged
+from kvstore.data_model.commands import CommandBatch
+from kvstore.data_model.log_entries import Entry, PartitionRun, decode_entry, has_commands
 from kvstore.storage.keys import value_prefix, value_range
 from kvstore.storage.prefetch import Keys, Load, Prefetcher, Span
+from kvstore.transactions.messages import PrepareRequest, decode_logged
 
 LAG_MS_MAX: Final = 5_000
 """A follower whose load takes longer accepts no entries until it is done."""

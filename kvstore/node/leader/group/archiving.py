@@ -9,7 +9,7 @@ from functools import partial
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import Entry, subentries_of
+from kvstore.data_model.log_entries import Entry, subentries_of
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.replication.raft.log import Log
 from kvstore.storage.engine import DiskBatch

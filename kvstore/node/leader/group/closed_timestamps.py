@@ -16,7 +16,7 @@ snapshot reads there is no cost. (The term is CockroachDB's.)
 
 from typing import Final
 
-from kvstore.core.hybrid_clock import HybridClock, Timestamp, timestamp_at, wall_of
+from kvstore.clocks.hybrid_clock import HybridClock, Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Millis, Term
 
 AHEAD_MS: Final = 200

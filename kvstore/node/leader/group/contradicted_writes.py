@@ -11,12 +11,12 @@ writes whose conditions failed do not count.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 
-from kvstore.core.commands import Kind
 from kvstore.core.ids import PartitionId, RaftGroupId
-from kvstore.core.log_entries import Entry, has_commands, subentries_of
-from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, PrepareRequest, decode_logged
+from kvstore.data_model.commands import Kind
+from kvstore.data_model.log_entries import Entry, has_commands, subentries_of
 from kvstore.node.effects import LostKey
 from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.transactions.messages import PLAIN_BATCHES, Decision, PrepareRequest, decode_logged
 
 
 def written_keys(

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from kvstore.core.ids import NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.snapshots.chunks import Chunk
 from kvstore.node.snapshots.inherited_feed import (

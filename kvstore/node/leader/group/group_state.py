@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from kvstore.core.ids import Millis
-from kvstore.core.log_entries import Entry
-from kvstore.core.transaction_messages import LogBatch
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.replicas.raft_group import StateMachine
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.answers import Answers
 from kvstore.storage.engine import DiskBatch
+from kvstore.transactions.messages import LogBatch
 
 
 class GroupState(StateMachine, Protocol):

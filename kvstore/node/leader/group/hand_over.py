@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.core.ids import NEVER, Index, Millis, NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import Seal
+from kvstore.data_model.log_entries import Seal
 from kvstore.node.leader.group.archiving import archive_next_slice
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup

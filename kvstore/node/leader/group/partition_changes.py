@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import AlterPartition, ControlCommand, SealPartition, UnsealPartition
+from kvstore.data_model.log_entries import AlterPartition, ControlCommand, SealPartition, UnsealPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.hand_over import MetadataView, Stage

@@ -23,10 +23,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
-from kvstore.core.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import ControlCommand, Entry, LogPosition, Seal
+from kvstore.data_model.log_entries import ControlCommand, Entry, LogPosition, Seal
 from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.group.contradicted_writes import all_keys, written_keys
 from kvstore.node.leader.group.feed_sender import FeedSender
@@ -39,7 +39,7 @@ from kvstore.node.leader.group.rolling_sender import RollingSender
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.txn.one_phase_commit import OnePhaseCommitQueue
+from kvstore.node.leader.transactions.one_phase_commit import OnePhaseCommitQueue
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.replicas.raft_group import RaftGroup

@@ -18,21 +18,12 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import TimestampRun
+from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX, HybridClock, Timestamp, wall_of
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
-from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Timestamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis, PartitionId, Term
-from kvstore.core.log_entries import ControlCommand, Entry, LogPosition
 from kvstore.core.ranges import KeyRange, KeySet
-from kvstore.core.transaction_messages import (
-    Decision,
-    DecisionForgotten,
-    DecisionQuery,
-    ExpiringBranch,
-    LogBatch,
-    PrepareRequest,
-    keys_written,
-)
+from kvstore.data_model.commands import TimestampRun
+from kvstore.data_model.log_entries import ControlCommand, Entry, LogPosition
 from kvstore.node.leader.group.apply_budget import ApplyBudget
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -42,6 +33,15 @@ from kvstore.node.requests.messages import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import Answers
 from kvstore.replication.raft.effects import ProposalRequested
+from kvstore.transactions.messages import (
+    Decision,
+    DecisionForgotten,
+    DecisionQuery,
+    ExpiringBranch,
+    LogBatch,
+    PrepareRequest,
+    keys_written,
+)
 
 if TYPE_CHECKING:
     from kvstore.node.leader.group.partition_group import PartitionGroup

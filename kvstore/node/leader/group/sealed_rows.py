@@ -7,7 +7,7 @@ target calls `find` when it applies the adoption, and `take` when it stores that
 from collections.abc import Callable
 
 from kvstore.core.ids import RaftGroupId
-from kvstore.core.log_entries import AdoptPartition
+from kvstore.data_model.log_entries import AdoptPartition
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.state.carried_partitions import rows_missing
 from kvstore.node.leader.state.shared_state import SharedState

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from kvstore.core.hybrid_clock import HybridClock, Timestamp
+from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.ids import Millis, PartitionId
-from kvstore.core.log_entries import (
+from kvstore.data_model.log_entries import (
     AdoptPartition,
     ControlCommand,
     DropPartitions,

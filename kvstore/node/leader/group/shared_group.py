@@ -12,10 +12,10 @@ group safe from the loss of a node. The second one makes a late chunk harmless: 
 
 from collections.abc import Sequence
 
+from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
-from kvstore.core.log_entries import ControlCommand, Entry, GroupEntry, Seal, Subentry, encode_entry
+from kvstore.data_model.log_entries import ControlCommand, Entry, GroupEntry, Seal, Subentry, encode_entry
 from kvstore.node.leader.group.apply_waits import ApplyWaits
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup

@@ -12,11 +12,11 @@ from collections.abc import Sequence
 
 from msgspec.msgpack import encode
 
-from kvstore.core.commands import EntryPayload
+from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.hybrid_clock import Timestamp
 from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_partition
-from kvstore.core.log_entries import ControlCommand, GroupEntry, PartitionSettings, Seal, encode_entry
+from kvstore.data_model.commands import EntryPayload
+from kvstore.data_model.log_entries import ControlCommand, GroupEntry, PartitionSettings, Seal, encode_entry
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.level1.state import SinglePartitionState

@@ -10,8 +10,7 @@ metadata on disk is older opens the replica again.
 from collections.abc import Callable
 
 from kvstore.core.ids import RaftGroupId
-from kvstore.core.log_entries import AdoptPartition
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.log_entries import AdoptPartition
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.sealed_rows import SealedRows
 from kvstore.node.leader.state.carried_partitions import rows_missing
@@ -22,6 +21,7 @@ from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import hard_state_key
 from kvstore.storage.replica_metadata import NO_DATA, ReplicaMetadata, delete_metadata, load_seal, put_metadata
+from kvstore.storage.voter_status import VoterStatus
 
 
 class Level1SealedRows(SealedRows):

@@ -7,10 +7,10 @@ the settings, or seal the partition for its hand-over to a shared group.
 
 from collections.abc import Sequence
 
-from kvstore.core.commands import decode_payload
 from kvstore.core.ids import Millis
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
-from kvstore.core.log_entries import (
+from kvstore.data_model.commands import decode_payload
+from kvstore.data_model.log_entries import (
     AlterPartition,
     Entry,
     LogPosition,
@@ -20,12 +20,12 @@ from kvstore.core.log_entries import (
     has_commands,
     is_group_entry,
 )
-from kvstore.core.transaction_messages import LogBatch, decode_logged
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.state.apply_batches import apply_batches
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import Answers
 from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.transactions.messages import LogBatch, decode_logged
 
 
 class SinglePartitionState(PartitionState):

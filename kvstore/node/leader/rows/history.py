@@ -4,8 +4,8 @@ They come from the keyspace's `history_versions` and `history_seconds`. Reads, f
 all use this class, so they agree on what is kept.
 """
 
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import HistoryGone
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.node.leader.rows.meta_rows import AlteredSettings
 
 

@@ -10,9 +10,9 @@ a checksum.
 from struct import Struct
 from typing import NamedTuple
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.ids import Index
-from kvstore.core.log_entries import LOG_START, LogPosition
+from kvstore.data_model.log_entries import LOG_START, LogPosition
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import meta_key
 

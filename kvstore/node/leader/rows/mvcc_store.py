@@ -19,18 +19,15 @@ from heapq import merge
 from itertools import chain, groupby, islice, takewhile
 from typing import Final
 
-from kvstore.core.checksummed import verified_body
-from kvstore.core.commands import Command, Kind, PutBatch, command_for
-from kvstore.core.crdt.ordered_updates import value_after
-from kvstore.core.crdt.state import Refusal
-from kvstore.core.crdt.updates import keeps_expiry
+from kvstore.clocks.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX, Timestamp, last_timestamp_at, wall_of
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX, Timestamp, last_timestamp_at, wall_of
 from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.core.log_entries import AlterPartition
-from kvstore.core.transaction_messages import digest_of
 from kvstore.core.write_status import Status
+from kvstore.crdt.state import Refusal
+from kvstore.crdt.updates import keeps_expiry
+from kvstore.data_model.commands import Command, Kind, PutBatch, command_for
+from kvstore.data_model.log_entries import AlterPartition
 from kvstore.node.leader.rows.expiry import TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.rows.flat_merge import check_first_values, newest_versions_of
 from kvstore.node.leader.rows.flush import Flush
@@ -48,9 +45,12 @@ from kvstore.node.leader.rows.row_format import (
     read_current,
     unpack_superseded,
 )
+from kvstore.replication.crdt.ordered_updates import value_after
+from kvstore.storage.checksummed import verified_body
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import expiry_key, history_key, removed_expiry_key, value_prefix, value_range
-from kvstore.txn.locks import PreparedLocks
+from kvstore.transactions.locks import PreparedLocks
+from kvstore.transactions.messages import digest_of
 
 Row = tuple[int, bytes] | tuple[int, bytes, int]
 """Timestamp and value of a key that exists; and when it expires, if it does, in milliseconds since 1970."""
@@ -362,7 +362,7 @@ class PartitionRows:
         return runs
 
     def digest(self, start: bytes, end: bytes) -> bytes:
-        """Return `core.transaction_messages.digest_of` the rows of a range. Raises Corruption."""
+        """Return `transactions.messages.digest_of` the rows of a range. Raises Corruption."""
         return digest_of(row[:2] for row in self._rows(start, end, 0, UNUSED_BYTES_MAX) if not isinstance(row, bytes))
 
     def _rows(self, start: bytes, end: bytes, as_of: int, skipped_max: int) -> Iterator[PageRow | bytes]:

@@ -15,9 +15,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 
-from kvstore.core.checksummed import with_checksum
+from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at, wall_of
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Millis
 from kvstore.node.leader.rows.expiry import expiry_of_row, expiry_span, key_of_row
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
@@ -30,10 +29,11 @@ from kvstore.node.leader.rows.row_format import (
     read_current,
     unpack_superseded,
 )
+from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import HISTORY, expiry_key, history_key, removed_expiry_key, table_range, value_prefix
 from kvstore.storage.prefetch import Span
-from kvstore.txn.locks import PreparedLocks
+from kvstore.transactions.locks import PreparedLocks
 
 COLLECTED_ROWS_MIN = 256
 COLLECTED_BYTES_MIN = 4 << 20

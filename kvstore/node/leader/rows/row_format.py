@@ -26,8 +26,8 @@ from typing import Final, NamedTuple
 
 from zlib_ng.zlib_ng import crc32
 
-from kvstore.core.checksummed import CHECKSUM_BYTES, verified_body, with_checksum
 from kvstore.core.errors import Corruption
+from kvstore.storage.checksummed import CHECKSUM_BYTES, verified_body, with_checksum
 
 _CHECKSUM = Struct(">I")
 _CURRENT = Struct(">QBH")

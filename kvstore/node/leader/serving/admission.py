@@ -2,20 +2,20 @@
 
 `LeaderPartition` asks for each write. A transaction is *wounded* if an older one has taken one of its locks.
 
-Transactions lock keys in two ways (`txn/locks.py`): in the leader's memory while they run, and in the log once they are
-prepared. Plain writes, and transactions with only this partition, wait for either; nothing can wait for them in the
-meantime. A branch of a larger transaction must not wait, for then two could wait for each other: it is refused if
-another transaction has locked what it writes. (What is prepared refuses it, too, when the log validates it.)
+Transactions lock keys in two ways (`transactions/locks.py`): in the leader's memory while they run, and in the log once
+they are prepared. Plain writes, and transactions with only this partition, wait for either; nothing can wait for them
+in the meantime. A branch of a larger transaction must not wait, for then two could wait for each other: it is refused
+if another transaction has locked what it writes. (What is prepared refuses it, too, when the log validates it.)
 """
 
 from typing import Final
 
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import Millis
-from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, keys_written
 from kvstore.core.write_status import Status
 from kvstore.node.storage.answers import STATUS, Answers
-from kvstore.txn.locks import LockTable, PreparedLocks, TransactionId
+from kvstore.transactions.locks import LockTable, PreparedLocks, TransactionId
+from kvstore.transactions.messages import PLAIN_BATCHES, LogBatch, PrepareRequest, keys_written
 
 NO_PREPARED_LOCKS: Final = PreparedLocks()
 KEY_IS_LOCKED: Final = "another transaction has locked a key that this one writes; nothing was written: run it again"

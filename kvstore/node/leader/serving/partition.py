@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import Command, CommandBatch, Kind, WriteBatch
+from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX, HybridClock, Timestamp, timestamp_at, wall_of
 from kvstore.core.errors import (
     Corruption,
     KvError,
@@ -25,11 +25,28 @@ from kvstore.core.errors import (
     TransactionConflict,
     WrongPartition,
 )
-from kvstore.core.hybrid_clock import TIMESTAMP_MAX, HybridClock, Timestamp, timestamp_at, wall_of
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.core.ranges import KeySet
 from kvstore.core.staged_names import is_intents
-from kvstore.core.transaction_messages import (
+from kvstore.data_model.commands import Command, CommandBatch, Kind, WriteBatch
+from kvstore.node.leader.rows.history import HistoryLimits
+from kvstore.node.leader.serving.admission import NO_PREPARED_LOCKS
+from kvstore.node.leader.serving.queued_writes import ON_PROPOSAL, BlockedWrites, QueuedWrite
+from kvstore.node.leader.serving.read_results import AnyRead
+from kvstore.node.leader.serving.reads import LeaderPartitionReads
+from kvstore.node.leader.serving.spanning import check_spanning_write, refusal_of_locked, runs_of
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.write_batches import check_rows
+from kvstore.node.leader.transactions.drop_fence import check_drop_fence
+from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequest
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.answers import Answers
+from kvstore.node.storage.client_table import CLIENT_WINDOW_TIMESTAMPS, expired
+from kvstore.partitioning.hand_over import partition_settings
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.transactions.locks import TransactionId
+from kvstore.transactions.messages import (
     PLAIN_BATCHES,
     Decision,
     DecisionQuery,
@@ -40,23 +57,6 @@ from kvstore.core.transaction_messages import (
     keys_written,
     latest_earlier_timestamp,
 )
-from kvstore.node.leader.rows.history import HistoryLimits
-from kvstore.node.leader.serving.admission import NO_PREPARED_LOCKS
-from kvstore.node.leader.serving.queued_writes import ON_PROPOSAL, BlockedWrites, QueuedWrite
-from kvstore.node.leader.serving.read_results import AnyRead
-from kvstore.node.leader.serving.reads import LeaderPartitionReads
-from kvstore.node.leader.serving.spanning import check_spanning_write, refusal_of_locked, runs_of
-from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.state.write_batches import check_rows
-from kvstore.node.leader.txn.drop_fence import check_drop_fence
-from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequest
-from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.answers import Answers
-from kvstore.node.storage.client_table import CLIENT_WINDOW_TIMESTAMPS, expired
-from kvstore.partitioning.hand_over import partition_settings
-from kvstore.partitioning.keyspace_table import Place
-from kvstore.partitioning.keyspaces import Keyspace
-from kvstore.txn.locks import TransactionId
 
 if TYPE_CHECKING:
     from kvstore.node.leader.group.partition_group import PartitionGroup

@@ -8,15 +8,15 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.core.errors import OutcomeUnknown
-from kvstore.core.log_entries import PartitionRun
-from kvstore.core.transaction_messages import LogBatch, keys_written
+from kvstore.data_model.log_entries import PartitionRun
 from kvstore.node.leader.serving.admission import Admission
 from kvstore.node.leader.serving.spanning import refusal_of_locked
 from kvstore.node.step_output import StepOutput
+from kvstore.transactions.messages import LogBatch, keys_written
 
 if TYPE_CHECKING:
     from kvstore.node.leader.serving.partition import LeaderPartition
-    from kvstore.node.leader.txn.one_phase_commit import OnePhaseCommit
+    from kvstore.node.leader.transactions.one_phase_commit import OnePhaseCommit
 
 
 ON_PROPOSAL: Final = -1
@@ -58,7 +58,8 @@ def refuse(out: StepOutput, writes: list[QueuedWrite]) -> None:
 class BlockedWrites:
     """The writes of one partition that wait until transactions release their keys, in the order of their arrival.
 
-    Each reserves its keys (`txn/locks.py`). A reservation ends with `end_reservations` after its write has left.
+    Each reserves its keys (`transactions/locks.py`). A reservation ends with `end_reservations` after its write has
+    left.
     """
 
     def __init__(self, admission: Admission) -> None:

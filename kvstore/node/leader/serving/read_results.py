@@ -14,8 +14,8 @@ from itertools import repeat
 
 from msgspec.msgpack import encode
 
+from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.errors import Corruption, RequestTooLarge
-from kvstore.core.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.ranges import is_within
@@ -33,7 +33,7 @@ from kvstore.node.requests.messages import (
     Receipt,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.txn.locks import TransactionId
+from kvstore.transactions.locks import TransactionId
 
 PAGE_BYTES_DEFAULT = 1 << 20
 PAGE_BYTES_MAX = 8 << 20

@@ -25,12 +25,11 @@ from typing import TYPE_CHECKING
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
-from kvstore.core.log_entries import PartitionRun, parts_of
-from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
+from kvstore.data_model.commands import PutBatch, WriteBatch
+from kvstore.data_model.log_entries import PartitionRun, parts_of
 from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT, Row
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
 from kvstore.node.leader.serving.read_results import (
@@ -46,6 +45,7 @@ from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.requests.messages import PageFound, PageRequest, ReadLevel, ReadRequest, Receipt
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.transactions.messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
 
 if TYPE_CHECKING:
     from kvstore.node.leader.group.partition_group import PartitionGroup

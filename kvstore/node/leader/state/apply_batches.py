@@ -10,15 +10,6 @@ their recorded answers, and not decided again.
 from collections.abc import Iterable
 
 from kvstore.core.ids import Index
-from kvstore.core.transaction_messages import (
-    PLAIN_BATCHES,
-    Decision,
-    DecisionForgotten,
-    DecisionQuery,
-    LogBatch,
-    PrepareRequest,
-    TransactionBatch,
-)
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.transactions import (
     apply_decision,
@@ -29,6 +20,15 @@ from kvstore.node.leader.state.transactions import (
 )
 from kvstore.node.leader.state.write_batches import apply_batch, redo_batch
 from kvstore.node.storage.answers import Answer, Answers
+from kvstore.transactions.messages import (
+    PLAIN_BATCHES,
+    Decision,
+    DecisionForgotten,
+    DecisionQuery,
+    LogBatch,
+    PrepareRequest,
+    TransactionBatch,
+)
 
 
 def apply_batches(

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, PartitionId, RaftGroupId, level1_group
-from kvstore.core.log_entries import AdoptPartition, LogPosition, OpenPartitions, Seal
+from kvstore.data_model.log_entries import AdoptPartition, LogPosition, OpenPartitions, Seal
 from kvstore.node.leader.rows.expiry import ExpiryQueue
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.rows.meta_rows import GroupMeta, load_meta

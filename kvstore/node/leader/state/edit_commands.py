@@ -12,17 +12,17 @@ searched `ENTRY_BYTES_MAX`. It refuses the others with Overloaded, and their cli
 
 from typing import Final
 
-from kvstore.core import edits
-from kvstore.core.commands import Command, CommandBatch, Kind, command_for, edits_unavailable
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import Corruption, InvalidRequest, OperationExpired, Overloaded
 from kvstore.core.format_levels import Feature
-from kvstore.core.hybrid_clock import COUNTER_BITS
-from kvstore.core.transaction_messages import AnyBatch, PrepareRequest
 from kvstore.core.write_status import Status
+from kvstore.data_model import edits
+from kvstore.data_model.commands import Command, CommandBatch, Kind, command_for, edits_unavailable
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
 from kvstore.node.leader.state.edit_replies import KeptReply
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import DECIDED, STATUS, TIMESTAMP, Answer
+from kvstore.transactions.messages import AnyBatch, PrepareRequest
 
 ENTRY_BYTES_MAX: Final = 16 << 20
 _EDIT = int(Kind.EDIT)

@@ -19,8 +19,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import EDIT_REPLY, edit_reply_key, table_range
 
@@ -29,7 +29,7 @@ class KeptReply(NamedTuple):
     key: bytes
     is_deletion: bool
     reply: bytes
-    """`core.edits.encode_reply`; empty once the client has it."""
+    """`data_model.edits.encode_reply`; empty once the client has it."""
 
 
 _ROWS: Final = msgspec.msgpack.Decoder(KeptReply)

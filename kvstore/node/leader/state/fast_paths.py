@@ -20,14 +20,14 @@ The simulator switches the shortcuts off on some replicas (`uses_fast_paths`), s
 further one has to gain 10 % end to end.
 """
 
-from kvstore.core.commands import SEQUENCE_MAX, Command, Condition, Kind, PutBatch, TimestampRun
 from kvstore.core.ids import Index
-from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import SEQUENCE_MAX, Command, Condition, Kind, PutBatch, TimestampRun
 from kvstore.node.leader.rows.mvcc_store import SORTED_RUN_WRITES
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.put_buffer import BufferedPuts, columns_of
 from kvstore.node.storage.answers import Answer, Window
+from kvstore.transactions.messages import PrepareRequest
 
 # members of an enum are slow to look up
 _PUT = int(Kind.PUT)

@@ -11,10 +11,9 @@ from itertools import repeat
 
 import msgspec
 
-from kvstore.core.commands import Command
-from kvstore.core.hybrid_clock import COUNTER_BITS
-from kvstore.core.transaction_messages import PrepareRequest
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.transactions import (
     earlier_answer,
@@ -24,8 +23,9 @@ from kvstore.node.leader.state.transactions import (
     write_commands,
 )
 from kvstore.node.storage.answers import DECIDED, STATUS, Answer
-from kvstore.txn.locks import TransactionId
-from kvstore.txn.validation import ValidationFailure
+from kvstore.transactions.locks import TransactionId
+from kvstore.transactions.messages import PrepareRequest
+from kvstore.transactions.validation import ValidationFailure
 
 _WRITTEN = Status.WRITTEN.value
 _ABORTED = Status.ABORTED.value

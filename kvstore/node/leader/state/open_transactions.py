@@ -14,11 +14,11 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.ids import PartitionId
+from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import TRANSACTION, table_range, transaction_key
-from kvstore.txn.locks import Prepared, PreparedLocks, TransactionId
+from kvstore.transactions.locks import Prepared, PreparedLocks, TransactionId
 
 
 class Decided(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="d"):

@@ -11,7 +11,7 @@ outdated rows, so that their removal keeps up with the writes.
 
 from itertools import chain
 
-from kvstore.core.log_entries import LogPosition, Seal
+from kvstore.data_model.log_entries import LogPosition, Seal
 from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.rows.reclaimer import COLLECTED_ROWS_MIN, Reclaimer

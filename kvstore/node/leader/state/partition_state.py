@@ -12,11 +12,10 @@ Once a seal is flushed, nothing changes the rows. The state counts in *positions
 which is not 0 only after a hand-over. Methods take indexes of the log.
 """
 
-from kvstore.core.commands import WriteBatch
-from kvstore.core.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
+from kvstore.clocks.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.ids import Index, Millis
-from kvstore.core.log_entries import AlterPartition, LogPosition, Seal, SealPartition, UnsealPartition
-from kvstore.core.transaction_messages import PrepareRequest
+from kvstore.data_model.commands import WriteBatch
+from kvstore.data_model.log_entries import AlterPartition, LogPosition, Seal, SealPartition, UnsealPartition
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.rows.meta_rows import GroupMeta
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
@@ -29,6 +28,7 @@ from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.replica_metadata import has_retained_feed, load_seal, put_seal
+from kvstore.transactions.messages import PrepareRequest
 
 
 class PartitionState:

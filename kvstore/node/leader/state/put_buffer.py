@@ -18,9 +18,9 @@ from itertools import chain, count, repeat, starmap
 from operator import add, itemgetter
 from typing import Any, NamedTuple
 
-from kvstore.core.commands import PutBatch
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import PartitionRun
+from kvstore.data_model.commands import PutBatch
+from kvstore.data_model.log_entries import PartitionRun
 
 BUFFERED_PUTS_MAX = 512
 BUFFERING_CLIENTS_MAX = 1_000

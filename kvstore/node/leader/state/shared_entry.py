@@ -15,9 +15,9 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from kvstore.core.commands import PutBatch, TimestampRun, WriteBatch
 from kvstore.core.ids import Index, PartitionId
-from kvstore.core.log_entries import (
+from kvstore.data_model.commands import PutBatch, TimestampRun, WriteBatch
+from kvstore.data_model.log_entries import (
     AdoptPartition,
     AlterPartition,
     ControlCommand,
@@ -31,13 +31,13 @@ from kvstore.core.log_entries import (
     Subentry,
     UnsealPartition,
 )
-from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.leader.rows.memtable import size_of
 from kvstore.node.leader.state.apply_batches import apply_batches
 from kvstore.node.leader.state.fast_paths import apply_new_puts, as_puts, commit_puts, has_valid_puts
 from kvstore.node.leader.state.one_phase_transactions import OnePhaseBranch, apply_together
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import Answer, Answers
+from kvstore.transactions.messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 
 if TYPE_CHECKING:
     from kvstore.node.leader.state.shared_state import SharedState

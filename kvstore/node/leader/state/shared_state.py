@@ -15,12 +15,11 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from kvstore.core.commands import PutBatch
+from kvstore.clocks.hybrid_clock import COUNTER_BITS, Timestamp, wall_of
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import COUNTER_BITS, Timestamp, wall_of
 from kvstore.core.ids import Index, Millis, PartitionId, RaftGroupId
-from kvstore.core.log_entries import AdoptPartition, Entry, LogPosition, PartitionRun, decode_entry, has_commands
-from kvstore.core.transaction_messages import LogBatch
+from kvstore.data_model.commands import PutBatch
+from kvstore.data_model.log_entries import AdoptPartition, Entry, LogPosition, PartitionRun, decode_entry, has_commands
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.meta_rows import GroupMeta, load_group_meta
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
@@ -33,6 +32,7 @@ from kvstore.node.storage.answers import Answers
 from kvstore.node.storage.state_store import StateStore
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.replica_metadata import PartitionRow
+from kvstore.transactions.messages import LogBatch
 
 SPARSE_PARTITIONS_MIN = 256
 SPARSE_ROWS_MAX = 32

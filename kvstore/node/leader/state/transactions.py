@@ -26,14 +26,14 @@ After a crash during a flush, entries are applied again (*redone*): their answer
 may be in the rows. A write is repeated if the row is older.
 """
 
-from kvstore.core.commands import Command, fingerprints_differ
-from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, fingerprints_differ
 from kvstore.node.leader.state.open_transactions import Decided
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import DECIDED, STATUS, Answer
-from kvstore.txn.locks import Prepared, TransactionId
-from kvstore.txn.validation import ValidationFailure, find_conflict, has_expired, writes_of
+from kvstore.transactions.locks import Prepared, TransactionId
+from kvstore.transactions.messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest
+from kvstore.transactions.validation import ValidationFailure, find_conflict, has_expired, writes_of
 
 _WRITTEN = Status.WRITTEN.value
 _ABORTED = Status.ABORTED.value

@@ -7,14 +7,14 @@ answers in that client's *window*, and a retry gets the recorded one. An answer 
 detail, and the command's timestamp.
 """
 
-from kvstore.core.commands import Command, Condition, Kind, PutBatch, WriteBatch
-from kvstore.core.crdt.state import Refusal
-from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, LogBatch, PrepareRequest
 from kvstore.core.write_status import Status
+from kvstore.crdt.state import Refusal
+from kvstore.data_model.commands import Command, Condition, Kind, PutBatch, WriteBatch
 from kvstore.node.leader.state.edit_commands import apply_edit, redo_edit, with_reply
 from kvstore.node.leader.state.fast_paths import apply_put_batch
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import STATUS, TIMESTAMP, Answer, Answers, Window
+from kvstore.transactions.messages import Decision, DecisionForgotten, DecisionQuery, LogBatch, PrepareRequest
 
 # members of an enum are slow to look up
 _DELETE = int(Kind.DELETE)

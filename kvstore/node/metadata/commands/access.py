@@ -1,4 +1,4 @@
-"""The metadata command that changes users, roles and tokens, whose rules are in `core/access`.
+"""The metadata command that changes users, roles and tokens, whose rules are in `kvstore.access`.
 
 The leader of the metadata group checks an action with `plan_access` before it proposes it, and every node applies it
 with `with_access`.
@@ -7,7 +7,7 @@ with `with_access`.
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.access.actions import AccessAction, apply_action
+from kvstore.access.actions import AccessAction, apply_action
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.node.metadata.state import Metadata
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import Unavailable
 from kvstore.core.ids import PartitionId, RaftGroupId, level1_group
-from kvstore.core.log_entries import Seal
+from kvstore.data_model.log_entries import Seal
 from kvstore.node.metadata.commands.keyspaces import replace_keyspace, resized_groups
 from kvstore.node.metadata.state import Metadata
 from kvstore.partitioning.hand_over import HandOver, Stage, partition_settings

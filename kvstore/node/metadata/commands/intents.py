@@ -1,18 +1,18 @@
 """The metadata command that gives a leaderless keyspace transactions, and with them its keyspace of intents.
 
-The two are created, renamed and dropped in one step, so that no ring has only one of them (`core/intents.py`).
+The two are created, renamed and dropped in one step, so that no ring has only one of them (`transactions/intents.py`).
 """
 
 from typing import Final
 
 import msgspec
 
-from kvstore.core.intents import INTENT_BYTES_MAX
 from kvstore.core.staged_names import intents_name
-from kvstore.core.transaction_messages import DURATION_MS_MAX
 from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, CreateInGroups, CreateKeyspace
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.planning.ring_plan import partitions_for
+from kvstore.transactions.intents import INTENT_BYTES_MAX
+from kvstore.transactions.messages import DURATION_MS_MAX
 
 INHERITED_PARTITIONS_MAX: Final = 32
 """A leader sweeps one partition of intents at each heartbeat, so a small cluster must not have many more."""

@@ -21,8 +21,8 @@ from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from kvstore.core.causality import decode
-from kvstore.core.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.causality import decode
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.ranges import is_within
 from kvstore.replication.leaderless.messages import (

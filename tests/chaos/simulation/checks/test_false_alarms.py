@@ -6,14 +6,14 @@ from msgspec.structs import replace
 from chaos.nemesis.limits import FaultLimits
 from chaos.simulation.checks.multileader_invariants import _is_as_expected
 from chaos.simulation.checks.oracle import Violation
-from kvstore.core.causality import Sibling
-from kvstore.core.commands import Kind
+from kvstore.clocks.causality import Sibling
 from kvstore.core.errors import Corruption
-from kvstore.core.voter_status import VoterStatus
+from kvstore.data_model.commands import Kind
 from kvstore.faults import BitRot, Crash, Pause, Restart, WipeDisk, isolated
 from kvstore.faults.units import SECOND
 from kvstore.node.requests.messages import DropKeyspaceRequest, ReadRequest
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
+from kvstore.storage.voter_status import VoterStatus
 from tests.support.chaos.checked_cluster import Checked
 
 

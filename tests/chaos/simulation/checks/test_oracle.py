@@ -3,10 +3,10 @@
 import pytest
 
 from chaos.simulation.checks.oracle import LogOracle, Violation
-from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, encode
 from kvstore.core.ids import Index, PartitionId, Term
-from kvstore.core.log_entries import Entry
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, CommandBatch, Condition, EntryPayload, Kind, encode
+from kvstore.data_model.log_entries import Entry
 
 KEY = b"k"
 

@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from kvstore.core.commands import Command, Kind, batch_of, decode_results, encode
+from kvstore.data_model.commands import Command, Kind, batch_of, decode_results, encode
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader.group import archiving
 from kvstore.node.leader.group.shared_group import SharedGroup

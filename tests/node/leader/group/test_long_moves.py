@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.commands import decode_results
+from kvstore.data_model.commands import decode_results
 from kvstore.node.leader.group import rolling_sender
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.requests.messages import FeedRequest

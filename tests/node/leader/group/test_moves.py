@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from kvstore.core.commands import decode_results
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.core.log_entries import LogPosition
+from kvstore.data_model.commands import decode_results
+from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.leader.group import rolling_sender
 from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest

@@ -6,9 +6,9 @@ from itertools import count, islice
 import msgspec
 import pytest
 
-from kvstore.core.change_feed import decode_changes
 from kvstore.core.ids import NodeId, PartitionId
-from kvstore.core.log_entries import decode_entry
+from kvstore.data_model.change_feed import decode_changes
+from kvstore.data_model.log_entries import decode_entry
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.requests.messages import (

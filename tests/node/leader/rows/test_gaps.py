@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.rows import gaps, mvcc_store
+from kvstore.transactions.messages import digest_of
 from tests.support.node.modelled_partition import Partition
 from tests.support.seeds import heavy_after
 

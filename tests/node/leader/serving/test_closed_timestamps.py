@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.hybrid_clock import HybridClock, timestamp_at
+from kvstore.clocks.hybrid_clock import HybridClock, timestamp_at
 from kvstore.core.ids import Millis, Term
 from kvstore.node.leader.group.closed_timestamps import AHEAD_MS, IN_USE_MS, WAIT_MS_MAX, ClosedTimestamps
 

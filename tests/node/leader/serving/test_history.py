@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from kvstore.core.commands import Command, Kind, StoredVersion
 from kvstore.core.ids import NodeId
+from kvstore.data_model.commands import Command, Kind, StoredVersion
 from kvstore.node.leader.serving import read_results
 from kvstore.node.requests.messages import (
     AdminResult,

@@ -2,10 +2,9 @@
 
 import pytest
 
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, batch_of, decode_results, encode
 from kvstore.core.ids import NodeId
-from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, CommandBatch, Condition, Kind, batch_of, decode_results, encode
 from kvstore.node.config import RaftConfig
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived
 from kvstore.node.requests.messages import (
@@ -21,6 +20,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.partitioning.keyspaces import Settings
+from kvstore.transactions.messages import PrepareRequest
 from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000

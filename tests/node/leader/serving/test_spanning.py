@@ -3,20 +3,12 @@
 import msgspec
 import pytest
 
-from kvstore.core.change_feed import decode_changes
-from kvstore.core.commands import Command, Condition, Kind, batch_of, decode_results, encode
-from kvstore.core.hybrid_clock import TIMESTAMP_MAX
+from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
-from kvstore.core.log_entries import decode_entry
-from kvstore.core.transaction_messages import (
-    CommitBatch,
-    Decision,
-    LockRequest,
-    PrepareRequest,
-    decode_commit_results,
-    decode_logged,
-)
 from kvstore.core.write_status import Status
+from kvstore.data_model.change_feed import decode_changes
+from kvstore.data_model.commands import Command, Condition, Kind, batch_of, decode_results, encode
+from kvstore.data_model.log_entries import decode_entry
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.leader.group import archiving, log_retention
@@ -38,6 +30,14 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.partitioning.keyspaces import Settings
+from kvstore.transactions.messages import (
+    CommitBatch,
+    Decision,
+    LockRequest,
+    PrepareRequest,
+    decode_commit_results,
+    decode_logged,
+)
 from tests.support.node.hand_overs import steps
 from tests.support.node.spanning import KEYS, cluster, from_node, prepare, puts, spanning
 from tests.support.node.three_nodes import SteppedCluster

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import HistoryGone
 from kvstore.core.ids import Index, Term
-from kvstore.core.log_entries import (
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
+from kvstore.data_model.log_entries import (
     AlterPartition,
     Entry,
     GroupEntry,

@@ -4,13 +4,13 @@ from random import Random
 
 import pytest
 
-from kvstore.core import edits
-from kvstore.core.commands import Command, CommandBatch, EntryPayload, Kind, encode
-from kvstore.core.crdt.updates import Type, Update, Verb, encode_keeping_expiry
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import InvalidRequest, OperationExpired
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import OUTCOME_WINDOW_MS, VALUE_BYTES_DEFAULT
-from kvstore.core.log_entries import Entry
+from kvstore.crdt.updates import Type, Update, Verb, encode_keeping_expiry
+from kvstore.data_model import edits
+from kvstore.data_model.commands import Command, CommandBatch, EntryPayload, Kind, encode
+from kvstore.data_model.log_entries import Entry
 from kvstore.node.leader.state.edit_commands import check_edits
 from kvstore.storage.keys import EDIT_REPLY, table_range, value_prefix
 from tests.support.node.crashing_state import DATA, Replica

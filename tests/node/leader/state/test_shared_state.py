@@ -7,11 +7,12 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core import format_levels
-from kvstore.core.commands import Command, Condition, EntryPayload, Kind, PutBatch, batch_of, decode_batch, encode
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Index, PartitionId, Term
-from kvstore.core.log_entries import (
+from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Command, Condition, EntryPayload, Kind, PutBatch, batch_of, decode_batch, encode
+from kvstore.data_model.log_entries import (
     ControlCommand,
     DropPartitions,
     Entry,
@@ -25,8 +26,6 @@ from kvstore.core.log_entries import (
     encode_entry,
     parts_of,
 )
-from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
-from kvstore.core.write_status import Status
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.meta_rows import load_meta
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
@@ -38,6 +37,7 @@ from kvstore.node.storage.flush_scheduler import ROWS_PER_STEP_MAX
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, STATE_TABLES, table_range
 from kvstore.storage.replica_metadata import load_partitions
+from kvstore.transactions.messages import Check, Decision, PrepareRequest, decode_logged
 from tests.support.node.partition_model import PartitionModel, whole
 from tests.support.node.shared_replica import DATA, KEYS, SECOND, Replica
 from tests.support.seeds import heavy_after
@@ -470,8 +470,8 @@ def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash
 
 
 def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    from kvstore.core.commands import decode_payload
     from kvstore.core.errors import VersionSkew
+    from kvstore.data_model.commands import decode_payload
 
     entry = GroupEntry(5, 6, 0, [Subentry(3, 5, [b"batch"])], [OpenPartitions(3, 1, PartitionSettings(1, 0, 0, 10))])
     payload = encode_entry(entry)

@@ -5,13 +5,13 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, PutBatch, batch_of, encode
-from kvstore.core.crdt import updates
-from kvstore.core.crdt.updates import Type, Update, Verb
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import HistoryGone
-from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import CLIENT_ID_MAX, Index, Term
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.crdt import updates
+from kvstore.crdt.updates import Type, Update, Verb
+from kvstore.data_model.commands import Command, CommandBatch, Condition, EntryPayload, Kind, PutBatch, batch_of, encode
+from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.leader.rows import flush, gaps, mvcc_store
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.history import HistoryLimits

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvstore.core.causality import Versions, encode, merged
+from kvstore.clocks.causality import Versions, encode, merged
 from kvstore.core.ids import NodeId
 from kvstore.partitioning.hashing import key_hash
 from kvstore.replication.leaderless.anti_entropy import merkle_exchange

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from kvstore.core.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest
-from kvstore.core.hybrid_clock import timestamp_at
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication import table_scans
 from kvstore.replication.events import Received, TimePassed

@@ -1,0 +1,541 @@
+"""Causality: track which writes a value has seen, and which values of a key are concurrent.
+
+Every write event has a *dot*: (actor, counter). An actor is one replica until it crashes: then it draws a new
+number. It counts its writes, over all keys, and never uses a counter twice. A *context* (a version vector: actor ->
+counter) covers writes of a key: all writes of that actor up to that counter. `Versions` is a replica's state of one
+key, a dotted version vector set: the values that have not been replaced (*siblings*), each with its dot, and one
+context that covers these and everything they replaced. (Preguiça et al., "Brief Announcement: Efficient Causality
+Tracking in Distributed Storage Systems With Dotted Version Vectors", PODC 2012; Almeida et al., "Scalable and Accurate
+Causality Tracking for Eventually Consistent Stores", 2014.)
+
+    after_write(known, sibling, context)   the state of the replica that accepted a write: the write replaces what its
+                                           client had seen, and is concurrent with everything else
+    merged(known, other)                   the state after receiving the state of another replica
+
+Replicas exchange states and merge them; order and repetition do not matter (a join-semilattice). A merge drops a value
+if the other side's context covers its dot and the other side does not hold it any more: it was replaced there. So the
+state that a replica sends must cover all its own earlier dots of that key. If an actor lost some (it crashed before
+they were on disk), the others would be dropped as if they were replaced. Therefore a crash ends an actor, and
+replicas send the whole state of a key, never a single write.
+
+The same operation may get two dots, when its retry went to another coordinator that had not received the first try.
+Clients see such *twins* as one value, but replicas keep both: if one replaced the other, a context would cover the dot
+of a write that its owner has not seen, and would replace it on replicas where it is the only one. (A twin that is
+replaced before the other arrives: `replication/leaderless/record_store.py`.) A delete is a write without a value (a
+tombstone).
+
+A value may have an expiry time. From that instant on readers see a tombstone. The state of the replicas does not change
+at expiry, so that they agree whatever their clocks show. Later, a replica may store that tombstone
+(`replication/expired_values.py`). It has the dot of the value, and replaces it in a merge. A change of the expiry
+keeps the dot, too (`replication/renewals.py`).
+"""
+
+from collections import deque
+from collections.abc import Iterable
+from math import inf
+from typing import NamedTuple
+
+import msgspec
+
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import Millis
+
+Context = dict[int, int]
+"""A version vector: for each actor, all writes up to this counter. Treat as immutable once it is shared.
+
+The context of a client may be *dotted*: the entry under an actor's negative number is one further write of that actor,
+seen without all the writes before it. The context of a replica never is.
+"""
+
+
+class Dot(NamedTuple):
+    """The id of one write event."""
+
+    actor: int
+    counter: int
+
+
+class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """One value of a key, or None for a tombstone, with its dot, its hybrid timestamp and its operation id."""
+
+    actor: int
+    counter: int
+    timestamp: int
+    value: bytes | None
+    client: int = 0
+    sequence: int = 0
+    """With `client` the operation id; client 0: none."""
+    expires: int = 0
+    """When the value expires, in milliseconds since 1970; 0: never."""
+    fingerprint: int = 0
+    """See `commands.Fingerprint`."""
+    renewed: int = 0
+    """The timestamp of the last change of `expires`; 0: it is that of the write."""
+
+    @property
+    def dot(self) -> Dot:
+        return Dot(self.actor, self.counter)
+
+    @property
+    def operation(self) -> tuple[int, int]:
+        """The operation id: (client, sequence)."""
+        return (self.client, self.sequence)
+
+    @property
+    def identity(self) -> tuple[int, int, int]:
+        """What twins have in common. Two replicas may each accept another write under one reused operation id."""
+        return (self.client, self.sequence, self.fingerprint)
+
+
+class Versions(msgspec.Struct, frozen=True):
+    """The state of a key. Siblings are in the order of their dots; the context covers their dots."""
+
+    context: Context
+    siblings: tuple[Sibling, ...] = ()
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether a reader finds no value: at most tombstones are left."""
+        return all(sibling.value is None for sibling in self.siblings)
+
+    @property
+    def writes(self) -> tuple[Sibling, ...]:
+        """The siblings as clients see them: every write once, of twins the last renewed or the newest."""
+        if len(self.siblings) <= 1:
+            return self.siblings
+        oldest_first = sorted(self.siblings, key=lambda each: (each.renewed, write_order(each)))
+        newest = {each.identity: each for each in oldest_first}
+        return tuple(each for each in self.siblings if not each.client or newest[each.identity] is each)
+
+    @property
+    def values(self) -> list[bytes]:
+        return [sibling.value for sibling in self.writes if sibling.value is not None]
+
+    @property
+    def sibling_count(self) -> int:
+        """The number in a receipt. Tombstones need no resolution, so they count only if nothing else is left."""
+        return len(self.siblings) if len(self.siblings) <= 1 else len(self.values) or 1
+
+
+class PartlyExpiring(Versions, frozen=True):
+    """What a reader gets of a CRDT or a merged value whose parts expire at different times. It is never stored."""
+
+    first_expiry: int = 0
+    last_expiry: int = 0
+    """0: a part never expires."""
+
+
+EMPTY_VERSIONS = Versions({})
+"""The state of a key that was never written."""
+
+
+def fully_expired_at(versions: Versions) -> Millis | None:
+    """Return the wall clock time from which on a reader finds no value; 0 if only tombstones are left, None if a value
+    stays.
+
+    >>> fully_expired_at(Versions({1: 2}, (Sibling(1, 1, 0, None), Sibling(1, 2, 0, b"v", expires=9))))
+    9
+    """
+    last = 0
+    for sibling in versions.siblings:
+        if sibling.value is not None:
+            if not sibling.expires:
+                return None
+            last = max(last, sibling.expires)
+    return Millis(last)
+
+
+def without_expired(versions: Versions, wall: Millis) -> Versions:
+    """Return the versions that a write at that instant is added to: expired siblings count as replaced by it."""
+    if not any(0 < each.expires <= wall for each in versions.siblings):
+        return versions
+    return Versions(versions.context, tuple(each for each in versions.siblings if not 0 < each.expires <= wall))
+
+
+def covers(context: Context, dot: Dot) -> bool:
+    """Return whether the context covers that write.
+
+    >>> [counter for counter in range(1, 9) if covers({1: 3, -1: 7}, Dot(1, counter))]
+    [1, 2, 3, 7]
+    """
+    return context.get(dot.actor, 0) >= dot.counter or context.get(-dot.actor) == dot.counter
+
+
+def descends(later: Context, earlier: Context) -> bool:
+    """Return whether `later` covers everything that `earlier` does. Both are vectors without dots.
+
+    >>> descends({1: 3, 2: 1}, {1: 2}), descends({1: 2}, {1: 3})
+    (True, False)
+    """
+    for actor, counter in earlier.items():  # noqa: SIM110 -- a generator costs more than the few actors of a key
+        if later.get(actor, 0) < counter:
+            return False
+    return True
+
+
+def includes(later: Context, earlier: Context) -> bool:
+    """Return whether `later` covers everything that `earlier` does. Both may be dotted contexts of clients.
+
+    >>> includes({1: 3, -1: 7}, {1: 3}), includes({1: 7}, {1: 3, -1: 7}), includes({1: 3, -1: 7}, {1: 7})
+    (True, True, False)
+    """
+    return all(
+        later.get(actor, 0) >= counter if actor > 0 else covers(later, Dot(-actor, counter))
+        for actor, counter in earlier.items()
+    )
+
+
+def joined(one: Context, other: Context) -> Context:
+    """Return the vector that covers both contexts; the single writes of a dotted `other` are left out.
+
+    >>> joined({1: 3, 2: 1}, {1: 2, 3: 5, -3: 9})
+    {1: 3, 2: 1, 3: 5}
+    """
+    both = dict(one)
+    for actor, counter in other.items():
+        if counter > both.get(actor, 0) and actor > 0:
+            both[actor] = counter
+    return both
+
+
+def lacks_named_write(known: Versions, context: Context) -> bool:
+    """Return whether a dotted context names a single write that the replica has not received.
+
+    >>> lacks_named_write(Versions({1: 5}), {1: 3, -1: 7}), lacks_named_write(Versions({1: 5}), {1: 7})
+    (True, False)
+    """
+    return any(actor < 0 and known.context.get(-actor, 0) < counter for actor, counter in context.items())
+
+
+def context_before(versions: Versions, timestamp: int) -> Context:
+    """Return the context of a key without its siblings from this timestamp on.
+
+    >>> context_before(Versions({1: 7, 2: 4}, (Sibling(1, 7, 10, b"old"), Sibling(2, 4, 30, b"new"))), 20)
+    {1: 7, 2: 3}
+    """
+    seen = dict(versions.context)
+    for each in versions.siblings:
+        if each.timestamp >= timestamp:
+            seen[each.actor] = min(seen[each.actor], each.counter - 1)
+    return {actor: counter for actor, counter in seen.items() if counter > 0}
+
+
+def after_write(known: Versions, sibling: Sibling, context: Context) -> Versions:
+    """Return the state of a replica after a write by its own actor, whose client had seen `context`.
+
+    If `context` names a single write that the replica has not received, the two become siblings. That is a false
+    conflict: a vector cannot express that this write was replaced and the ones before it were not. So coordinators
+    fetch it first (`replication/leaderless/early_writes.py`).
+    """
+    assert known.context.get(sibling.actor, 0) < sibling.counter, f"{sibling.dot} is used already"
+
+    # This is `covers` without a Dot object for each sibling.
+    get = context.get
+    left = [each for each in known.siblings if get(each.actor, 0) < each.counter and get(-each.actor) != each.counter]
+
+    seen = dict(known.context) if context == known.context else joined(known.context, context)
+    seen[sibling.actor] = max(sibling.counter, seen.get(sibling.actor, 0))
+    return Versions(seen, _sorted_by_dot([*left, sibling]))
+
+
+def context_for_writer(after: Versions, dot: Dot) -> Context:
+    """Return the context for the client of the write `dot`: it covers that write and everything replaced, but no
+    sibling.
+
+    An older sibling by the same actor makes it a dotted one.
+
+    >>> after = Versions({1: 7, 2: 4}, (Sibling(1, 5, 0, b"old"), Sibling(1, 7, 0, b"mine"), Sibling(2, 3, 0, b"new")))
+    >>> context_for_writer(after, Dot(1, 7))
+    {1: 4, 2: 2, -1: 7}
+    """
+    if len(after.siblings) == 1 and after.siblings[0].dot == dot:
+        return after.context  # the usual case
+
+    # Twins are one write to the client, so its next write must replace them all.
+    twins = {sibling.identity for sibling in after.siblings if sibling.dot == dot and sibling.client}
+    mine = [sibling for sibling in after.siblings if sibling.dot == dot or sibling.identity in twins]
+
+    # A counter covers all earlier writes of its actor, so it has to stop before the first sibling of another client.
+    seen = dict(after.context)
+    for sibling in after.siblings:
+        if sibling not in mine and sibling.counter <= seen[sibling.actor]:
+            seen[sibling.actor] = sibling.counter - 1
+
+    # Beyond such a sibling, the client's own write can only be named singly.
+    for sibling in mine:
+        if sibling.counter > seen[sibling.actor]:
+            seen[-sibling.actor] = sibling.counter
+    return {actor: counter for actor, counter in seen.items() if counter > 0}
+
+
+def merged(one: Versions, other: Versions) -> Versions:
+    """Merge two states of a key. Commutative, associative, idempotent; returns `one` itself if `other` adds nothing."""
+    if not one.context:
+        return other
+
+    seen = one.context  # no Dot objects are created here: this is the hot path of every replica
+    if len(one.siblings) == 1 and descends(seen, other.context):
+        only = one.siblings[0]
+        if other.context.get(only.actor, 0) < only.counter:
+            return one  # the usual case: a write that replaced everything
+
+    surviving = [left for sibling in one.siblings if (left := _survivor(sibling, other)) is not None]
+    # A sibling that `one` covers is either among its own, or was replaced there.
+    arriving = [sibling for sibling in other.siblings if seen.get(sibling.actor, 0) < sibling.counter]
+
+    if descends(seen, other.context):
+        # `other` has no new write, but it may have replaced a sibling, or have a later copy of one.
+        if tuple(surviving) == one.siblings:
+            return one
+        return Versions(one.context, tuple(surviving))
+    return Versions(joined(one.context, other.context), _sorted_by_dot(surviving + arriving))
+
+
+def _survivor(sibling: Sibling, other: Versions) -> Sibling | None:
+    """Return what a merge with `other` leaves of a sibling; None if it was replaced there."""
+    actor = sibling.actor
+    counter = sibling.counter
+    if other.context.get(actor, 0) < counter:
+        return sibling  # `other` has not seen it
+
+    for each in other.siblings:
+        if each.counter == counter and each.actor == actor:
+            return later_copy(sibling, each)
+    return None
+
+
+def later_copy(one: Sibling, other: Sibling) -> Sibling:
+    """Merge two copies of one write. The newer renewal stays, and of equal ones the tombstone of its expiry."""
+    is_later = (other.renewed, other.expires, other.value is None) > (one.renewed, one.expires, one.value is None)
+    return other if is_later else one
+
+
+def _sorted_by_dot(siblings: list[Sibling]) -> tuple[Sibling, ...]:
+    if len(siblings) <= 1:
+        return tuple(siblings)
+    return tuple(sorted(siblings, key=lambda each: (each.actor, each.counter)))
+
+
+def write_order(sibling: Sibling) -> tuple[int, int, int]:
+    """Sort key of last-writer-wins: the largest is the newest."""
+    return (sibling.timestamp, sibling.actor, sibling.counter)
+
+
+def newest_only(versions: Versions) -> Versions:
+    """Apply last-writer-wins: keep the sibling with the largest timestamp (then dot). The others count as replaced.
+
+    If this is done after every merge, nothing else may replace values: writes must be added without the context of
+    their client. Otherwise a write could replace, by its context, a sibling with a larger timestamp than its own, and
+    then lose to a third value that had lost to that sibling. Merging such a circle leaves no value.
+    """
+    if len(versions.siblings) <= 1:
+        return versions
+    return Versions(versions.context, (max(versions.siblings, key=write_order),))
+
+
+# ── bytes ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_ENCODER = msgspec.msgpack.Encoder()
+_VERSIONS = msgspec.msgpack.Decoder(tuple[list[tuple[int, int]], tuple[Sibling, ...]])
+_SINGLE = msgspec.msgpack.Decoder(tuple[msgspec.Raw, tuple[Sibling]])
+_RAW_SINGLE = msgspec.msgpack.Decoder(tuple[msgspec.Raw, tuple[msgspec.Raw]])
+_EXPIRING = msgspec.msgpack.Decoder(tuple[list[tuple[int, int]], tuple[Sibling, ...], int])
+_ARRAY_OF_3 = b"\x93"
+"""The first byte of a MessagePack array of three elements."""
+_RAW_VERSIONS = msgspec.msgpack.Decoder(tuple[msgspec.Raw, list[msgspec.Raw]])
+_CONTEXT = msgspec.msgpack.Decoder(list[tuple[int, int]])
+
+
+def encode(versions: Versions) -> bytes:
+    """Encode as MessagePack [[[actor, counter] …], [sibling …]]; equal states give equal bytes.
+
+    If any sibling expires, there is a third element, the earliest expiry time, so that one byte shows whether any does.
+    Only then do all siblings have `expires`. Each has the later fields only up to the last one that is set.
+    """
+    context = sorted(versions.context.items())
+    siblings = versions.siblings
+    if len(siblings) == 1 and not (siblings[0].expires or siblings[0].fingerprint or siblings[0].renewed):
+        one = siblings[0]  # the usual case
+        return _ENCODER.encode(
+            (context, ((one.actor, one.counter, one.timestamp, one.value, one.client, one.sequence),))
+        )
+
+    expiries = [each.expires for each in siblings if each.expires]
+    fields = 7 if expiries else 6  # the seventh is `expires`
+    rows = [_row_of(each, fields) for each in siblings]
+    if expiries:
+        return _ENCODER.encode((context, rows, min(expiries)))
+    return _ENCODER.encode((context, rows))
+
+
+def encode_merged(context: Context, one: Sibling, first_expiry: int, last_expiry: int) -> bytes:
+    """Encode a value for readers, with the times at which its first and its last part expire; 0: never.
+
+    The sibling has one of these times. The other is the third element of the record, which older clients ignore.
+    """
+    if first_expiry == last_expiry:
+        return encode(Versions(context, (one,)))
+    other = last_expiry if one.expires == first_expiry else first_expiry
+    return _ENCODER.encode((sorted(context.items()), [_row_of(one, 7)], other))
+
+
+def _row_of(sibling: Sibling, fields_min: int) -> tuple[object, ...]:
+    """Leave out unused fields, so that versions which do not know them compute the same bytes and digests."""
+    row = msgspec.structs.astuple(sibling)
+    if sibling.renewed:
+        return row
+    return row[:8] if sibling.fingerprint else row[:fields_min]
+
+
+def encode_single(one: Sibling) -> bytes:
+    """Encode a key that has only this value and no other history, and does not expire: the same bytes as `encode`.
+
+    >>> one = Sibling(2, 4, 0, b"mine")
+    >>> encode_single(one) == encode(Versions({2: 4}, (one,)))
+    True
+    """
+    actor = one.actor
+    counter = one.counter
+    if one.fingerprint or one.renewed:
+        return encode(Versions({actor: counter}, (one,)))
+    row = (actor, counter, one.timestamp, one.value, one.client, one.sequence)
+    return _ENCODER.encode((((actor, counter),), (row,)))
+
+
+def decode(data: bytes) -> Versions:
+    """Decode the result of `encode` or `encode_merged`. Raises Corruption."""
+    try:
+        if may_expire(data):
+            context, siblings, expiry = _EXPIRING.decode(data)
+            if len(siblings) == 1 and siblings[0].expires != expiry:
+                first, last = sorted((siblings[0].expires, expiry), key=lambda time: time or inf)
+                return PartlyExpiring(dict(context), siblings, first, last)
+        else:
+            context, siblings = _VERSIONS.decode(data)
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise Corruption(f"these are no versions of a key: {error}") from error
+    return Versions(dict(context), siblings)
+
+
+def may_expire(data: bytes) -> bool:
+    """Return whether the encoded versions contain a sibling with an expiry time."""
+    return data[:1] == _ARRAY_OF_3
+
+
+def visible_at(data: bytes, wall: Millis, *, keeps_expiries: bool = False) -> bytes:
+    """Return encoded versions as readers see them at that instant: expired siblings become tombstones.
+
+    With `keeps_expiries` these still say when they have expired. Raises Corruption.
+    """
+    if not may_expire(data):
+        return data  # the usual case
+    versions = decode(data)
+    if all(not each.expires or each.expires > wall for each in versions.siblings):
+        return data
+
+    siblings = (
+        msgspec.structs.replace(each, value=None, expires=each.expires if keeps_expiries else 0)
+        if 0 < each.expires <= wall
+        else each
+        for each in versions.siblings
+    )
+    return encode(Versions(versions.context, tuple(siblings)))
+
+
+def single_sibling(data: bytes) -> Sibling | None:
+    """Return the sibling if there is exactly one and it does not expire, else None. Does not decode the context."""
+    try:
+        return _SINGLE.decode(data)[1][0]
+    except (msgspec.DecodeError, msgspec.ValidationError):
+        return None
+
+
+def have_single_sibling(many: Iterable[bytes]) -> bool:
+    """Return whether each of the encoded versions has exactly one sibling, which does not expire."""
+    try:
+        deque(map(_RAW_SINGLE.decode, many), maxlen=0)
+    except (msgspec.DecodeError, msgspec.ValidationError):
+        return False
+    return True
+
+
+def most_siblings(records: Iterable[bytes]) -> int:
+    """Return the largest number of siblings that a client sees in one of these encoded versions; some may be b"".
+    Raises Corruption.
+    """
+    known = list(filter(None, records))
+    if have_single_sibling(known):  # the usual case
+        return 1 if known else 0
+    return max(decode(record).sibling_count for record in known)
+
+
+def encoded_context_of(data: bytes) -> bytes:
+    """Return the encoded context of encoded versions, without decoding the siblings. Raises Corruption."""
+    if may_expire(data):
+        return encode_context(decode(data).context)
+    try:
+        return bytes(_RAW_VERSIONS.decode(data)[0])
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise Corruption(f"these are no versions of a key: {error}") from error
+
+
+def has_context(data: bytes, context: bytes) -> bool:
+    """Return whether encoded versions (b"": none) have exactly this encoded context (b"": nothing was seen).
+
+    >>> versions = Versions({1: 7, 2: 4}, (Sibling(1, 7, 0, b"mine"),))
+    >>> has_context(encode(versions), encode_context({1: 7, 2: 4})), has_context(encode(versions), b"")
+    (True, False)
+    """
+    return data.startswith(context, 1) if context else not data
+
+
+def encode_replacing_all(contexts: Iterable[bytes], writes: Iterable[Sibling]) -> tuple[list[bytes], list[bytes]]:
+    """Encode the versions and contexts of many keys after writes that replace everything there. None of the writes
+    expires.
+
+    `contexts` are the encoded contexts of the keys before; b"": the key was never written. Raises Corruption, also if
+    one of them covers its write already.
+
+    >>> mine = Sibling(2, 4, 0, b"mine")
+    >>> encode_replacing_all([encode_context({1: 7})], [mine]) == (
+    ...     [encode(after_write(Versions({1: 7}), mine, {1: 7}))], [encode_context({1: 7, 2: 4})])
+    True
+    """
+    to_bytes = _ENCODER.encode
+    read = _CONTEXT.decode
+    records = []
+    after = []
+    try:
+        for context, write in zip(contexts, writes, strict=True):
+            actor = write.actor
+            counter = write.counter
+
+            seen = read(context) if context else []
+            if not seen or (len(seen) == 1 and seen[0][0] == actor and seen[0][1] < counter):
+                seen = [(actor, counter)]  # the usual case: clients return to the same node
+            else:
+                vector = dict(seen)
+                if vector.get(actor, 0) >= counter:
+                    raise Corruption(f"{write.dot} is used already")
+                vector[actor] = counter
+                seen = sorted(vector.items())
+
+            row = (actor, counter, write.timestamp, write.value, write.client, write.sequence)
+            records.append(to_bytes((seen, (row,))))
+            after.append(to_bytes(seen))
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise Corruption(f"not an encoded context: {error}") from error
+    return records, after
+
+
+def encode_context(context: Context) -> bytes:
+    """Encode as MessagePack [[actor, counter] …], sorted by actor; a single write has a negative actor."""
+    return _ENCODER.encode(sorted(context.items()))
+
+
+def decode_context(data: bytes) -> Context:
+    """Decode the result of `encode_context`. Raises Corruption."""
+    try:
+        return dict(_CONTEXT.decode(data))
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise Corruption(f"not an encoded context: {error}") from error

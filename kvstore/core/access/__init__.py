@@ -1,5 +1,0 @@
-"""Users, roles and tokens: the data that group 0 replicates, and the rules for its changes.
-
-`state.py` has the data, `actions.py` changes it, and `reports.py` shows it to clients. `core/rights.py` decides what
-the grants of a role allow.
-"""

@@ -1,0 +1,306 @@
+"""Merger: applies a merge function to the siblings of a key. If the function fails, the siblings stay as they are.
+
+`MergeFunctionRegistry` has the functions of a node, and the reasons why others were refused.
+
+A function has a budget, counted in executed lines and function calls. A time limit would stop a function on one node
+and let it finish on another; the number of steps is the same on every node, whatever its Python version. Bytecode
+instructions would differ between versions. Lines of the standard library are free, since its code differs between
+versions, too. Python 3.11 is adapted to later versions in two places: it runs comprehensions as functions, and reports
+no line for a loop that is a single instruction (`while True: pass`).
+
+The budget cannot stop a call into C that does not return (`sum(itertools.count())`, a deadlock), the same in the
+standard library, nor a function that catches `BaseException` and continues.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial, reduce
+from opcode import opmap
+from types import FrameType
+from typing import Any, Final
+
+import msgspec
+
+from kvstore.clocks.causality import (
+    Context,
+    Dot,
+    Sibling,
+    Versions,
+    after_write,
+    decode,
+    encode_merged,
+    have_single_sibling,
+)
+from kvstore.core.errors import KvError, MergeFunctionMissing, UnknownMergeFunction
+from kvstore.core.ids import Millis
+from kvstore.crdt.merge_functions.functions import BUILT_IN, Merge, MergeFunction
+
+STEPS_MAX: Final = 100_000
+"""Budget for all siblings of a key together: about 50 ms, during which the node does nothing else."""
+STEPS_MIN: Final = 2_000
+"""The smallest budget for a key: enough for values of a hundred fields."""
+_FAILED_STEPS_MAX: Final = 10 * STEPS_MAX
+"""After this many steps in failed merges, a function gets only `STEPS_MIN` …"""
+_STEPS_RECOVERED_PER_MS: Final = 30
+"""… until the count has decreased again, by this many steps per millisecond."""
+
+SURPLUS_SIBLINGS: Final = 10
+"""If a key has more siblings than this, a write merges those that it does not replace …"""
+_SURPLUS_BYTES: Final = 1 << 20
+"""… also if it has more than two with more bytes than this together."""
+
+
+class Merger:
+    """Applies one function, for all partitions of a node whose keyspaces use it."""
+
+    def __init__(self, function: MergeFunction) -> None:
+        self.function = function
+        self.merges = 0
+        """Number of keys whose siblings became one value."""
+        self.failures = 0
+        """Number of keys whose siblings stayed, because the function failed."""
+        self.last_failure = ""
+        self.failed_steps = 0
+        self._failed_steps_at = Millis(0)
+
+    def merge_for_reader(self, record: bytes, wall: Millis) -> bytes:
+        """Return encoded versions as readers see them: one merged value with the context of all. Raises Corruption."""
+        if have_single_sibling((record,)):
+            return record  # the usual case
+        known = decode(record)
+        if len(known.values) <= 1:
+            return record
+        one = self._merge_siblings(known.writes, wall)
+        if one is None:
+            return record
+
+        expiries = [each.expires for each in known.writes if each.expires and each.value is not None]
+        return encode_merged(known.context, one, min(expiries, default=0), one.expires)
+
+    def merge_surplus(self, after: Versions, written: Dot, wall: Millis) -> Versions:
+        """Return the state after the write `written`, with surplus siblings merged; `after` itself if there are
+        none.
+        """
+        merged = self.build_surplus_merge(after.siblings, written, Dot(written.actor, written.counter + 1), wall)
+        return after if merged is None else after_write(after, *merged)
+
+    def build_surplus_merge(
+        self, siblings: Sequence[Sibling], written: Dot, dot: Dot, wall: Millis
+    ) -> tuple[Sibling, Context] | None:
+        """Return a write with the dot `dot` that replaces the surplus siblings, and the context it replaces.
+
+        The write `written` itself is kept, so that its client can replace it, and nothing that it has never seen.
+        Expiring values are kept, too, until they expire. Returns None if there is no surplus, or it cannot be merged.
+        """
+        if not has_surplus(siblings):
+            return None
+
+        # A context that covers a write covers the earlier ones of its actor, too. So nothing may be merged that its
+        # actor has written after an expiring value.
+        first_expiring: dict[int, int] = {}
+        for each in siblings:
+            if each.expires:
+                first_expiring[each.actor] = min(each.counter, first_expiring.get(each.actor, each.counter))
+        surplus = [
+            each
+            for each in siblings
+            if each.dot != written and each.counter < first_expiring.get(each.actor, each.counter + 1)
+        ]
+
+        one = self._merge_siblings(surplus, wall) if len(surplus) > 1 else None
+        if one is None:
+            return None
+
+        replaced: Context = {}
+        for each in surplus:
+            replaced[each.actor] = max(each.counter, replaced.get(each.actor, 0))
+        return Sibling(*dot, one.timestamp, one.value), replaced
+
+    def _merge_siblings(self, siblings: Sequence[Sibling], wall: Millis) -> Sibling | None:
+        """Return the newest sibling with the merged value of all; tombstones are ignored. None if the merge fails.
+
+        It expires when the last of them does.
+        """
+        present = [each for each in siblings if each.value is not None]
+        newest = max(present or siblings, key=lambda each: (each.timestamp, each.dot))
+        if not present:
+            return newest
+        value = self._merge_values((each.value for each in present if each.value is not None), wall)
+        if value is None:
+            return None
+        expires = 0 if any(not each.expires for each in present) else max(each.expires for each in present)
+        return msgspec.structs.replace(newest, value=value, expires=expires)
+
+    def _merge_values(self, values: Iterable[bytes], wall: Millis) -> bytes | None:
+        recovered = max(0, wall - self._failed_steps_at) * _STEPS_RECOVERED_PER_MS
+        self.failed_steps = max(0, self.failed_steps - recovered)
+        self._failed_steps_at = wall
+        budget = max(STEPS_MIN, min(STEPS_MAX, _FAILED_STEPS_MAX - self.failed_steps))
+        steps = InstructionBudget(budget)
+        try:
+            value = merged_all(self.function, steps, values)
+        except Failed as error:
+            self.failed_steps += budget - max(0, steps.remaining)
+            self.failures += 1
+            self.last_failure = str(error)
+            return None
+        self.merges += 1
+        return value
+
+
+def has_surplus(siblings: Sequence[Sibling]) -> bool:
+    """Return whether there are so many siblings that a write merges those that it does not replace."""
+    if len(siblings) <= 2:
+        return False  # the usual case
+    return len(siblings) > SURPLUS_SIBLINGS or sum(len(each.value or b"") for each in siblings) > _SURPLUS_BYTES
+
+
+# ── functions of a node ───────────────────────────────────────────────────────────────────────────────────────────────
+
+_HOW_TO_REGISTER: Final = (
+    "register it on every node, as an entry point of the group kvstore.merge_functions or in merge.functions of the "
+    "node's configuration, and start the node again"
+)
+
+
+class MergeFunctionRegistry:
+    """The functions of one node, by NAME@VERSION, each with its Merger. A refused function stays refused until the
+    node restarts.
+    """
+
+    def __init__(self, functions: Iterable[MergeFunction] = BUILT_IN, refused: Mapping[str, str] | None = None) -> None:
+        self._known = {str(function): Merger(function) for function in functions}
+        self.refused = dict(refused or {})
+        """Why a function was refused, by NAME@VERSION or by its configured origin."""
+
+    def __iter__(self) -> Iterator[Merger]:
+        return iter(self._known.values())
+
+    def get(self, identity: str) -> Merger | None:
+        return self._known.get(identity)
+
+    def check(self, identity: str, node: str) -> None:
+        """Check that a keyspace with this function can be created. Raises UnknownMergeFunction if the node lacks the
+        function.
+        """
+        if identity not in self._known:
+            raise UnknownMergeFunction(f"no keyspace was created: {self._missing_reason(identity, node)}", node=node)
+
+    def missing(self, identity: str, node: str) -> KvError:
+        """Return the error for requests to a keyspace whose function the node lacks."""
+        return MergeFunctionMissing(
+            f"{node} does not serve this keyspace: {self._missing_reason(identity, node)}", node=node
+        )
+
+    def _missing_reason(self, identity: str, node: str) -> str:
+        why = self.refused.get(identity)
+        if why is not None:
+            return f"{node} has refused the merge function {identity}: {why}"
+        return f"{node} has no merge function {identity}, only {', '.join(sorted(self._known))}; {_HOW_TO_REGISTER}"
+
+
+# ── merging values within a budget ────────────────────────────────────────────────────────────────────────────────────
+
+
+class Failed(Exception):
+    """The function has no result for two values; the message is the reason."""
+
+
+class MergeTimedOut(Failed):
+    """The function exceeded its instruction budget."""
+
+
+class MergeResultTooLarge(Failed):
+    """The result is longer than any merge of the two values could be."""
+
+
+_IS_OLD: Final = sys.version_info < (3, 12)
+_COMPREHENSIONS: Final = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"}) if _IS_OLD else frozenset()
+_SPIN: Final = bytes((opmap["JUMP_BACKWARD"], 1))
+"""Back to itself. To look at each instruction takes five times as long, so it is done only where this is found."""
+
+
+class OutOfSteps(BaseException):
+    """The budget is used up. Not an Exception, so that functions which catch those do not continue."""
+
+
+class InstructionBudget:
+    """The number of remaining instructions. One budget may serve several calls."""
+
+    __slots__ = ("_place", "remaining")
+
+    def __init__(self, left: int) -> None:
+        self.remaining = left
+        self._place: tuple[FrameType | None, int] = (None, 0)
+        """Python 3.11: the latest instruction."""
+
+    def call(self, merge: Merge, one: Any, other: Any) -> Any:
+        """Call the function. Raises OutOfSteps, even if the function caught it, and what the function raises."""
+        before = sys.gettrace()
+        sys.settrace(self._enter)
+        try:
+            result = merge(one, other)
+        finally:
+            sys.settrace(before)
+            self._place = (None, 0)
+        if self.remaining < 0:
+            raise OutOfSteps
+        return result
+
+    def _enter(self, frame: FrameType, event: str, argument: Any) -> Any:
+        if str(frame.f_globals.get("__name__")).partition(".")[0] in sys.stdlib_module_names:
+            return None
+        frame.f_trace_opcodes = _IS_OLD and _SPIN in frame.f_code.co_code
+        if frame.f_code.co_name in _COMPREHENSIONS:
+            return self._begin_comprehension
+        return self._spend()
+
+    def _begin_comprehension(self, frame: FrameType, event: str, argument: Any) -> Any:
+        """Its first line is that of the function around it, which was counted there."""
+        return self._count if event == "line" else self._begin_comprehension
+
+    def _count(self, frame: FrameType, event: str, argument: Any) -> Any:
+        if event == "line":
+            return self._spend()
+        if event == "opcode":
+            place = self._place
+            self._place = (frame, frame.f_lasti)
+            if place == self._place:
+                return self._spend()
+        return self._count
+
+    def _spend(self) -> Any:
+        self.remaining -= 1
+        if self.remaining < 0:
+            raise OutOfSteps
+        return self._count
+
+
+def merged(function: MergeFunction, steps: InstructionBudget, one: bytes, other: bytes) -> bytes:
+    """Merge two values. Raises Failed."""
+    form = function.form
+    try:
+        result = form.encode(steps.call(function.merge, form.decode(one), form.decode(other)))
+    except OutOfSteps:
+        raise MergeTimedOut("it does not terminate") from None
+    except (Exception, SystemExit, GeneratorExit) as error:  # user code: the node continues whatever it raises
+        raise Failed(f"it raises {type(error).__name__}: {error}"[:200]) from error
+    if len(result) > bytes_max(one, other):
+        raise MergeResultTooLarge(f"it returns {len(result)} bytes for values of {len(one)} and {len(other)}")
+    return result
+
+
+def merged_all(function: MergeFunction, steps: InstructionBudget, values: Iterable[bytes]) -> bytes:
+    """Merge several values, one after the other. Raises Failed.
+
+    Short values come first: usually one is long, and so it is merged only once. The order depends only on the values,
+    so that all nodes use the same one, whatever the dots are.
+    """
+    return reduce(partial(merged, function, steps), sorted(values, key=lambda value: (len(value), value)))
+
+
+def bytes_max(one: bytes, other: bytes) -> int:
+    """Return the largest allowed result of two values; it allows for spaces, escapes and longer forms of
+    numbers.
+    """
+    return 4 * (len(one) + len(other)) + 64

@@ -1,0 +1,13 @@
+"""How each replication mode writes and reads a CRDT. `kvstore.crdt` has the data types themselves.
+
+In leader mode, the log orders all updates (`ordered_updates.py`). In leaderless and multi-leader mode they may be
+concurrent, so a value has metadata beside its content:
+
+    causal_writes.py    applies an update or a delete
+    causal_records.py   what readers get, and when a record can be removed
+    expiry.py           when each update expires
+    older_expiry.py     the same in the form of format level 5
+    imports.py          adds an exported value to the present one, or refuses it
+
+`exports.py` ties an exported value to its key.
+"""

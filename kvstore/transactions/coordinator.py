@@ -1,0 +1,214 @@
+"""Coordinator of one transaction over several partitions. Pure: it handles responses and returns the next requests.
+
+The log of the primary partition decides; the other partitions are the participants. A *fingerprint* is a hash of a
+transaction's content, which tells a retry from another transaction with the same id.
+
+    PREPARING ──all prepared──► DECIDING ──the primary's entry──► NOTIFYING ──all notified──► DONE
+        │                          │
+        ├── one branch refused ────┴──► NOTIFYING: it was aborted
+        └── given up ──► ABORTING: the primary is requested to abort it ──► NOTIFYING: what the primary decided
+
+An abort may be reported only once it is recorded in a log that every coordinator of this transaction has to query: the
+client may retry elsewhere with the same operation id while this coordinator is still at work. A participant's refusal
+is such a record, and so is the primary's answer to a decision query. A missing answer proves nothing.
+"""
+
+from collections.abc import Iterable
+from enum import Enum
+from typing import NamedTuple
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict
+from kvstore.core.ids import PartitionId
+from kvstore.core.write_status import Status
+from kvstore.data_model.commands import Result
+from kvstore.transactions.locks import TransactionId
+from kvstore.transactions.messages import (
+    CommitRequest,
+    Decision,
+    DecisionQuery,
+    PrepareRequest,
+    check_size,
+    decode_any,
+)
+
+_WRITTEN = Status.WRITTEN.value
+_ABORTED = Status.ABORTED.value
+
+
+class Phase(Enum):
+    """State of the two-phase commit; the module's docstring has the transitions."""
+
+    PREPARING = "participants validate their branches"
+    DECIDING = "the primary validates its branch and decides"
+    ABORTING = "the primary is requested to abort it"
+    NOTIFYING = "participants are notified of the decision"
+    DONE = "all participants have the decision"
+
+
+class LogRequest(NamedTuple):
+    """A request to append these bytes to a partition's log. The result goes to `Coordinator.on_answer`; after a
+    retryable error the request is repeated.
+    """
+
+    partition_id: PartitionId
+    batch: bytes
+
+
+class Coordinator:
+    def __init__(
+        self, transaction: TransactionId, primary: PartitionId, branches: dict[PartitionId, PrepareRequest]
+    ) -> None:
+        """`branches` maps each partition to its branch; the primary's is among them."""
+        self.id = transaction
+        self.primary = primary
+        self._branches = branches
+        self.fingerprint = branches[primary].fingerprint if branches else 0
+        self._participants = [partition_id for partition_id in branches if partition_id != primary]
+
+        self.phase = Phase.PREPARING
+        self.committed = 0
+        """Timestamp of the commit; 0 if the transaction was aborted or is undecided."""
+        self.result: Result | KvError | None = None
+        """Result for the client, set once `is_decided`."""
+        self._waiting_for = set(self._participants)
+        self._prepared_at = 0
+
+    @classmethod
+    def of(cls, primary: PartitionId, commit: CommitRequest) -> "Coordinator":
+        """Raises MalformedFrame or InvalidRequest."""
+        transaction = TransactionId(commit.client, commit.sequence)
+        check_size(len(commit.branches))
+
+        branches: dict[PartitionId, PrepareRequest] = {}
+        for partition_id, data in commit.branches:
+            branch = decode_any(data)
+            if (
+                not isinstance(branch, PrepareRequest)
+                or branch.primary
+                or branch.participants
+                or partition_id in branches
+            ):
+                raise InvalidRequest(
+                    "a transaction has one branch for each partition, and none of them names the primary"
+                )
+            branches[partition_id] = replace(
+                branch, client=commit.client, sequence=commit.sequence, answered_below=commit.answered_below
+            )
+
+        check_size(sum(branch.operations for branch in branches.values()))
+        if len(branches) < 2 or primary not in branches:
+            raise InvalidRequest("a transaction over several partitions has branches of them, the primary's first")
+        if len({branch.fingerprint for branch in branches.values()}) > 1:
+            raise InvalidRequest("the branches of a transaction have the same fingerprint")
+        return cls(transaction, primary, branches)
+
+    @classmethod
+    def resume(
+        cls,
+        transaction: TransactionId,
+        primary: PartitionId,
+        committed: int,
+        participants: Iterable[PartitionId],
+        fingerprint: int = 0,
+    ) -> "Coordinator":
+        """Return the coordinator of a transaction that was decided before its first coordinator finished notifying the
+        participants.
+        """
+        self = cls(transaction, primary, {})
+        self.fingerprint = fingerprint
+        self._participants = list(participants)
+        self.committed = committed
+        self.phase = Phase.DECIDING
+        return self
+
+    @property
+    def branches(self) -> dict[PartitionId, PrepareRequest]:
+        """The branch of each partition, the primary's first."""
+        return {self.primary: self._branches[self.primary]} | self._branches
+
+    @property
+    def is_resumed(self) -> bool:
+        return not self._branches
+
+    @property
+    def is_decided(self) -> bool:
+        return self.phase in (Phase.NOTIFYING, Phase.DONE)
+
+    def begin(self) -> list[LogRequest]:
+        """Return the requests that prepare all participants in parallel."""
+        return [
+            LogRequest(partition_id, encode(replace(self._branches[partition_id], primary=self.primary)))
+            for partition_id in self._participants
+        ]
+
+    def on_answer(self, partition_id: PartitionId, result: Result, request_phase: Phase) -> list[LogRequest]:
+        """Handle a partition's answer to a request that was sent in the phase `request_phase`."""
+        if request_phase is not self.phase:
+            return []  # a late answer: that phase is over
+
+        if self.phase is Phase.PREPARING:
+            return self._on_prepared(partition_id, result)
+
+        # The primary's log decides. It may have committed the transaction although an abort was requested.
+        if self.phase in (Phase.DECIDING, Phase.ABORTING) and partition_id == self.primary:
+            if result.status == _WRITTEN:
+                return self.notify(result.timestamp)
+            self.result = self.result or self._refusal_with_key(partition_id, result)
+            return self.notify(0)
+
+        if self.phase is Phase.NOTIFYING:
+            self._waiting_for.discard(partition_id)
+            if not self._waiting_for:
+                self.phase = Phase.DONE
+        return []
+
+    def _on_prepared(self, partition_id: PartitionId, result: Result) -> list[LogRequest]:
+        if result.status != _WRITTEN:
+            self.result = self._refusal_with_key(partition_id, result)
+            return self.notify(0)
+
+        self._waiting_for.discard(partition_id)
+        self._prepared_at = max(self._prepared_at, result.timestamp)
+        if self._waiting_for:
+            return []
+
+        # The primary gets the latest timestamp of all participants, because that of the commit must be larger.
+        self.phase = Phase.DECIDING
+        branch = replace(self._branches[self.primary], participants=self._participants, prepared_at=self._prepared_at)
+        return [LogRequest(self.primary, encode(branch))]
+
+    def _refusal_with_key(self, partition_id: PartitionId, result: Result) -> Result:
+        """Return a refusal with the key that caused it."""
+        branch = self._branches.get(partition_id)
+        if branch is None or result.status == _ABORTED:
+            return Result(_ABORTED, 0, result.decided)
+        return replace(result, context=branch.key_at(result.timestamp))
+
+    def give_up(self, error: KvError) -> list[LogRequest]:
+        """Abort because a branch cannot be validated or the client's deadline has passed. Only the primary can confirm
+        the abort.
+        """
+        if self.phase not in (Phase.PREPARING, Phase.DECIDING):
+            return []
+
+        # A conflict gets the primary's result, which holds for all copies of the request. An error holds for one.
+        self.result = None if isinstance(error, TransactionConflict) else error
+        self.phase = Phase.ABORTING
+        return [LogRequest(self.primary, encode(DecisionQuery(*self.id, self.fingerprint)))]
+
+    def notify(self, committed: int) -> list[LogRequest]:
+        """Record the decision and return the requests that notify all participants."""
+        self.phase = Phase.NOTIFYING
+        self.committed = committed
+        if committed:
+            self.result = Result(_WRITTEN, committed)
+
+        self._waiting_for = set(self._participants)
+        decision = encode(Decision(*self.id, committed, fingerprint=self.fingerprint))
+        return [LogRequest(partition_id, decision) for partition_id in self._participants]
+
+    def __repr__(self) -> str:
+        return f"<Coordinator {self.id.client:x}-{self.id.sequence:x} {self.phase.name} {sorted(self._waiting_for)}>"

@@ -1,0 +1,211 @@
+"""CRDTs with expiry and deletes, on replicas of both modes that exchange their writes at random times."""
+
+from itertools import count, product
+from random import Random
+
+import pytest
+
+from kvstore.clocks import causality
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling
+from kvstore.crdt import counter_resets, updates
+from kvstore.crdt.state import Refusal, merge_states, merged, value_of
+from kvstore.crdt.updates import Type, Update, Verb
+from kvstore.data_model import edits
+from kvstore.data_model.commands import Command, Kind
+from kvstore.replication.crdt import causal_records
+from kvstore.replication.leaderless.crdt_updates import replacement_for
+from kvstore.replication.multileader.conflict_policies import CRDT, ProposedWrite
+from tests.support.seeds import heavy_after
+
+DELETE = Command(0, Kind.DELETE, b"k")
+END = 10_000
+
+
+class Replica:
+    level = 6
+    bytes_max = 1 << 20
+
+    def __init__(self, actor):
+        self.actor, self.counters, self.known, self.log = actor, count(1), EMPTY_VERSIONS, {}
+
+    def write(self, command, wall, seen=None):
+        if seen is not None:
+            command = Command(0, command.kind, b"k", command.value, context=causality.encode_context(seen))
+        self.execute(command, (self.actor, next(self.counters)), wall, seen or self.known.context)
+
+    def value(self, wall=END):
+        return value_of(merge_states(causality.decode(causal_records.visible_at(causality.encode(self.known), wall))))
+
+
+class Leaderless(Replica):
+    def execute(self, command, dot, wall, seen):
+        new = replacement_for(self.known, command, seen, dot, wall, self.bytes_max, wall, self.level)
+        assert not isinstance(new, Refusal)
+        self.known = causality.after_write(self.known, Sibling(*dot, wall, new.value, expires=new.expires), new.context)
+
+    def receive(self, other):
+        self.known = causality.merged(self.known, other.known)
+
+
+class Multileader(Replica):
+    def execute(self, command, dot, wall, seen):
+        proposed = ProposedWrite(command, seen, Sibling(*dot, wall, b""), {}, wall, self.level)
+        self.log[dot] = CRDT.change(self.known, proposed, self.bytes_max)
+        self.known = CRDT.after(self.known, self.log[dot])
+
+    def receive(self, other):
+        transferred = CRDT.merged(self.known, dict(list(self.log)), other.known, dict(list(other.log)))
+        for dot, change in other.log.items():
+            if dot not in self.log:
+                self.log[dot] = change
+                self.known = CRDT.after(self.known, change)
+        assert self.known == transferred
+
+
+@pytest.fixture(params=[Leaderless, Multileader])
+def replica(request):
+    return request.param
+
+
+def update(*fields):
+    return Command(0, Kind.UPDATE, b"k", updates.encode(Update(*fields)))
+
+
+def add(amount, *path):
+    return update(Type.COUNTER, Verb.ADD, (amount,), path)
+
+
+def expire(ttl_ms):
+    return Command(0, Kind.EDIT, b"k", edits.encode(edits.Expire(ttl_ms)))
+
+
+def addition_of(kind, number):
+    if kind == "set":
+        return update(Type.SET, Verb.ADD, (number,))
+    return add(1 << number) if kind == "counter" else add(1 << number, "page", f"field {number % 2}")
+
+
+def additions_in(value):
+    if isinstance(value, frozenset):
+        return set(value)
+    total = sum(value["page"].values()) if isinstance(value, dict) else value or 0
+    return {number for number in range(64) if total >> number & 1}
+
+
+def exchange(*replicas):
+    for one, other in product(replicas, repeat=2):
+        one.receive(other)
+
+
+@pytest.mark.parametrize("kind", ["set", "counter", "map"])
+@pytest.mark.parametrize("seed", heavy_after(1, range(20)))
+def test_replicas_converge_and_lose_exactly_what_was_deleted_or_could_expire(replica, kind, seed):
+    rng = Random(seed)
+    for _ in range(25):
+        replicas = [replica(actor) for actor in (1, 3, 5)]
+        ttls = rng.choice([(0, 2 * END), (2, 6), (0, 2, 6, 2 * END)])
+        added, deleted, expiring, last_expiry, states = set(), set(), set(), 0, []
+        for wall in range(2, rng.randint(8, 50)):
+            one = rng.choice(replicas)
+            found = additions_in(one.value(wall))
+            assert found <= added
+
+            (step,) = rng.choices(("add", "receive", "delete", "expire"), (5, 5, 1, 1))
+            if step == "add":
+                one.write(addition_of(kind, wall), wall)
+                added.add(wall)
+                assert additions_in(one.value(wall)) == found | {wall}
+            elif step == "receive":
+                one.receive(rng.choice(replicas))
+            elif step == "delete":
+                removes_field = kind == "map" and wall % 2
+                one.write(update(Type.MAP, Verb.REMOVE, ("page",)) if removes_field else DELETE, wall)
+                deleted |= found
+            elif found:
+                one.write(expire(ttl := rng.choice(ttls)), wall)
+                expiring |= found
+                last_expiry = max(last_expiry, wall + ttl if 0 < ttl < END else 0)
+            state = merge_states(one.known)
+            content, expires = causal_records.content_at(state, wall)
+            assert causal_records.content_at(state, (expires or END) - 1)[0] == content  # mirrors read again only then
+            states.append(state._replace(seen=dict(list(one.log)) or state.seen))
+
+        exchange(*replicas)
+        assert len({causality.encode(each.known) for each in replicas}) == 1
+        left = additions_in(replicas[0].value())
+        assert {each for each in added - deleted if each >= last_expiry} <= left <= added - deleted
+        assert ttls != (2, 6) or left.isdisjoint(expiring)
+
+        one, other, third = rng.sample(states, 3)
+        assert merged(one, one) == one and merged(one, other) == merged(other, one)
+        assert merged(merged(one, other), third) == merged(one, merged(other, third))
+
+
+@pytest.mark.parametrize(("ttl_ms", "left"), [(5, 1), (500, 101)])
+def test_an_unseen_expiry_prolongs_an_update_but_does_not_shorten_it(replica, ttl_ms, left):
+    one, other = replica(1), replica(3)
+    other.write(add(100), 10)
+    other.write(expire(89), 11)
+    exchange(one, other)
+    one.write(expire(ttl_ms), 12)
+    other.write(add(1), 20)
+    exchange(one, other)
+    assert [one.value(wall) for wall in (99, 100, 512)] == [left, left if ttl_ms == 500 else None, None]
+
+
+@pytest.mark.parametrize(
+    ("missed", "is_just_read", "left"), [(8, False, 8), (8, True, 8), (9, True, None), (9, False, 1009)]
+)
+def test_a_delete_that_has_missed_additions_at_its_own_replica(replica, missed, is_just_read, left):
+    one = replica(1)
+    one.write(add(1000), 10)
+    seen = one.known.context
+    for _ in range(missed):
+        one.write(add(1), 11)
+    one.write(DELETE, 12, counter_resets.just_read(seen) if is_just_read else seen)
+    assert one.value() == left
+
+
+def test_a_sum_that_outlasts_an_expiry_shows_when_its_earlier_additions_end(replica):
+    one, other = replica(1), replica(3)
+    other.write(add(100), 10)
+    one.receive(other)
+    one.write(expire(9), 11)
+    other.write(add(1), 12)
+    one.receive(other)
+    assert causal_records.content_at(merge_states(one.known), 13)[1] == 20
+    assert [one.value(19), one.value(20)] == [101, 1]
+
+    one.write(add(1), 14)
+    assert one.value(20) is None
+
+
+def test_removed_fields_leave_a_bounded_trace_that_does_not_count_towards_the_size(replica, monkeypatch):
+    monkeypatch.setattr(counter_resets, "UNUSED_RESETS_MAX", 5)
+    monkeypatch.setattr(Replica, "bytes_max", 60)
+    one, other = replica(1), replica(3)
+    for number in range(10, 30):
+        one.write(add(1000, str(number)), number)
+        other.receive(one)
+        other.write(update(Type.MAP, Verb.REMOVE, (str(number),)), number)
+        if number == 10:
+            one.write(add(1, "10"), number)
+        one.receive(other)
+    assert one.value() == {"10": 1}
+    assert len(merge_states(one.known).fields[Type.RESET]) == 7
+
+
+def test_an_expiry_of_level_5_still_counts_at_level_6(replica):
+    one, other = replica(1), replica(3)
+    one.level = other.level = 5
+    for wall, command in enumerate((add(100), expire(9), add(10)), 10):
+        other.write(command, wall)
+    exchange(one, other)
+    other.write(add(5), 19)
+    assert causal_records.level_of(merge_states(other.known).fields) == 5
+
+    one.level = 6
+    assert [one.value(19), one.value(20)] == [110, None]
+    one.write(add(1), 21)
+    exchange(one, other)
+    assert other.value() == 1
