@@ -64,9 +64,7 @@ def find_all(configured: Iterable[str] = ()) -> list[FoundFunction]:
 
 
 def find_by_name(name: str, configured: Iterable[str] = ()) -> FoundFunction:
-    """Find a function by NAME (the latest version), NAME@VERSION or MODULE:NAME. Raises ConfigError if there is
-    none.
-    """
+    """Find a function by NAME (the latest version), NAME@VERSION or MODULE:NAME, or raise ConfigError."""
     if ":" in name:
         return FoundFunction(name, "named in this command", load(name))
     found = [each for each in find_all(configured) if each.function is not None]
@@ -161,9 +159,7 @@ def _read_trial(process: "subprocess.Popen[bytes]") -> LawCheck:
 
 
 def admit(configured: Iterable[str]) -> MergeFunctionRegistry:
-    """Return the functions that the node may use, with the reasons for refusing the others. Refusals are also
-    logged.
-    """
+    """Return the functions that the node may use. Also log and return the reasons for refusing the others."""
     found = find_all(configured)
     admitted: dict[str, MergeFunction] = {}
     refused: dict[str, str] = {}

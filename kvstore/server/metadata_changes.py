@@ -11,9 +11,7 @@ _RETRY_DELAY_S = 0.03
 
 
 async def commit_change(runtime: NodeRuntime, request: ChangeRequest, deadline_ms: int) -> None:
-    """Submit the change until it succeeds. It may be applied more than once, so it must be idempotent. Raises
-    KvError.
-    """
+    """Submit the change until it succeeds. It may be applied repeatedly, so it must be idempotent. Raises KvError."""
     ends_at = seconds() + deadline_ms / 1000
     while True:
         answer = await runtime.request(request, max(1, int((ends_at - seconds()) * 1000)))

@@ -72,9 +72,7 @@ Failpoint = CrashAt | StallAt
 def find_failpoint(
     failpoints: PendingFailpoints[Failpoint], recorded: list[tuple[str, tuple[Any, ...]]]
 ) -> tuple[int, Failpoint] | None:
-    """Go through the effects of a step. Return the number that is carried out before a failpoint triggers, and the
-    failpoint.
-    """
+    """Return how many effects of a step are carried out before a failpoint triggers, and that failpoint."""
     for number, (name, _) in enumerate(recorded):
         point = STEP_POINTS.get(name)
         if point is None:

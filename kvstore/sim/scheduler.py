@@ -49,9 +49,7 @@ class Trace:
 
 
 class Scheduler:
-    """Runs events in order of virtual time. Events at the same instant run in the order in which they were
-    scheduled.
-    """
+    """Runs events in order of virtual time, and those of one instant in the order in which they were scheduled."""
 
     __slots__ = ("_heap", "_sequence", "events", "is_interrupted", "now", "trace")
 

@@ -4,8 +4,8 @@
     row ps := record(msgpack [incarnation, [[boot, first], …]])     the latest starts, oldest first
 
 Each batch of log entries and hard states adds one to the *write sequence*, in the same transaction, so it costs no
-fsync. A start of the node is identified by its random *boot* number; it wrote all batches from `first` on, up to the
-next start's. The row of starts is written with the first batch after a start.
+fsync. Each boot (`node/members/identity.py`) wrote all batches from its `first` on, up to that of the next boot. The
+row of starts is written with the first batch after a start.
 
 Two disks with the same history up to a write sequence hold the same up to there. So a peer that remembers "boot 7 had
 batch 150 on its disk" proves that a disk is older than it was if that disk ends before batch 150, or if another start
@@ -24,9 +24,7 @@ from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import STARTS, WRITE_SEQUENCE
 
 STARTS_KEPT = 32
-"""Number of stored starts. Write sequences that peers recorded during older ones can neither be confirmed
-nor refuted.
-"""
+"""Number of stored starts. Write sequences that peers recorded during older ones cannot be checked."""
 
 Start = tuple[int, int]
 """(boot, first write sequence)."""
@@ -49,8 +47,7 @@ def writer_of(starts: Sequence[Start], write_sequence: int) -> int | None:
 
 
 def refutes(starts: Sequence[Start], end: int, boot: int, write_sequence: int) -> bool:
-    """Return whether a disk with these starts, which ends at `end`, lacks something that `boot` wrote up to
-    `write_sequence`.
+    """Return whether a disk with these starts and this `end` lacks a batch of `boot` up to `write_sequence`.
 
     >>> starts = ((7, 1), (9, 101))
     >>> refutes(starts, 120, 7, 100), refutes(starts, 120, 7, 150), refutes(starts, 120, 9, 121)

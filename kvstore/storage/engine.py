@@ -34,7 +34,7 @@ class DiskBatch:
     """An ordered list of writes. Later ones win.
 
     A write is of one of two types. *Log writes* are those that messages wait for: log entries, hard states, dropped
-    values and the disk's position. A batch with nothing else may go to the journal (`journal.py`), so the engine shows
+    values and the write sequence. A batch with nothing else may go to the journal (`journal.py`), so the engine shows
     them only some time after they are durable. All others are *row writes*.
     """
 
@@ -45,9 +45,7 @@ class DiskBatch:
         """(key, value, None) puts; (key, None, None) deletes; (start, None, end) deletes a range, end exclusive."""
         self.size_bytes = self.log_writes = 0
         self.urgent = urgent
-        """Whether it may use the reserve above the limit: for writes that free space, such as the log entry of a
-        delete.
-        """
+        """Whether it may use the reserve above the limit: for writes that free space, such as a delete's log entry."""
 
     def put(self, key: bytes, value: bytes) -> None:
         self.operations.append((key, value, None))
@@ -104,9 +102,7 @@ class Reader(Protocol):
         ...
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
-        """Yield the rows with start <= key < end, in key order or reversed. Drop the iterator soon: it pins old
-        pages.
-        """
+        """Yield the rows with start <= key < end, in key order or reversed. The iterator pins pages: drop it soon."""
         ...
 
 
@@ -138,9 +134,7 @@ class Engine(Reader, Protocol):
     def snapshot(self) -> Snapshot: ...
 
     def size_bytes(self) -> int:
-        """Return the size of the committed data, without the space that deletes have freed. The limit applies to
-        this size.
-        """
+        """Return the size to which the limit applies: the committed data, without the space that deletes freed."""
         ...
 
     def folder_bytes(self) -> int:

@@ -137,9 +137,7 @@ def put_hard_state(batch: DiskBatch, replica_set_id: ReplicaSetId, hard_state: H
 
 
 def load_hard_state(reader: Reader, replica_set_id: ReplicaSetId) -> HardState:
-    """Load the hard state; INITIAL_HARD_STATE if the replica has none yet. Raises Corruption, because a guess could
-    lead to a second vote.
-    """
+    """Load the hard state, or INITIAL_HARD_STATE without one. Raises Corruption: a guess could cause a second vote."""
     row = reader.get(hard_state_key(replica_set_id))
     if row is None:
         return INITIAL_HARD_STATE

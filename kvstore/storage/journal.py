@@ -1,5 +1,4 @@
-"""Journal: a file of sequential records for hard states and log entries, which must be on disk before messages are
-sent.
+"""Journal: a sequential file of hard states and log entries, which must be on disk before messages are sent.
 
 A commit of the data file writes every page on the path to a changed row, syncs, writes the page that points at them,
 and syncs again. An append to a preallocated file syncs once, for a few hundred bytes. So writes that messages wait for
@@ -126,7 +125,7 @@ def _describe_gap(number: int) -> str:
 
 
 def _record_at(data: bytes, position: int, number: int | None, salt: int) -> tuple[int, bytes] | None:
-    """Return the complete record at this position, if it has the expected number (None: any)."""
+    """Return the complete record at this offset, if it has the expected number (None: any)."""
     if position + _HEAD.size > len(data):
         return None
     found, length, checksum = _HEAD.unpack_from(data, position)
@@ -138,7 +137,7 @@ def _record_at(data: bytes, position: int, number: int | None, salt: int) -> tup
 
 
 def _find_records(data: bytes, number: int, start: int, salt: int) -> Iterator[int]:
-    """Yield the positions after `start` where a complete record with this number begins."""
+    """Yield the offsets after `start` where a complete record with this number begins."""
     head = _NUMBER.pack(number)
     position = data.find(head, start)
     while position >= 0:
@@ -164,9 +163,7 @@ _PREFIX_BYTES = 5  # table and id: a range delete stays within one replica
 
 
 class PendingRows:
-    """Collects operations. Applying `as_batch` has the same result as applying all operations in order, even if
-    repeated.
-    """
+    """Collects operations. Applying `as_batch`, even repeatedly, equals applying all operations in order."""
 
     def __init__(self) -> None:
         self._rows: dict[bytes, dict[bytes, bytes | None]] = {}

@@ -1,5 +1,4 @@
-"""Row keys of the data file: the first byte is the table, then big-endian numbers of fixed width, so that related rows
-are adjacent.
+"""Row keys of the data file: one byte for the table, then big-endian numbers of fixed width, so related rows adjoin.
 
     b replica_set                the replica's hard state: term and vote
     g replica_set                its metadata: storage id, log start, voter status (see `replica_metadata.py`)

@@ -99,9 +99,7 @@ class MemoryEngine:
         return [key for plan, _ in self._unsynced.get(lane, ()) for key in plan]
 
     def crash(self, rng: Random) -> int:
-        """Simulate a power failure: a random prefix of each lane's unsynced batches survives. Return how many
-        survived.
-        """
+        """Simulate a power failure: a random prefix of each lane's unsynced batches survives. Return how many do."""
         survivors = 0
         for lane in sorted(self._unsynced):
             surviving = rng.randint(0, len(self._unsynced[lane]))

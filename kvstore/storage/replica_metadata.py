@@ -6,9 +6,9 @@
 
 A snapshot is received under a new storage id (`staging`, 0: none). When it is complete, one small write points the
 replica at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete
-snapshot continues at its cursor. It is dropped if it has none, as only those of moves do.
+snapshot continues at its cursor. Only the snapshots of moves have a cursor; others are dropped.
 
-The partitions that a Raft group carries on this node have rows of their own, and so have their seals:
+Each partition of a shared group has a row of its own, and so has its seal (`partitioning/hand_over.py`):
 
     row s(group, partition) := record(msgpack [group, storage_id, settings, dropped_at, adopted_at, offset, hand_over])
     row m(storage_id) s        := record(msgpack Seal)
@@ -96,7 +96,7 @@ def decode_partition(partition: PartitionId, row: bytes) -> PartitionRow:
 
 
 def load_partitions(reader: Reader, group: RaftGroupId | None = None) -> Iterator[tuple[PartitionId, PartitionRow]]:
-    """Yield the partitions of one group, or those of one group after the other, by number. Raises Corruption."""
+    """Yield the partitions of one Raft group, or of one group after the other, by id. Raises Corruption."""
     rows = (PARTITION, bytes((PARTITION[0] + 1,))) if group is None else table_range(PARTITION, group)
     for key, row in reader.scan(*rows):
         yield partition_of(key), decode_partition(partition_of(key), row)
@@ -155,9 +155,7 @@ class LogSegment(NamedTuple):
 
 
 class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
-    """The metadata that a node needs before it reads a replica's log: the state `data` contains the entries up to
-    `log_start`.
-    """
+    """What a node needs before it reads a replica's log. The stored state contains the entries up to `log_start`."""
 
     storage_id: int
     log_start: LogPosition = LOG_START
@@ -166,13 +164,13 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     staging_last_included: LogPosition = LOG_START
     """The log position of the snapshot being received."""
     staging_cursor: bytes = b""
-    """All parts before this one are on disk. A new leaderless replica continues its copy at this key."""
+    """All chunks before this one are on disk. A new leaderless replica continues its copy at this key."""
     disk: str = ""
     """Multileader mode: the disk where the leader last wrote its log. On another disk the rows are a copy, perhaps
     an older one.
     """
     joined: int = 0
-    """The change that brought the replica (`partitioning/replica_change.py`); 0: it is one of the first replicas."""
+    """The replica change that brought it (`partitioning/replica_change.py`); 0: it is one of the first replicas."""
     configuration: bytes = b""
     """The members of a Raft group at `log_start` (`replication/raft/configuration_log.py`); empty: its first ones."""
     missing_keys: tuple[bytes, ...] = ()
@@ -285,9 +283,7 @@ def decode_row(replica_set_id: ReplicaSetId, row: bytes) -> ReplicaMetadata:
 
 
 def next_storage_id(reader: Reader) -> int:
-    """Return a storage id that no row on this disk uses. Called once at the start; after that the node counts up by
-    itself.
-    """
+    """Return a storage id that no row on this disk uses. Called once at the start; the node counts up from there."""
     used = [_last_storage_id(reader, table) for table in (*STATE_TABLES, DELETING)]
     for _, metadata in load_all_metadata(reader):
         used += [metadata.storage_id, metadata.staging]

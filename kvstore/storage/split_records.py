@@ -1,4 +1,4 @@
-"""What a node has stored about the split of each of its replicas, the *parent* (`node/split`).
+"""What a node has stored about the split of each of its replicas (`partitioning/split.py`, `node/split`).
 
     row y(parent) := record(msgpack SplitRecord)
 

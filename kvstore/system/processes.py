@@ -70,8 +70,7 @@ class Process:
 
     @property
     def state(self) -> str | None:
-        """The kernel's state: R, S, T (stopped by SIGSTOP) …, or None if the process is gone. Reaps a child that has
-        ended.
+        """The kernel's state: R, S, T (stopped by SIGSTOP) …, or None if the process is gone. Reaps an ended child.
 
         A process is gone when its last thread has ended. Until then its ports are in use, even if it is a zombie
         already.

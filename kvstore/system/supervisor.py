@@ -41,9 +41,7 @@ def forwarded_signals() -> tuple[signal.Signals, ...]:
 
 
 def now() -> float:
-    """Return the current time in seconds of a clock that all processes share and that includes sleep of the
-    computer.
-    """
+    """Return the seconds of a clock that all processes share, and that runs on while the computer sleeps."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
@@ -225,9 +223,7 @@ def _open_terminal() -> int | None:
 
 
 def _set_foreground(terminal: int, group: int) -> None:
-    """Set the foreground process group. SIGTTOU is blocked, because it would stop a background process that does
-    this.
-    """
+    """Set the foreground process group. SIGTTOU is blocked, as it would stop a caller in the background."""
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])
     try:
         os.tcsetpgrp(terminal, group)

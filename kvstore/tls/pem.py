@@ -1,5 +1,7 @@
-"""Reads PEM files as editors and other tools leave them: with a byte-order mark, CRLF, indentation, text between the
-blocks, or certificates and a key together. Messages never contain the content of a file.
+"""Reads PEM files as editors and other tools leave them.
+
+They may have a byte-order mark, CRLF, indentation, text between the blocks, or certificates and a key together.
+Messages never contain the content of a file.
 """
 
 import codecs

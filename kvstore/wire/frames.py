@@ -134,9 +134,7 @@ def decode_messages(frame: pb.Frame) -> list[Addressed]:
 
 
 class FrameReader:
-    """Splits a byte stream into frames. The first frame, from an unverified peer, may have at most `first_bytes_max`
-    bytes.
-    """
+    """Splits a byte stream into frames. The first comes from an unverified peer, so `first_bytes_max` limits it."""
 
     __slots__ = ("_buffer", "_bytes_max", "_field_at")
 

@@ -163,8 +163,9 @@ def _list_conflicts(caller: Caller, node: Node, request: pb.ListConflictsRequest
 
 
 def _change_access(caller: Caller, node: Node, request: access_pb2.ChangeAccessRequest) -> None:
-    """Users may change their own secrets. New ones need a login with the password: with a token or a certificate, the
-    user could outlive its expiry.
+    """Users may change their own secrets.
+
+    New ones need a login with the password. Otherwise a user could keep access after a token or certificate expires.
     """
     caller.check()
     has_password = caller.login is not None and caller.login.password is not None

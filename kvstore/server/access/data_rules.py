@@ -1,15 +1,14 @@
 """The rights that requests for data need.
 
-The keyspace is always that of the partition which the request names, in this node's ring. Partition numbers are never
-used again, and the node refuses keys of other partitions. A request for a partition that the ring lacks is refused
-here: the ring may have it by the next step.
+The keyspace is always that of the partition which the request names, in this node's ring. Partition ids are never
+reused, and the node refuses keys of other partitions. A request for a partition that the ring lacks is refused here:
+the ring may have it by the next step.
 
 Whatever makes an answer depend on a stored value or version needs `read`, also in a write. A range must be allowed as a
 whole: nothing is silently left out.
 
-A node advances its clock to the timestamp of a request, so one from the future is refused (`timestamps.py`). A *watch
-group* is a consumer group of a watch. It keeps its state in the keyspace `WATCH_GROUPS`, under keys that begin with
-`KEYSPACE_ID/GROUP/`.
+A node advances its clock to the timestamp of a request, so one from the future is refused (`timestamps.py`). Consumer
+groups keep their state in the keyspace `WATCH_GROUPS`, under keys that begin with `KEYSPACE_ID/GROUP/`.
 """
 
 from collections.abc import Callable, Iterable
@@ -108,7 +107,7 @@ class DataRules:
                 raise self._caller.denied(f"{right} on key {quoted(key)} of keyspace {name}", key=key)
 
     def _is_own_group(self, keyspace: str, key: bytes) -> bool:
-        """Return whether the key belongs to the state of a watch group that the caller may use.
+        """Return whether the key belongs to the state of a consumer group that the caller may use.
 
         That is so if the caller may read the group's name as a prefix of the watched keyspace. Names have no slashes,
         so a colon stands for one.
@@ -135,7 +134,7 @@ class DataRules:
     def page(self, keyspace: str, request: PageRequest) -> None:
         start = request.start
         end = request.end
-        # A watch group may list its own state: a range that ends at `KEYSPACE_ID/GROUP0`, as "0" follows "/" in ASCII.
+        # A consumer group may list its state: a range that ends at `KEYSPACE_ID/GROUP0`, as "0" follows "/" in ASCII.
         if not (self._is_own_group(keyspace, start) and end == b"/".join(start.split(b"/")[:2]) + b"0"):
             self._caller.require_range(READ, keyspace, start, end)
         self._timestamp(request.as_of)
@@ -212,9 +211,7 @@ BATCH_RULES: Final[dict[type, Rule]] = {
 
 
 def is_in_open_partition(caller: Caller, request: DataRequest) -> bool:
-    """Return whether a request needs no check, because it stays in a keyspace whose keys are all allowed, and has
-    no timestamp.
-    """
+    """Return whether a request needs no check: it has no timestamp, and stays in a fully allowed keyspace."""
     if request.group not in caller.open_partitions or getattr(request, "as_of", 0) != 0:
         return False
     return is_plain_batch(request.commands) if type(request) is WriteRequest else type(request) in REQUEST_RULES

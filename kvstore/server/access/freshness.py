@@ -1,6 +1,6 @@
 """Decides whether the users and roles of a node are recent enough to admit clients.
 
-A node that recovers its metadata applies old entries first, perhaps from before the cluster was locked. It admits
+A node that recovers its metadata applies old entries first, perhaps from before logins were required. It admits
 clients once it has the epoch of every peer that it reaches and that does not recover, and of at least one.
 
 With `auth.stale_rights_ms_max`, a node admits clients only for that time after a query to the leader of group 0 whose

@@ -1,7 +1,7 @@
-"""Sets the password of `root` from a file on the node: to found a locked cluster, or after the password was lost.
+"""Sets the password of `root` from a file on the node: in a new cluster, or after the password was lost.
 
-A *locked* cluster requires a login from its first start: `auth.root_password_file` gives `root` its password, and
-enables authentication in the same action.
+With `auth.root_password_file`, a cluster requires a login from its first start. One action gives `root` its password
+and enables authentication.
 """
 
 import asyncio

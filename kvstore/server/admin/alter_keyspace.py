@@ -52,8 +52,9 @@ class KeyspaceAlteration:
         return sorted(node.id for node in self._ring.nodes.values() if node.is_member)
 
     async def run(self, request: pb.AlterKeyspaceRequest) -> Keyspace:
-        """Return the changed keyspace. Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction or
-        ChangeIncomplete.
+        """Return the changed keyspace.
+
+        Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction or ChangeIncomplete.
         """
         keyspace = self._find(request)
         before = keyspace.settings

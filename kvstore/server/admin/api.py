@@ -91,7 +91,7 @@ PROPAGATION_MS_MAX = 3_000
 STATUS_MS_MAX = 1_500
 """Milliseconds for other nodes to report their status."""
 CATCH_UP_MS_MAX = 2_000
-"""Milliseconds to wait for the latest epoch, and again for its users and roles."""
+"""Milliseconds to wait for the latest ring epoch, and again for its users and roles."""
 UNCONFIRMED_RIGHTS = "the metadata group does not confirm the rights; nothing was done. Try again, or another node"
 SERVICE = pb.DESCRIPTOR.services_by_name["Admin"]
 CALLS = {
@@ -225,7 +225,7 @@ class AdminApi(AccessApi, BackupApi):
         await self._wait_for_all_nodes(deadline_ms)
 
     async def _commit(self, request: Request, deadline_ms: int) -> Ring:
-        """Submit a request whose answer is an epoch, and return this node's ring once it has that epoch."""
+        """Submit a request whose answer is a ring epoch, and return this node's ring once it has that epoch."""
         epoch = int(await self._submit(request, deadline_ms) or 0)
         await self.wait_for_ring(lambda ring: ring.epoch >= epoch, deadline_ms)
         return self._ring()

@@ -1,16 +1,15 @@
 """Ends a restore, by giving the restored keyspaces their names.
 
-A restore loads each keyspace under a temporary name. One change of the metadata then *switches* all names to the
-restored keyspaces, and drops the keyspaces that had these names before.
+A restore loads each keyspace under a temporary name. One metadata command then gives all restored keyspaces their final
+names, and drops the keyspaces that had these names before.
 
 Such a drop must not undo a transaction in another keyspace. That could happen, because the log of one participant is
 the only record that a two-phase commit has succeeded. So each replaced keyspace is prepared as for a plain drop
 (`drop_keyspace.py`):
 
-1. Its *decider* is found: the keyspace whose logs decide its transactions. That is the keyspace itself, or, for a
-leaderless one with transactions, the hidden keyspace that commits for it.
-2. The decider is *marked* as dropping, so that it decides no more transactions of other keyspaces.
-3. Its earlier decisions must reach their participants. An *obstacle* is a message that says why they may not have.
+1. The keyspace whose logs decide its transactions is found (`decider_of`).
+2. That keyspace is flagged as dropping, so that it decides no more transactions of other keyspaces.
+3. Its earlier decisions must reach their participants. If they may not have, the call fails and says why.
 """
 
 import asyncio
@@ -60,7 +59,7 @@ async def switch_keyspaces(
         if obstacle := next(filter(None, obstacles), ""):
             raise ChangeIncomplete(f"{obstacle}, or first drop it with force (--force)")
 
-        # Removing a flag changes the revision, so a switch with the marked revision is safe whenever it commits.
+        # Removing a flag changes the revision, so a switch with the flagged revision is safe whenever it commits.
         prepared = tuple(replace(switch, revision=revisions.get(switch.name)) for switch in switches)
         left_ms = max(1, int((ends_at - now()) * 1000))
         await commit(SwitchKeyspacesRequest(prepared), left_ms)

@@ -1,4 +1,4 @@
-"""Passes the calls about splits to the leader of the metadata group, with what each node knows against a new one."""
+"""Passes the calls about splits to the leader of the metadata group, with each node's objections to a new split."""
 
 import asyncio
 from collections import Counter

@@ -1,8 +1,7 @@
 """Stores a node's decision to bootstrap or to join, and derives its configuration from the data directory.
 
-So the list of peers may change after the first start: from then on it only supplies addresses. A *line* is the entry
-of one node in `cluster.nodes`. The file is written before the manifest, and means nothing without one. It is not needed
-any more once the manifest has a member list.
+So the list of peers may change after the first start: from then on it only supplies addresses. The file is written
+before the manifest, and means nothing without one. It is not needed any more once the manifest has a member list.
 """
 
 from collections.abc import Iterable

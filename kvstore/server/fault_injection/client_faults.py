@@ -1,5 +1,4 @@
-"""Injects faults into the traffic of clients: messages of sessions and gRPC calls are lost, delayed, repeated or
-reordered.
+"""Loses, delays, repeats or reorders the traffic of clients: messages of sessions, and gRPC calls.
 
 Messages that open or move a session, or contain the ring, always arrive: without them there would be no session. Of the
 gRPC services only Kv is affected, so that faults can still be changed.
@@ -167,9 +166,7 @@ class ClientFaultInterceptor(grpc.aio.ServerInterceptor):
     # ── single calls ──
 
     async def _deliver(self, context: Context, message: Any) -> None:
-        """Delay a message, or wait forever if it is lost. Messages are never repeated, as HTTP/2 does not repeat
-        any.
-        """
+        """Delay a message, or wait forever if it is lost. As in HTTP/2, messages are never repeated."""
         fault = self._new_fault_model().next(0, message.ByteSize())
         if fault.kind:
             self._counts[f"messages {fault.kind}"] += 1

@@ -80,9 +80,7 @@ class Failpoints:
 
 
 class FailpointEnvironment:
-    """Wraps a node's environment, with a failpoint before and after each effect. See
-    `kvstore.node.environment.Environment`.
-    """
+    """Wraps a node's `Environment` (`node/environment.py`), with a failpoint before and after each effect."""
 
     def __init__(self, environment: Environment, points: Failpoints) -> None:
         self.record_founding: Callable[[ClusterFormation], None] = environment.record_founding

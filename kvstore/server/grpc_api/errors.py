@@ -1,6 +1,6 @@
 """Errors and deadlines of gRPC calls.
 
-*Errors* have a status for generic clients, and the whole error in the trailing metadata. The metadata contains it
+An error has a status for generic clients, and the whole error in the trailing metadata. The metadata contains it
 twice: as `kvstore-failure-bin` (Failure of kv.proto), and as `grpc-status-details-bin`, the standard form that gRPC
 libraries of other languages decode. Both have a bounded size for any request (`Failure.of`), because many clients
 refuse metadata of more than 8 KiB.
@@ -8,7 +8,7 @@ refuse metadata of more than 8 KiB.
 UNAVAILABLE from a node means that the same call may be sent again, to this or another node; retry policies and proxies
 do so by themselves. So a write that may have happened, and that a retry would repeat, ends with UNKNOWN.
 
-*Malformed requests* get a typed error. By itself gRPC answers bytes that cannot be parsed with the status UNKNOWN,
+A malformed request gets a typed error. By itself gRPC answers bytes that cannot be parsed with the status UNKNOWN,
 which says neither that the client is at fault nor that nothing was done. Streams of requests are not wrapped: they come
 from this project's clients, and their speed matters.
 """
@@ -125,9 +125,7 @@ def _reason_of(code: str) -> str:
 
 @asynccontextmanager
 async def handle_errors(context: Context) -> AsyncIterator[None]:
-    """End the call with the status of a raised KvError. Unexpected errors are logged, and their details are not
-    sent.
-    """
+    """End the call with the status of a raised KvError. Details of unexpected errors are logged, and not sent."""
     try:
         yield
     except errors.KvError as error:
@@ -163,8 +161,9 @@ async def _abort(context: Context, error: errors.KvError, status: grpc.StatusCod
 async def abort(
     context: Context, status: grpc.StatusCode, message: str, metadata: tuple[tuple[str, bytes], ...] = ()
 ) -> None:
-    """Like `context.abort`, whose exception would keep the request in memory until a garbage collection: the context
-    refers to it, and its frames refer to the context.
+    """Like `context.abort`, but without keeping the request in memory until a garbage collection.
+
+    The exception of `context.abort` forms a cycle: the context refers to it, and its frames refer to the context.
     """
     try:
         await context.abort(status, message, metadata)

@@ -1,5 +1,6 @@
-"""Writes changes of the cluster to the node's log, each once: peers, leaderships, keyspaces, moves, disks, damage,
-keys with many siblings. The latest ones stay in memory, for the page.
+"""Logs each change of the cluster once, and keeps the latest in memory for the web page.
+
+It covers peers, leaderships, keyspaces, moves, disks, damage, and keys with many siblings.
 """
 
 import logging
@@ -38,9 +39,7 @@ class ClusterEvent(NamedTuple):
 
 
 class ClusterEventLog:
-    """Keeps the state that was logged last and logs the differences. A check without a change is cheap and logs
-    nothing.
-    """
+    """Logs the differences from the state that was logged last. A check without a change is cheap."""
 
     def __init__(self) -> None:
         # All these hold the state at the last check, so that only changes are logged.
@@ -164,9 +163,7 @@ class ClusterEventLog:
             self._log(WARNING, "%s was down for replacement.after_s and is declared dead; its replicas move", name)
 
     def log_leaderships(self, node: "Node") -> None:
-        """Log the number of groups that this node leads. Called periodically only, as an election changes it many
-        times.
-        """
+        """Log how many Raft groups this node leads. Called only periodically, as elections change it many times."""
         hosts = list(node.replicas.raft_groups())
         leads = sum(host.raft.is_leader for host in hosts)
         if leads != self._leader_count:

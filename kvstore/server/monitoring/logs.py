@@ -49,9 +49,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class StderrHandler(logging.StreamHandler[TextIO]):
-    """Logs to stderr. If stderr is a file, it can be reopened by its name; output of gRPC then follows to the new
-    file.
-    """
+    """Logs to stderr. If that is a file, it can be reopened by name, and gRPC's output follows to the new file."""
 
     def __init__(self, bytes_max: int = 0) -> None:
         """With `bytes_max`, a file that reaches this size is renamed to FILE.1 and a new one is begun."""

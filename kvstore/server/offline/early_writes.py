@@ -21,14 +21,13 @@ if TYPE_CHECKING:
 PAUSE_S_MAX: Final = 60.0
 """After this time the change sets are offered again: the first of them may be due before the last."""
 VECTOR_REQUEST_S: Final = 2.0
-"""During a pause, the interval of the requests for a node's vector. A replica repeats them until its change sets
-arrive.
-"""
+"""Interval of the requests for a node's version vector during a pause. They repeat until the change sets arrive."""
 
 
 def without_early_change_sets(runtime: "NodeRuntime", messages: Messages) -> tuple[Messages, dict[PartitionId, int]]:
-    """Return valid messages without the change sets that are far ahead, and by partition their milliseconds
-    until due.
+    """Return valid messages without the change sets that are far ahead.
+
+    Also return, by partition, the milliseconds until those are due.
     """
     early_ms: dict[PartitionId, int] = {}
 

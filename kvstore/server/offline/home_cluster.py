@@ -72,8 +72,8 @@ LOOK_UP_AFTER_S = 1.0
 CONNECTING_S_MAX = 1.0
 """Seconds for which `sync` waits for replicas whose connection has neither opened nor failed."""
 DIVERGED_AFTER_S = 3.0
-"""Seconds for which all nodes must lack writes that cannot be sent from here. Their vectors may be outdated, or another
-offline leader may send the writes.
+"""Seconds for which all nodes must lack writes that cannot be sent from here. Their version vectors may be outdated, or
+another offline leader may send the writes.
 """
 SET_OFFLINE: Final = "the database is set offline; local writes are kept and sent later"
 CLOCK_TOLERANCE_MS = 1_000
@@ -187,9 +187,7 @@ class HomeClusterClient:
                 obstacles.divergence = _diverged(self._keyspace(name)[1], lost) if lost else None
 
     async def _begin_session(self, name: str) -> HomeCluster:
-        """Begin a new session. Keep the current one if the cluster has never accepted it and the folder is certainly
-        no copy.
-        """
+        """Begin a new session, unless the cluster never accepted this one and the folder is certainly no copy."""
         place = self._runtime.directory.place
         timestamps = [each.replica.clock.latest for each in self._partitions(name)]
         timestamps.append(timestamp_at(max(self._runtime.wall(), self._keyspace(name)[1].admitted_ms)))
@@ -316,7 +314,8 @@ class HomeClusterClient:
     def _on_failed(self, name: str, address: str, error: KvError) -> None:
         """Record why a connection has failed. Raise the error if the cluster refuses the login.
 
-        Other clusters are dialled on, even at all addresses: the device may be in another network for a while.
+        An address at which another cluster answers is dialled again, even if all do: the device may be in another
+        network for a while.
         """
         obstacles = self._obstacles[name]
         obstacles.on_failed(address, error)
@@ -392,7 +391,7 @@ class HomeClusterClient:
             waiting_writes=sum(each.count_waiting_writes() for each in partitions),
         )
 
-        # If this folder may be a copy, the cluster checks by its vectors that it lacks no confirmed deletes.
+        # If this folder may be a copy, the cluster checks by version vectors that it lacks no confirmed deletes.
         if home.maybe_copied_at and keyspace.settings.conflicts == "lww":
             hello.maybe_copied_at = home.maybe_copied_at
             hello.vectors.extend(encode_context(each.replica.vector) for each in partitions)
@@ -412,8 +411,10 @@ class HomeClusterClient:
         self._start(name)
 
     async def wait_for_admission(self, name: str) -> None:
-        """Where the last writer wins, wait until the cluster has accepted this leader once. It keeps no tombstones for
-        one that it does not know, whose writes would undo later deletes. Raises NotConnected, or the cluster's refusal.
+        """In a last-writer-wins keyspace, wait until the cluster has accepted this leader once.
+
+        The cluster keeps no tombstones for an unknown leader, whose writes would undo later deletes. Raises
+        NotConnected, or the cluster's refusal.
 
         A folder that has writes already does not wait: commit 2c0d979 did not, and its folders must open offline.
         """
@@ -458,8 +459,7 @@ class HomeClusterClient:
         )
 
     async def sync(self, name: str, timeout_s: float) -> None:
-        """Wait until the cluster has all local writes and this database has all writes that the cluster had at the
-        call.
+        """Wait until the cluster has all local writes, and this database has all that the cluster had at the call.
 
         For each partition, at least one of its nodes must be connected, and all connected ones must be in sync. Raises
         KvError if the cluster refuses this leader or TLS fails, DivergedLeader if the cluster has lost writes that it

@@ -7,9 +7,7 @@ from kvstore.replication.multileader.replica import MultileaderReplica
 
 
 class SyncBarrier:
-    """Detects when one partition and its replicas in the home cluster have each other's writes, as of the call of
-    `sync`.
-    """
+    """Detects when a partition and its replicas in the home cluster have each other's writes from before `sync`."""
 
     def __init__(self, replica: MultileaderReplica) -> None:
         self.replica = replica

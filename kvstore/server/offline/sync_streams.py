@@ -194,9 +194,7 @@ class SyncStreams:
             self._runtime.submit(OfflineLeaderConnected(peer))
 
     def begin(self, stream: SyncStream) -> None:
-        """Use this stream for its leader from now on. An earlier stream is ended, even if its connection still seems
-        alive.
-        """
+        """Use this stream for its leader from now on. An earlier stream is ended, even if it still seems alive."""
         earlier = self._streams.get(stream.peer)
         if earlier is not None:
             earlier.end()

@@ -25,9 +25,7 @@ def seconds() -> float:
 
 
 class Clock:
-    """The machine's two clocks. The monotonic clock runs on while the process is stopped or the machine is
-    suspended.
-    """
+    """The machine's two clocks. The monotonic one runs on while the process is stopped or the machine sleeps."""
 
     def monotonic(self) -> Millis:
         return Millis(time.clock_gettime_ns(CLOCK_ID) // 1_000_000)

@@ -13,10 +13,9 @@ The manifest is written before the environment is created. So rows without a man
 cluster without rows, mean that something was lost or mixed up: the directory is refused with a message that says what
 to do.
 
-The manifest identifies the owner of a data directory, so that a node never starts on another node's data.
-
-A small JSON file for people and programs. The checksum covers the content, not the layout: the file may be reformatted,
-but no value may be changed. Later formats may differ completely; only the format number is read from them.
+The manifest names the directory's owner, so that a node never starts on another node's data. Its checksum covers the
+content, not the layout: the JSON may be reformatted, but no value may be changed. Later formats may differ completely;
+only the format number is read from them.
 
 The format is a format level (`core/format_levels.py`). It rises before the node writes the first row of that level, so
 that older versions refuse the directory before they open its rows.
@@ -184,9 +183,7 @@ class DataDirectory:
 
     @property
     def place(self) -> str:
-        """Identity of this copy of the folder. It differs for each copy, whose manifest has another inode and change
-        time.
-        """
+        """Identity of this copy of the folder. The manifest of each copy has another inode and change time."""
         info = (self.path / MANIFEST_FILE).stat()
         return f"{info.st_ino}:{info.st_ctime_ns}"
 
@@ -226,9 +223,7 @@ class DataDirectory:
                 fsync_folder(self.path)
 
     def record_level(self, level: int) -> None:
-        """Store the format level of the cluster, unless the manifest has it. It is durable on return. Raises
-        StorageFull.
-        """
+        """Store the cluster's format level durably, unless the manifest has it. Raises StorageFull."""
         if level > self.manifest.format:
             self._replace_manifest(msgspec.structs.replace(self.manifest, format=level))
 
@@ -266,8 +261,7 @@ class DataDirectory:
         return self._engine
 
     def open_journal(self, engine: LmdbEngine, size_bytes: int) -> Journal | None:
-        """Open the journal, after its content was written to the engine. For a size of 0 remove the file and return
-        None.
+        """Write the journal's content to the engine, and open it. For a size of 0 remove the file and return None.
 
         Raises Corruption (damaged, or missing while it held rows) or StorageFull (no space for a file of `size_bytes`).
         """
@@ -315,10 +309,9 @@ def make_unused(path: Path) -> None:
 
 
 def accept_older_data(path: Path) -> list[ReplicaSetId]:
-    """Let the replicas of a stopped node serve the older data on its disk (`node/storage/older_disk.py`). Return their
-    groups.
+    """Let the replicas of a stopped node serve the older data on its disk (`node/storage/older_disk.py`).
 
-    Raises ConfigError, Unavailable (open in a node), Corruption or StorageFull.
+    Return their replica set ids. Raises ConfigError, Unavailable (open in a node), Corruption or StorageFull.
     """
     rows = path / ENGINE_FOLDER
     if not (rows / DATA_FILE).exists():
@@ -339,9 +332,7 @@ def accept_older_data(path: Path) -> list[ReplicaSetId]:
 
 
 def _acquire_lock(path: Path) -> int:
-    """Lock the directory. The lock ends with the process, however that ends, and also excludes a second open in this
-    process.
-    """
+    """Lock the directory, also against a second open in this process. Any end of the process frees the lock."""
     lock = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

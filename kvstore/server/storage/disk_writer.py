@@ -95,8 +95,7 @@ class DiskWriter:
     # ── submission ──
 
     def submit(self, batch: DiskBatch, ticket: int) -> None:
-        """Commit a batch; `on_done` reports its ticket. Batches are committed in the order in which they were
-        submitted.
+        """Commit a batch after those that were submitted before it; `on_done` reports its ticket.
 
         Raises Unavailable after `close`.
         """
@@ -105,9 +104,7 @@ class DiskWriter:
         self._start()
 
     def submit_rows(self, rows: DiskBatch, ticket: int) -> None:
-        """Commit rows of states; `on_rows_done` reports their ticket. See
-        `kvstore.node.environment.Environment.write_rows`.
-        """
+        """Commit rows of replicas' states; `on_rows_done` reports their ticket. See `Environment.write_rows`."""
         self._rows.append(self._enqueued(rows, ticket, for_journal=False))
         self._start()
 

@@ -115,9 +115,7 @@ class DataFile:
     # ── on the thread ──
 
     def _open_transaction(self) -> None:
-        """Open the transaction for the next job in advance. Waking the thread only for this would double the thread
-        switches.
-        """
+        """Open the next job's transaction in advance. Waking the thread for this would double the thread switches."""
         if self._transaction is not None or self._is_compacting:
             return
         try:
@@ -152,9 +150,7 @@ class DataFile:
         journal.close()
 
     def _carry_out(self, job: Job) -> list[Completion]:
-        """Commit a job's rows and return the completions. Never raises: if the thread ended, no batch would be
-        reported.
-        """
+        """Commit a job's rows and return the completions. Never raises: a dead thread would report no batch."""
         self._is_compacting = isinstance(job, CompactionJob)
         if isinstance(job, CompactionJob):
             self._write_copy(job)
@@ -235,9 +231,7 @@ class DataFile:
             transaction.abort()
 
     def _commit_separately(self, job: Job, rows: DiskBatch) -> list[Completion]:
-        """Commit all batches in one transaction. If that is refused, commit each in its own, so that only the faulty
-        ones fail.
-        """
+        """Commit all batches in one transaction or, if that is refused, one by one, so that only faulty ones fail."""
         if len(job.batches) > 1 or job.includes_journal:
             completions = self._commit_one(rows, job.tickets)
             error = completions[0].error

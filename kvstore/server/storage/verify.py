@@ -238,9 +238,7 @@ def _verify_rows(report: VerifyReport, rows: Path) -> None:
 
 
 def _verify_journal(report: VerifyReport, reader: Reader, file: Path) -> DiskBatch:
-    """Check the journal and return its rows that the data file does not have yet. After an orderly end there are
-    none.
-    """
+    """Check the journal and return its rows that the data file lacks. After an orderly end there are none."""
     pending = PendingRows()
     try:
         position = load_position(reader)

@@ -91,8 +91,9 @@ class Job:
 
 
 def next_job(waiting: deque[QueuedBatch], before: int) -> Job:
-    """Remove the first waiting batch and those behind it that can be written with it: for the same file, submitted
-    before the order `before`, and together within the size limits.
+    """Remove the first waiting batch, and those behind it that can be written with it.
+
+    They must be for the same file, have an order below `before`, and together fit the size limits.
     """
     first = waiting[0]
     job, operations = Job(first.order, first.for_journal), 0
@@ -174,8 +175,7 @@ J = TypeVar("J")
 
 
 class Worker(Generic[J, R]):
-    """Must be created on the event loop. `work` must not raise; `on_done` is called on the loop with a job and its
-    result.
+    """Must be created on the event loop, where `on_done` gets each job and its result. `work` must not raise.
 
     `begin` runs on the thread at its start and after each job, before `on_done` is called. `end` runs on the thread
     last.

@@ -80,7 +80,7 @@ class LmdbEngine:
         self._readahead = Readahead(path / DATA_FILE)
         self._readahead.update()
         self.may_split_rows = False
-        """Whether the format level allows that (`split_rows.py`)."""
+        """Whether the format level allows large rows to be split (`split_rows.py`)."""
         self.may_have_split_rows = True
         """If not, reads and writes need not look for pieces."""
         self.may_have_dead_pieces = False
@@ -155,9 +155,7 @@ class LmdbEngine:
             return [self.get(key) for key in keys]
 
     def _retry_get(self, key: bytes) -> bytes | None:
-        """Retry a failed read with a new transaction: the map may have moved between the check of `_stale` and the
-        read.
-        """
+        """Retry a failed read with a new transaction: the map may have moved since the check of `_stale`."""
         check_row_key(key)
         self._stale = True
         self.refresh()
@@ -174,15 +172,11 @@ class LmdbEngine:
         return self._shared_view().last_key(start, end)
 
     def snapshot(self) -> LmdbSnapshot:
-        """Return a view that does not change. It is closed by `close_old_snapshots` and when the map grows. Raises
-        Overloaded.
-        """
+        """Return an unchanging view. `close_old_snapshots` or growth of the map closes it. Raises Overloaded."""
         return LmdbSnapshot(self._shared_view())
 
     def refresh(self) -> None:
-        """Renew the read transaction (3 µs). Call it after every commit, to see the commit and to unpin the pages
-        before it.
-        """
+        """Renew the read transaction (3 µs). Call it after every commit, to see that and to unpin older pages."""
         if not self._stale:
             return
         with self._map_lock:
@@ -304,9 +298,7 @@ class LmdbEngine:
         return True
 
     def begin(self) -> WriteTransaction:
-        """Begin a write transaction. Raises Unavailable after a disk failure: another fsync would not report the
-        lost writes.
-        """
+        """Begin a write transaction. Raises Unavailable after a disk failure: a new fsync would hide lost writes."""
         if self._write_refusal is not None:
             raise Unavailable(f"{self.path} takes no more writes: {self._write_refusal}; restart the node")
         # LMDB would wait for the other thread, and a writer thread keeps its next transaction open while it is idle.
@@ -378,9 +370,7 @@ class LmdbEngine:
         self._is_writing = False
 
     def capacity(self, urgent: bool) -> int:
-        """Return the largest allowed size of the live pages. Part of the map stays free, because transactions need
-        new pages.
-        """
+        """Return the size limit of the live pages. Part of the map stays free, as transactions need new pages."""
         if urgent:
             return self.map_bytes_max + self.reserve_bytes // 2
         return self.map_bytes_max if self._disk is None else min(self.map_bytes_max, self._disk.capacity_bytes)
@@ -492,9 +482,7 @@ class LmdbEngine:
         return size_bytes > self._disk.capacity_bytes + usable_bytes
 
     def check_disk(self) -> None:
-        """Check how full the disk is. If the system call fails, the last result stays valid; the next commit reports a
-        full disk.
-        """
+        """Check how full the disk is. If that fails, the last result stays; the next commit reports a full disk."""
         if self._disk is not None:
             with suppress(OSError):
                 self._disk.refresh()
@@ -536,9 +524,7 @@ class LmdbEngine:
         return self._page_bytes * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
 
     def _check_complete(self) -> None:
-        """Check that no page in use is missing from the file: reading it would end the process with SIGBUS. Raises
-        Corruption.
-        """
+        """Raise Corruption if a page in use is missing from the file: reading it would end the process with SIGBUS."""
         last = self._environment.info()["last_pgno"]
         expected, first_missing = (last + 1) * self._page_bytes, self.file_bytes() // self._page_bytes
         if first_missing > last:

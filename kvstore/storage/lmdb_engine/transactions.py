@@ -72,9 +72,7 @@ def translating(action: str) -> Iterator[None]:
 
 
 def translated(error: lmdb.Error, action: str) -> KvError:
-    """Return the KvError for an LMDB error. Errors that are not in the table, such as a closed handle, become
-    Unavailable.
-    """
+    """Return the KvError for an LMDB error; Unavailable for one that the table lacks, such as a closed handle."""
     translation = next((translation for cause, translation in _TRANSLATIONS if isinstance(error, cause)), Unavailable)
     facts = {"map_full": True} if isinstance(error, lmdb.MapFullError) else {}
     return translation(f"{action}: {error}", **facts)
