@@ -37,26 +37,22 @@ all siblings of a key (`siblings.py`). A record contains each value and a contex
 value, which a resolver chooses, or raises ConflictError. Reads do not store the resolved value; `update` does. A delete
 without a context reads the key first, because it replaces only what was read.
 
-*CRDT values* have handles (`aio/crdt_values.py`). Updates are commands of their own, and reads merge the siblings of a
-key, so that a row has one value.
+Other features build on this path:
 
-*Sessions* (`rpc/session_state.py`) track what their requests have read and written, and have batches of their own.
-These contain the state that a replica must have reached, and reject responses with less.
+    CRDT values     `aio/crdt_values.py`. Updates are commands of their own. Reads merge a key's siblings to one value.
+    sessions        `rpc/session_state.py`. They track their reads and writes. Their batches name the state that a
+                    replica must have reached, and reject responses with less.
+    watches         `aio/watch.py`, `rpc/long_polls.py`. A node may hold the poll of a partition for a minute. That
+                    counts neither as silence nor towards the in-flight limit.
+    consumer groups `aio/group_watch.py`. Consumers share the partitions by leases.
+    snapshot reads  With `as_of`, all batches of a request have one timestamp, so all partitions return one snapshot.
+    transactions    `transactions/`. Writes stay in the client until the commit.
+    locks           `aio/lock.py`. A lock is a key that expires.
+    documents       `aio/documents.py`. Indexes are updated in transactions.
+    parameters      `aio/parameters.py`. Workers add to an array by edits.
+    tables          `arrow/` reads and writes spaces as tables, for the synchronous client only.
 
-*Watches* (`aio/watch.py`) keep a long poll open for every partition (`rpc/long_polls.py`). A node may hold it for a
-minute. Meanwhile it counts neither as a sign of a silent node nor towards the in-flight limit. Consumer groups
-(`aio/group_watch.py`) share the partitions by leases.
-
-*Snapshot reads* (`as_of`) are another read mode: all batches of a request contain the same timestamp, so that all
-partitions return the same snapshot. The history of a key is read in pages, like a scan.
-
-*Transactions* (`transactions/`) keep their writes in the client until the commit. *Locks* (`aio/lock.py`) are keys that
-expire.
-
-*Documents* (`aio/documents.py`) keep their indexes in transactions, and *parameters* (`aio/parameters.py`) are added by
-edits. `arrow/` reads and writes spaces as tables, for the synchronous client only.
-
-*Both clients share* `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
+Both clients share `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
 and `deadlines.py` (arguments); `records.py`, `results.py` and `key_replicas.py` (results); and `method_hints.py`.
 `crdt_rows.py` decodes and updates stored CRDT states. `round_trip.py` checks that a typed value reads back unchanged.
 `resolvers.py` accepts both forms of a resolver, and `convergence.py` waits until replicas agree.

@@ -46,8 +46,7 @@ block_deadline: ContextVar[float] = ContextVar("kvstore_deadline", default=inf)
 
 
 def seconds_of(duration: Duration, what: str = "timeout") -> float:
-    """Convert a duration to seconds, from a number of seconds, a timedelta, or text like `2s` or `1h30m`. Raises
-    InvalidRequest.
+    """Convert a number of seconds, a timedelta, or text like `2s` or `1h30m` to seconds. Raises InvalidRequest.
 
     >>> seconds_of("250ms"), seconds_of(2)
     (0.25, 2.0)

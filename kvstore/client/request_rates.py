@@ -58,9 +58,7 @@ def _difference(now: Buckets, before: Buckets) -> Buckets:
 
 
 def quantile_ms(buckets: Buckets, share: float) -> float | None:
-    """Return the quantile in milliseconds, interpolated within its bucket; for the last, unbounded one its lower
-    bound.
-    """
+    """Return the quantile in milliseconds, interpolated in its bucket. The unbounded bucket gives its lower bound."""
     bounds = sorted(buckets)
     total = buckets[bounds[-1]] if bounds else 0.0
     if not total:

@@ -2,8 +2,8 @@
 
 The state is stored in the keyspace `watch-groups`, which is created on first use:
 
-    NUMBER/GROUP/member/CONSUMER       exists while the consumer runs, and for a lease after that
-    NUMBER/GROUP/partition/NUMBER      PartitionLease: the owner of the partition and its position
+    KEYSPACE_ID/GROUP/member/CONSUMER  exists while the consumer runs, and for a lease after that
+    KEYSPACE_ID/GROUP/partition/ID     PartitionLease: the owner of the partition and its position
 
 The partitions are assigned in turn to the consumers in the order of their names. So all consumers compute the same
 assignment, and partitions are handed over when a consumer joins. An owner renews its rows regularly, with conditional
@@ -11,7 +11,7 @@ writes. If a row does not change for the duration of a lease, measured by the cl
 considered dead. An owner that could not renew a row for as long has given up the partition by then. Clocks of different
 machines are never compared.
 
-A split gives the keyspace a new number and new partitions. Until one of these has a row, the row of its parent counts
+A split gives the keyspace a new id and new partitions. Until one of these has a row, the row of its parent counts
 in its place. So it is claimed when the parent's owner has released it or is dead, and begins at the parent's position.
 """
 
@@ -93,7 +93,7 @@ async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float
 
 class PartitionAssignment:
     """The partitions of one consumer. `handled` returns the positions of the owned partitions, `here` the start of a
-    new one, and `present` its end. `rows_of` returns the group's rows under a number that the keyspace has or had.
+    new one, and `present` its end. `rows_of` returns the group's rows under an id that the keyspace has or had.
     """
 
     def __init__(

@@ -8,9 +8,8 @@ It reads one chunk ahead, so that the cursor of its last row can mark the end of
 When the keyspace is split, the new partitions inherit the positions of the former ones (`data_model.change_feed`). The
 same happens to a stored cursor from before a split.
 
-A *source* is one feed of changes: that of a partition, or in leaderless mode that of one of its replicas. A *cursor*
-has a position in each source, and during a snapshot the last key that was `scanned`. The `place` of an event computes
-its cursor, which most events never need.
+During a snapshot, a cursor also has the last key that was `scanned`. The `place` of an event computes its cursor on
+demand, because most events never need one.
 """
 
 from asyncio import get_running_loop
@@ -361,9 +360,7 @@ class AsyncWatch(ViewHolder[V]):
         self._events.append(Event(EventKind.COMPACTED, place=partial(_return_cursor, self._cursor)))
 
     def _events_of(self, polls: LongPolls, cursor: Cursor, source: Source, page: FeedPage) -> list[Event[V]]:
-        """Convert a response to events. Within a group of changes that were written together, cursors point to its
-        beginning.
-        """
+        """Convert a response to events. Cursors within an atomic batch of changes point to its beginning."""
         events: list[Event[V]] = []
         if page.behind_s < LAGGING_S:
             if page.feed or not page.behind_s:  # a part of the log without changes does not show the lag

@@ -6,6 +6,6 @@ sending       `dispatcher`, `connection_pool`, `connection`, `in_flight_limit`, 
 direct calls  `direct_calls`, `direct_channel`: the calling thread of a synchronous client does the I/O
 decisions     `routing`, `proximity`, `retry_policy`, `request_timeouts`, `write_attempts`
 transports    `transport` (the interface), `grpc_transport`, `framed_transport`
-other calls   `bulk`, `scan`, `long_polls`, `replica_reads`, `status_reports`
+other calls   `bulk`, `scan`, `page_merger`, `long_polls`, `replica_reads`, `status_reports`
 sessions      `session_state`; `seen_positions` for clients without one
 """

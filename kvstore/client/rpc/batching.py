@@ -5,9 +5,8 @@ Adding an operation costs a hash, a future and five list entries; all other cost
 
 `submit` is the entry for calls of one operation. On a calling thread it sends a batch of its own (`direct_calls.py`).
 
-A batch is *open* while operations may be added, and *sealed* when it is full or sent. The *weight* of an operation is
-its estimated size in bytes, which counts towards the in-flight limit. The flag `full` does not concern the size: such a
-batcher returns each result with its receipt.
+A batch takes operations until it reaches its size limit or is sent (`seal`). The *weight* of an operation is its
+estimated size in bytes, which counts towards the in-flight limit. With `full`, each result comes with its receipt.
 """
 
 from asyncio import Future

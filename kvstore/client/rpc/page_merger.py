@@ -1,8 +1,8 @@
 """Merges the pages of partitions into one order, for the scans of the client and of the gRPC service.
 
-Each partition returns its keys in order. Rows up to the smallest last key of all current pages, the *horizon*, can be
-returned, because no partition can still deliver a smaller key. So rows are merged in chunks, by sorting, not one by
-one. A chunk has about as many rows as one page, and takes time only for the partitions that have rows in it.
+Each partition returns its keys in order. Rows up to the smallest last key of all current pages can be returned,
+because no partition can still deliver a smaller key. So rows are merged in chunks, by sorting, not one by one. A chunk
+has about as many rows as one page, and takes time only for the partitions that have rows in it.
 """
 
 from bisect import bisect_right
@@ -47,7 +47,7 @@ class PageMerger(Generic[V]):
             heappush(self._horizons, (rows[-1][0], partition))
 
     def pop_rows(self) -> list[tuple[bytes, V]]:
-        """Remove and return the rows up to the horizon, in order."""
+        """Remove and return the rows that no later page can precede, in order."""
         pages = self._pages
         horizon = None
         self.used_up = []

@@ -113,9 +113,7 @@ class PartitionPages:
         return rows
 
     def on_page(self, rows: list[PageRow], start: bytes, end: bytes) -> None:
-        """Hook, called for each page with the complete content from `start` to before `end` (empty: to the end of the
-        scan).
-        """
+        """Hook for each page, with all content from `start` to before `end` (empty: to the end of the scan)."""
 
     def close(self) -> None:
         if self._next is not None:

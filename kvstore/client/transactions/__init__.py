@@ -16,12 +16,12 @@ Nothing is written before the commit, so a client that stops in the middle leave
 still sees its own writes: `read_write_set.apply_own_write` applies them to the rows that the nodes return, and
 `read_write_set.py` includes them in scans.
 
-*Optimistic* (the default): the first response determines a timestamp, and all later reads, of any partition, use this
-snapshot. The commit contains the version of each key and a digest of each range that was read. If any of them has
+By default a transaction is optimistic. The first response determines the snapshot for all later reads, of any
+partition. The commit contains the version of each key and a digest of each range that was read. If any of them has
 changed, nothing is written.
 
-*Pessimistic*: each key is locked before it is read or written, so the commit finds it unchanged. If two transactions
-lock the same key, the older one gets it (wound-wait: Rosenkrantz, Stearns, Lewis 1978). This prevents deadlocks. A
+A pessimistic transaction locks each key before it reads or writes it, so the commit finds it unchanged. Of two that
+want the same lock, the older one gets it (wound-wait: Rosenkrantz, Stearns, Lewis 1978). This prevents deadlocks. A
 transaction that is run again keeps its age, which prevents starvation.
 
 At level `snapshot` the commit does not validate keys that were only read. Two transactions that each read what the

@@ -6,7 +6,7 @@
     check       the timestamp of a key that was read, which must be the same at the commit
     intent      the write of a leaderless key, which is committed in a hidden keyspace with a leader (`leaderless.py`)
 
-A *direct* call runs on the calling thread of a synchronous client (`rpc/direct_calls.py`). It takes no locks.
+Direct calls (`rpc/direct_calls.py`) take no locks.
 """
 
 from asyncio import Future, TimerHandle, gather, wait
@@ -112,8 +112,8 @@ class Precedence(NamedTuple):
     started: int = 0
     """See `Attempt.started`."""
     written: frozenset[tuple[str, bytes]] = frozenset()
-    """Keyspaces and keys that they tried to write. A read locks these exclusively: of several transactions that share
-    the lock, only one could write.
+    """Keyspaces and keys that earlier attempts tried to write. A read locks these exclusively: of several transactions
+    that share the lock, only one could write.
     """
     uses_leaderless: bool = False
     """See `Attempt.use_leaderless`."""
@@ -173,9 +173,7 @@ class Attempt:
         self._waiting_reads: list[Future[None]] | None = None
         """Reads that wait for the first response, while that is due."""
         self._client = runtime.operation_ids.client
-        """The client id at the beginning. A forked process has another one and must not end its parent's
-        transaction.
-        """
+        """The initial client id. A forked process has another one, and must not end its parent's transaction."""
         self._error: KvError | None = None
         """The error that ended it."""
         self._commit: Future[Any] | None = None
@@ -519,7 +517,7 @@ class Attempt:
         except TransactionConflict:
             self._written |= {(route.info.name, key)}  # the next attempt locks it exclusively at its first read
             raise
-        except PermissionDenied:  # a lock needs the right to read, too; the commit checks that to write
+        except PermissionDenied:  # a lock needs the right to read, too; the commit checks the right to write
             if not self._is_repeated:
                 raise
 

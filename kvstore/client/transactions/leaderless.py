@@ -1,5 +1,4 @@
-"""The keys of leaderless keyspaces in an attempt, which reads, locks and writes their intents
-(`transactions/intents.py`).
+"""Reads, locks and writes the leaderless keys of an attempt, through their intents (`transactions/intents.py`).
 
 A read gets the key's intent as of some timestamp, and then its record from a majority. An intent is deleted only after
 a majority has it, so the two together include every commit up to that timestamp. The commit checks that the key has got

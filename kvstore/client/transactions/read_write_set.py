@@ -117,9 +117,7 @@ class ReadWriteSet:
         self.writes[key] = command
 
     def add(self, route: Route, key: bytes, amount: int, format_level: int) -> None:
-        """Add to a counter. Raises InvalidRequest, or WrongType if the transaction has put another kind of value
-        there.
-        """
+        """Add to a counter. Raises InvalidRequest, or WrongType after the transaction's own put of another type."""
         data = _encode_addition(amount, format_level)
         before = self.writes.get((route, key))
         if before is not None and before.kind == Kind.UPDATE:
@@ -195,7 +193,7 @@ class ReadWriteSet:
     def branches(
         self, client: int, answered_below: int, sequence: int, snapshot: int
     ) -> dict[PartitionId, PrepareRequest]:
-        """Return the branch of each partition. That of the first write comes first: it coordinates the commit."""
+        """Return the branch of each partition. The primary partition, that of the first write, comes first."""
         branches: dict[PartitionId, PrepareRequest] = {}
 
         def add(partition_id: PartitionId) -> PrepareRequest:
