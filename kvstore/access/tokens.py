@@ -1,4 +1,4 @@
-"""The text of a token: a mark for scanners of secrets, the id of the token, and 256 random bits."""
+"""The text of a token: a prefix for secret scanners, the id of the token, and 256 random bits."""
 
 import re
 from typing import Final

@@ -20,7 +20,7 @@ replicas send the whole state of a key, never a single write.
 
 The same operation may get two dots, when its retry went to another coordinator that had not received the first try.
 Clients see such *twins* as one value, but replicas keep both: if one replaced the other, a context would cover the dot
-of a write that its owner has not seen, and would replace it on replicas where it is the only one. (A twin that is
+of a write that its client has not seen, and would replace it on replicas where it is the only one. (A twin that is
 replaced before the other arrives: `replication/leaderless/record_store.py`.) A delete is a write without a value (a
 tombstone).
 

@@ -5,7 +5,7 @@ older state, and its writes are ordered after what it has read. (Terry et al., "
 Replicated Data", PDIS 1994.) It stores two things:
 
 - for a partition whose replicas follow logs, the position of the replica that responded: the index of a log entry in
-  leader mode, the vector of a leader in multileader mode. Only a replica that has reached this position may respond.
+  leader mode, a leader's version vector in multileader mode. Only a replica that has reached it may respond.
 - for a key that may have siblings, which of its writes were seen, and how many replicas certainly have them. The next
   write replaces these. A leaderless replica, which follows no log, may respond if it has them.
 

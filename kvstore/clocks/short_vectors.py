@@ -1,7 +1,8 @@
 """Short vectors: multileader positions that leave out the former writers whose writes all replicas have applied.
 
-A leader's vector has an entry for every actor that has ever written. It is never pruned, but receipts, requests, tokens
-and cursors need not repeat it. A short vector names the other actors, and has the sum of the whole vector's counters.
+A leader's version vector has an entry for every actor that has ever written. It is never pruned, but receipts,
+requests, tokens and cursors need not repeat it. A short vector names the other actors, and has the sum of the whole
+vector's counters.
 
 A session needs only the named actors, because each replica has the omitted writes, or gets them with the state before
 it serves. The sum lets a replica that runs on an older disk notice that it lacks some.

@@ -5,7 +5,7 @@
 
 The timestamp is that of the write, and is unique inside its partition (`group`). The timeline changes when a cluster is
 restored, so that a token of another history is refused with WrongTimeline instead of being misread. A token of
-leaderless mode contains the context of its owner: the writes of one key that it has seen (`clocks.causality`). A wrong
+leaderless mode contains the context of its client: the writes of one key that it has seen (`clocks.causality`). A wrong
 context would silently drop another client's value, so the token is bound to its key and has a checksum.
 
 If a read has found no value or several, the context in its token begins with an extra pair: the first actor, and the
@@ -99,13 +99,12 @@ class Version(msgspec.Struct, frozen=True, order=True, gc=False):
 
 
 class CausalVersion(Version, frozen=True, gc=False):
-    """The version of a key in a leaderless keyspace. It contains the context: the writes of the key that its owner has
-    seen.
+    """The version of a leaderless key, with its context: the writes of the key that the client has seen.
 
     Versions are partially ordered, like sets: `a < b` if the context of `b` covers all of `a` and more. Of two
     concurrent versions neither is smaller. The timestamp is that of the newest write covered; 0: there is none.
 
-    A split of the keyspace moves the key to another `group`, so that does not count in comparisons. Versions of
+    A split of the keyspace moves the key to another partition, so `group` does not count in comparisons. Versions of
     different keyspaces should not be compared.
     """
 

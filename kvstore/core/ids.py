@@ -82,9 +82,7 @@ NEVER = Millis(1 << 62)
 
 
 class Instant(NamedTuple):
-    """The clock readings at the start of a step: the monotonic one for durations and leases, the wall clock for
-    timestamps.
-    """
+    """The clocks at the start of a step: monotonic time for durations and leases, wall time for timestamps."""
 
     monotonic: Millis
     wall: Millis

@@ -1,7 +1,7 @@
 """The names of hidden keyspaces: staged ones, and those of intents (`transactions/intents.py`), such as `carts~txn`.
 
 A restore fills a *staged* keyspace, such as `orders~1f0c93ab`, which applications do not see. One metadata command then
-drops `orders` and gives the staged keyspace that *final* name (`node/metadata/commands/restores.py`).
+drops `orders` and gives the staged keyspace that name (`node/metadata/commands/restores.py`).
 """
 
 from typing import Final

@@ -15,7 +15,7 @@ class Status(IntEnum):
     WRONG_TYPE = 5
     TOO_LARGE = 6  # the update would make the value larger than allowed, to `timestamp` bytes
     OUT_OF_RANGE = 7  # an update would take a counter beyond 64 bits
-    # a transaction lost against another one; `timestamp` is the position of the conflict in its checks (`key_at`)
+    # a transaction lost against another one; `timestamp` is the index of the conflict in its checks (`key_at`)
     CONFLICT = 8
     ABORTED = 9  # a transaction whose coordinator was lost before it was decided
     REUSED = 10  # the operation id is known with another fingerprint; the first answer stays

@@ -1,13 +1,13 @@
 """The data types other than maps: how an update changes the dot store of each, and which value the store has.
 
-- *Counter*: each actor stores the sum of its additions, under the dot of the last one (a PN-counter, Shapiro 2011
+- A counter has the sum of each actor's additions, under the dot of the last one (a PN-counter, Shapiro 2011
   §3.1). Only the actor itself changes its sum and it never loses it, so of two sums of one actor the later one includes
   the other. A delete removes the sums that it has seen. A concurrent addition includes what the same actor had added
   before, which readers subtract (`counter_resets.py`).
-- *Register*: one value, assigned as a whole. Of concurrent values a read returns the newest, or all of them.
-- *Flag*: enabled or disabled. Disabling removes the enables that it has seen, so a concurrent enable wins.
-- *Maximum, minimum*: the largest or smallest number assigned since the last delete.
-- *Set*: elements under the dots of their adds. A removal drops the adds that it has seen, so a concurrent add wins.
+- A register is one value, assigned as a whole. Of concurrent values a read returns the newest, or all of them.
+- A flag is enabled or disabled. Disabling removes the enables that it has seen, so a concurrent enable wins.
+- A maximum or minimum is the largest or smallest number assigned since the last delete.
+- A set has a dot for each add of an element. A removal drops the adds that it has seen, so a concurrent add wins.
 
 A dot store has each entry under the dot of the update that added it (Almeida et al. 2018, §7).
 
@@ -126,9 +126,7 @@ def flag_value(store: Leaf) -> bool:
 
 
 def update_extreme(store: Leaf, update: Update, dot: Dot, timestamp: int, seen: Context) -> Leaf:
-    """Assign a number. The extreme gets the new dot even if it does not change, so that it survives a concurrent
-    delete.
-    """
+    """Assign a number. Even an unchanged extreme gets the new dot, so that it survives a concurrent delete."""
     extreme = largest if update.type == Type.MAXIMUM else smallest
     return {dot: extreme({**store, dot: update.arguments[0]})}
 

@@ -2,7 +2,7 @@
 
               rows of a page                      items of a log                      position (a context)
 leader        [key, timestamp, value, expires?]   `LoggedWrite`                       {LOG: index of an entry}
-multileader   [key, versions]                     an encoded commit                   the vector of a leader
+multileader   [key, versions]                     an encoded change set               the vector of a leader
 leaderless    [key, versions]                     [key, versions]                     an index in one replica's log
 
 Both are MessagePack arrays. `versions` are those of `clocks.causality.encode`, with all siblings and tombstones.

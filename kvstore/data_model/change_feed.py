@@ -1,5 +1,4 @@
-"""Change feed: the writes of a partition in the order of its log, the cursor of a watch, and the replicas it reads
-from.
+"""Change feed: the writes of a partition in log order, the cursor of a watch, and the replicas that it reads.
 
     Feed        := [ChangeBatch ...]
     ChangeBatch := [position, [row ...]]            delivered as a whole: one write, or all writes of a transaction
@@ -8,17 +7,17 @@ from.
 
 A *position* says how far a watch has read; a request with a position returns the changes after it. It is a context, as
 in session tokens (`clocks.session_token`): in leader mode {0: index of a log entry, 1: number of commands of the next
-entry that were delivered, too}, in multileader mode the vector of a leader, in leaderless mode an index in the log of
-one replica (`node/feeds/leaderless_feed.py`).
+entry that were delivered, too}, in multileader mode the version vector of a leader, in leaderless mode an index in the
+log of one replica (`node/feeds/leaderless_feed.py`).
 
 A *cursor* is the position of a watch in every partition of a keyspace, as one text token:
 
     token := base64url(kind:1 timeline:4 deflate(body) … crc32:4)                                   kind 4
     body  := MessagePack [keyspace, [[partition, node, position] ...], scanned]
 
-`keyspace` is its number, so that a cursor of a dropped keyspace is refused by a new one of the same name. `node` is
-empty where every replica can continue from the position; else there is one position for each node. `scanned` is nil, or
-the last key that an interrupted snapshot has delivered.
+`keyspace` is an id, so that a cursor of a dropped keyspace is refused by a new one of the same name. `node` is empty
+where every replica can continue from the position; else there is one position for each node. `scanned` is nil, or the
+last key that an interrupted snapshot has delivered.
 
 A *source* is a log that a watch reads. Where replicas share a log, any of them can continue from a position: a
 partition is one source. In leaderless mode there is no shared log, and every replica is a source of its own. Each write
@@ -32,8 +31,9 @@ request also has {actor: index} for the other sources of the partition that were
 can continue from one of them is complete at once; otherwise it begins anew. Until that is known, the positions of
 former replicas stay in the cursor.
 
-After a split, the feed of each child continues that of its parent (`node/feeds/split_feeds.py`). So a child *inherits*
-the positions of its parent unchanged. A replica that lacks any change after such a position answers FeedCompacted.
+After a split, the feed of each child continues that of its parent (`node/feeds/split_feeds.py`). So the positions of
+the parent are valid, unchanged, in each child. A replica that lacks any change after such a position answers
+FeedCompacted.
 """
 
 import zlib

@@ -1,9 +1,9 @@
 """Raft's persistent records: log entries, the end of a log, and the hard state.
 
-The entries of a group that carries many partitions have this payload, which needs format level 2:
+The entries of a shared group have this payload, which needs format level 2:
 
-    GroupEntry      := level prefix, [first_timestamp, next_timestamp, closed_timestamp, [Subentry ...], [ControlCommand
-                    ...]]
+    GroupEntry      := level prefix,
+                       [first_timestamp, next_timestamp, closed_timestamp, [Subentry ...], [ControlCommand ...]]
     Subentry        := [partition, first_timestamp, [batch bytes ...], transaction_number, [[partition, count] ...]]
     OpenPartitions  := [0, first, count, settings]
     DropPartitions  := [1, first, count]
@@ -14,11 +14,11 @@ The entries of a group that carries many partitions have this payload, which nee
     RetainFeeds     := [6, first, count]
 
 A partition enters and leaves a group by an entry of the group, because the members learn of new metadata at different
-times. Partitions are opened in the order of their numbers: opening one that is not above the last opened one has no
-effect. Sealing, unsealing and adopting are steps of a hand-over (`partitioning/hand_over.py`). The log of a group with
-a single partition may have entries of this kind, too, but only to seal, unseal and alter it.
+times. Partitions are opened in the order of their ids: opening one that is not above the last opened one has no effect.
+Sealing, unsealing and adopting are steps of a hand-over (`partitioning/hand_over.py`). The log of a group with a single
+partition may have entries of this kind, too, but only to seal, unseal and alter it.
 
-At that level, the log of any Raft group may also have configurations (`replication/raft/configuration_log.py`).
+From level 2 on, the log of any Raft group may also have configurations (`replication/raft/configuration_log.py`).
 """
 
 from collections import defaultdict
@@ -112,7 +112,7 @@ class Seal(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class OpenPartitions(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0):
-    """New partitions of one keyspace, with consecutive numbers."""
+    """New partitions of one keyspace, with consecutive ids."""
 
     first: int
     count: int
@@ -238,8 +238,7 @@ def _logged_subentries(payload: bytes, group: RaftGroupId) -> tuple[int, list[Su
 def subentries_of(
     payload: bytes, group: RaftGroupId, is_wanted: Callable[[PartitionId], bool]
 ) -> tuple[int, list[Subentry]]:
-    """Return the first timestamp of an entry in the log of either kind of group, and the subentries of the wanted
-    partitions.
+    """Return the first timestamp of an entry of either kind of group, and the subentries of the wanted partitions.
 
     None of these spans partitions. Raises VersionSkew.
     """

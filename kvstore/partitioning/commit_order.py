@@ -1,7 +1,7 @@
 """Which leader of a multileader partition runs its causal transactions.
 
 Transactions at different leaders do not conflict. So all clients and nodes prefer the leaders in the same order,
-whatever their zones, and a healthy cluster commits at one of them: the partition's *first leader*.
+whatever their zones, and a healthy cluster commits at the first of them.
 
 Clients use the same order for the other calls of leaderless and multileader partitions, among equally near replicas.
 """

@@ -3,8 +3,7 @@
 A cluster has none until a node joins, is removed or moves to another peer address; until then `cluster.nodes` of the
 configuration has the peers. Each node keeps the newest list that it knows in its manifest (`member_tracker.py`).
 
-A *founder* is a node from the time before the first list. An *incarnation* is a random number that a node draws for a
-new data directory, and a *timeline* one that a cluster draws when it is formed or restored.
+The nodes from before the first list count as founders. `core/ids.py` explains incarnations and timelines.
 """
 
 import msgspec

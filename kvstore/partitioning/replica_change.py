@@ -4,8 +4,8 @@ The metadata has at most one change for each replica set. A change passes the st
 step names the nodes that confirm it; when all of them have, the leader of group 0 logs the next step. No step waits for
 a node that the operator has declared dead. A cancelled change ends with a step of its own, which is confirmed too.
 
-`metadata/replica_changes.py` has the part of group 0, `node/members/change_reports.py` that of every node. The replicas
-do the work of each step.
+`node/metadata/replica_changes.py` has the part of group 0, `node/members/change_reports.py` that of every node. The
+replicas do the work of each step.
 """
 
 from collections.abc import Collection, Iterable, Mapping

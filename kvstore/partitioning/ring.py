@@ -1,7 +1,6 @@
-"""The ring: an immutable map of keyspaces, partitions and their replicas. A new plan makes a new Ring with a higher
-epoch.
+"""The ring: an immutable map of keyspaces, partitions and their replicas. Each new version has a higher epoch.
 
-`changes` are the changes of replicas in progress, and `lineages` record which change brought each present replica
+`changes` are the replica changes in progress, and `lineages` record which change brought each present replica
 (`replica_change.py`).
 """
 

@@ -8,9 +8,9 @@ row crosses the network. The metadata has one split at a time. It advances when 
     FENCED     refuse clients, and continue to replicate      the digest of each parent; it is done when it has no hints
     SEALING    apply nothing more, and copy the rest          the same, when its children and seals are on disk
 
-If the sealed replicas of each parent have equal digests, one metadata entry *switches*: it replaces the keyspace by one
-with a new id whose partitions are the children. Until then the split can be cancelled. Only the metadata lifts a fence,
-never a timer, so a parent and its child never both serve.
+If the sealed replicas of each parent have equal digests, one metadata entry switches to a keyspace with a new id, whose
+partitions are the children. Until then the split can be cancelled. Only the metadata lifts a fence, never a timer, so a
+parent and its child never both serve.
 """
 
 from enum import IntEnum

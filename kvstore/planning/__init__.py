@@ -7,7 +7,7 @@ should have, and `move_plan.py` lists the tasks that lead to it. The metadata le
 
 - each partition has n replicas on n different nodes;
 - they are spread over zones as evenly as the zones' sizes allow: n zones, or all zones where there are fewer than n;
-- a zone whose loss would end the majority is the same one in all partitions, the *home zone*;
+- a zone whose loss would end the majority is the same one in all partitions (`zones.py`);
 - a node's number of replicas is its weighted share, rounded; with equal weights and zones that do not force more, no
   node has more than the average rounded up;
 - preferred leaders (the first node of a replica list) are spread by weight as fairly as the replica lists allow; with

@@ -2,19 +2,19 @@
 
 Nodes and zones are numbers here. Everything is computed in whole numbers, so that every machine gets the same result.
 
-*Quotas* are how many partitions each node should hold, computed before any partition is placed, given its weight, the
-spread, and that no node holds a partition twice. The *spread* is how many replicas of one partition a zone may have. A
+A node's *quota* is how many partitions it should hold. It is computed first, from the node's weight, the spread, and
+the rule that no node holds a partition twice. The *spread* is how many replicas of one partition a zone may have. A
 table that meets both exactly always exists: giving every partition the same fraction of every node (quota / partitions)
 obeys all bounds, and a flow with whole bounds that has a fractional solution has a whole one (Ford and Fulkerson, Flows
 in Networks, 1962).
 
-The *table* has one replica list for each partition, and these stay legal while they change. A list is legal when its
-nodes differ and each zone has between `least` and `most` of them; at most `extras` zones are above their least.
-Replicas and leaders reach their quotas by moving load along a chain of nodes: the augmenting path of Ford and
-Fulkerson, searched among nodes instead of partitions.
+The replica list of each partition stays legal while the table changes. A list is legal when its nodes differ and each
+zone has between `least` and `most` of them; at most `extras` zones are above their least. Replicas and leaders reach
+their quotas by moving load along a chain of nodes: the augmenting path of Ford and Fulkerson, searched among nodes
+instead of partitions.
 
-*Preferred leaders* are spread over the nodes of a finished table, with as few changes as possible. Each partition is
-led by one of its nodes, and each node should lead in proportion to its weight. Leaderships are moved along chains of
+Once the table is finished, preferred leaders are spread over its nodes with as few changes as possible. Each partition
+is led by one of its nodes, and each node should lead in proportion to its weight. Leaderships are moved along chains of
 nodes while that makes the distribution fairer; when no chain does, it is the fairest there is (a flow with convex costs
 is optimal when no augmenting cycle improves it: Ahuja, Magnanti, Orlin, Network Flows, 14.4). So the most loaded node
 leads no more than it would if every node led 1/n of what it holds.
@@ -232,9 +232,7 @@ _TieBreaker = Callable[[int, int], tuple[int, ...]]
 def spread_leaders(
     table: AssignmentTable, weights: Sequence[int], old_leaders: Sequence[int | None], tie: _TieBreaker
 ) -> list[int]:
-    """Return the leading node of every replica list. An old leader is kept where possible; `tie(partition, node)`
-    orders equals.
-    """
+    """Return each replica list's leader, if possible the old one. `tie(partition, node)` orders equal nodes."""
     leaders = _Leaders(table, weights)
     leaders.choose(old_leaders, tie)
     leaders.balance()

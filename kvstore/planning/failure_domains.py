@@ -1,6 +1,6 @@
 """Machines and zones: how much a partition's replicas depend on each other, and each node's fair share of replicas.
 
-If the replicas do not divide evenly among the zones, a zone gets a *surplus* one, preferably the *home* zone
+If the replicas do not divide evenly among the zones, a zone gets an additional one, preferably the home zone
 (`zones.py`).
 """
 

@@ -4,10 +4,10 @@ For example, a fourth node joins three that have one keyspace in one group. The 
 three of them over to other groups on the old nodes, and then replaces one member in each of these groups. The new node
 gets three quarters of the data, and each byte is copied once.
 
-A change adds, removes or replaces one member. Tasks are in order: one may begin when no earlier one concerns any of its
-groups. A group that the plan creates has a negative number until it exists.
+A replica change adds, removes or replaces one member. Tasks are in order: one may begin when no earlier one concerns
+any of its groups. A group that the plan creates has a negative id until it exists.
 
-The *overlap* of a replica list counts its pairs of nodes on one machine or in one zone (`failure_domains.py`).
+See `target_layout.py` for placement units, and `failure_domains.py` for the overlap of a replica list.
 """
 
 from collections import Counter
@@ -132,8 +132,10 @@ def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
 
 
 def voters_for(nodes: int) -> int:
-    """Return the number of voters of group 0. An even number tolerates no more failures than the odd one below it, but
-    the second of two nodes is the only other copy of the metadata.
+    """Return the number of voters of group 0.
+
+    An even number tolerates no more failures than the odd one below it. But the second of two nodes has the only other
+    copy of the metadata.
 
     >>> [voters_for(nodes) for nodes in range(1, 8)]
     [1, 2, 3, 3, 5, 5, 5]
@@ -203,9 +205,7 @@ class _Tasks:
         self.tasks += [ChangeMembers(replica_set_id, old, new, tuple(items)) for old, new in pairwise(replica_lists)]
 
     def _steps(self, replicas: ReplicaList, target: ReplicaList) -> Iterator[ReplicaList]:
-        """Yield replica lists that differ in one member. Dead members go first: they lower the tolerance
-        of failures.
-        """
+        """Yield replica lists that differ in one member. Dead members go first: they lower the fault tolerance."""
         while set(replicas) != set(target):
             leaving: list[NodeId | None] = [node for node in replicas if node not in target]
             arriving: list[NodeId | None] = [node for node in target if node not in replicas]

@@ -1,7 +1,4 @@
-"""Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure).
-
-The *receivers* of a plan's `Goal` are the nodes that hold replicas in the end (`target_layout.py`).
-"""
+"""Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure)."""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence

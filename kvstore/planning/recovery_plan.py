@@ -3,14 +3,14 @@
 Every remaining node lists its replicas (`Inventory`). A replica set without a quorum continues with fewer replicas:
 
     Raft group           with the replica whose log is the newest. The others are deleted, and copied from it again
-    other partitions     with all replicas that are complete
+    other modes          with all replicas that are complete (`_recover_causal`)
     no replica is left   empty, on one node
 
 Replica sets that have a quorum are left alone. If acknowledged writes may be gone, the cluster gets a new timeline:
 sessions and cursors may name positions that no replica has any more. Clients import this module for `RecoveryPlan`.
 
-The *causal* partitions are the leaderless and multileader ones. `joined` is the number of the change that brought a
-replica to its node, and distinguishes it from an earlier replica there.
+`joined` is the number of the replica change that brought a replica to its node, and distinguishes it from an earlier
+replica there.
 """
 
 from collections import Counter

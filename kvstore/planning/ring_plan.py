@@ -1,13 +1,12 @@
 """The planner: creates and rebalances the table partition → ordered replicas of a keyspace, and lists the moves.
 
-The first node of a replica list is the preferred leader. A node's *quota* is the number of replica lists that it should
-be in.
+The first node of a replica list is the preferred leader. `balancing.py` computes each node's quota of replicas.
 
-A plan has five steps, each of which leaves the replica lists legal: *keep* replicas that may stay, *fill* gaps with the
-nodes furthest below their quota, *shift* replicas from nodes above their quota directly to nodes below, *chain* the
-rest through third nodes, and *lead*: choose a preferred leader per replica list so that these are spread too. The first
-three place nearly everything; the fourth is complete, so every node ends at its quota, or one off where only a surplus
-replica is in question (`balancing.py` explains why quotas can be met).
+A plan has five steps, each of which leaves the replica lists legal. It keeps the replicas that may stay, fills gaps
+with the nodes furthest below their quota, shifts replicas from nodes above their quota directly to nodes below, moves
+the rest along chains of other nodes, and spreads the preferred leaders. The first three place nearly everything; the
+fourth is complete, so every node ends at its quota, or one off where only a surplus replica is in question
+(`balancing.py` explains why quotas can be met).
 
 The number of moves is small, not proven minimal. A minimum-cost flow would be minimal but take minutes in Python for
 4,096 partitions; the tests allow the fair share of what has to move plus a small slack.
@@ -255,9 +254,7 @@ class _Planner:
         return bool(chain)
 
     def lead(self) -> list[tuple[NodeId, ...]]:
-        """Choose the leader of each replica list; return the lists with the leader first, then the nodes that were
-        there before.
-        """
+        """Choose the leaders. Return each replica list with its leader first, then the nodes that it had before."""
         weights = [node.weight for node in self.nodes]
         leaders = spread_leaders(self.table, weights, self.old_leaders, self._lead_tie)
         replica_lists = []
@@ -343,7 +340,7 @@ def choose_groups(
     is_whole: bool = False,
 ) -> list[tuple[SharedGroupInfo, int]]:
     """Return the groups for a new keyspace, out of those with its number of replicas, and how many partitions each
-    gets. `nodes` are those that may hold replicas. A *whole* keyspace gets one group.
+    gets. `nodes` are those that may hold replicas. With `is_whole`, the keyspace gets one group.
 
     Each next group is the one whose leader's machine, and then whose nodes, have the least of this keyspace so far.
     The load of other keyspaces decides between equals.

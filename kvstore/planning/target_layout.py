@@ -14,10 +14,10 @@ A keyspace that an operator has given more partitions is a pool of its own, if i
 Otherwise it would stay on the nodes of its former partition as long as other keyspaces fill the rest. For the same
 reason, so is a keyspace in one group that an operator wants divided.
 
-A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has
-it all the same, as a *shortfall*: such a plan cannot be committed, and such a move does not begin.
+A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has it
+all the same. Such a plan cannot be committed, and such a move does not begin.
 
-The *overlap* of a unit counts the pairs of its nodes on one machine or in one zone.
+`failure_domains.py` rates the overlap of a unit's nodes in machines and zones.
 """
 
 from collections import Counter

@@ -4,8 +4,7 @@ Groups on the same nodes have different leaders, because a hand-over names its t
 such groups than nodes, the surplus ones are merged into others. Leaders are balanced by the operations of their
 partitions, and between equal nodes by those of their machines.
 
-*Siblings* are placement units that get the same nodes. The *level* of a node is the operations per second that it
-leads, divided by its weight.
+Nodes are compared by the operations per second that they lead, divided by their weight (`_level`).
 """
 
 from collections import Counter

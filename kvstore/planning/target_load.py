@@ -1,12 +1,12 @@
 """Balances the operations of a target layout whose bytes are balanced already (pure).
 
-A node's *load* is the rate of operations on the partitions of which it has a replica. A busy node gives busy partitions
-to a quiet one, and takes idle ones in return if the bytes require that. So the bytes stay balanced, and nothing moves
-back when the load ends. In a plan that copies anyway, as after a join, the exchanges choose which partitions the new
-nodes get, and add no copy to another node.
+A node bears the operations of every partition of which it has a replica. A busy node gives busy partitions to a quiet
+one, and takes idle ones in return if the bytes require that. So the bytes stay balanced, and nothing moves back when
+the load ends. In a plan that copies anyway, as after a join, the exchanges choose which partitions the new nodes get,
+and add no copy to another node.
 
-The `cost` of a placement unit (`target_layout.py`) stands for its bytes, and is balanced within its pool. The *level*
-of a node is its load divided by its fair share of the load.
+The `cost` of a placement unit (`target_layout.py`) stands for its bytes, and is balanced within its pool. Nodes are
+compared by their load, divided by their fair share of it (`_level`).
 """
 
 from collections import defaultdict

@@ -6,8 +6,7 @@ So a keyspace stays *whole* if an operator has pinned it, or if it is whole now 
 The planner sees a whole keyspace as one large partition, which it can move but not divide. The partitions of a pinned
 keyspace that are in other groups are *strays*: they move to the nodes of that partition, and are then handed over.
 
-A *pool* is a list of placement units that are balanced together. The *home* of a whole keyspace is the unit that gets
-its one, *fused* item.
+`fuse` puts that large partition into one placement unit (`target_layout.py`), the keyspace's *home*.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -99,7 +98,7 @@ class WholeKeyspaces:
         on_same_nodes = [part for part in parts if set(part.before) == set(home.before)]
 
         items = [item for part in parts for item in part.items]
-        # The fused item borrows the number of one partition, and has the cost and the size of all, strays included.
+        # The fused item borrows the id of one partition, and has the cost and the size of all, strays included.
         fused = found[home][0]._replace(
             cost=sum(part.cost for part in parts), size_bytes=bytes_of(items), partitions=len(items)
         )

@@ -300,7 +300,5 @@ def merged_all(function: MergeFunction, steps: InstructionBudget, values: Iterab
 
 
 def bytes_max(one: bytes, other: bytes) -> int:
-    """Return the largest allowed result of two values; it allows for spaces, escapes and longer forms of
-    numbers.
-    """
+    """Return the size limit for the result of two values, with room for spaces, escapes and longer numbers."""
     return 4 * (len(one) + len(other)) + 64

@@ -1,11 +1,11 @@
 """Decides which addresses a node dials and gives to clients, so that a copy of a cluster never reaches the original.
 
-The server asks it before it connects to a peer or publishes the ring. A *line* is the entry of one node in
-`cluster.nodes` of the configuration file.
+The server asks it before it connects to a peer or publishes the ring. The configuration file has a line for each node
+that it lists in `cluster.nodes`.
 
-A data directory has the *stored* addresses of the cluster, in the member list and the metadata. In a copy, they lead
-to the original. A node has *moved* if its own line in `cluster.nodes` has another peer address than the stored one. It
-then takes these stored addresses for *former* ones:
+A data directory stores the addresses of the cluster, in the member list and the metadata. In a copy, they lead to the
+original. A node has *moved* if its own line in `cluster.nodes` has another peer address than the stored one. It then
+takes these stored addresses for *former* ones:
 
 * that of each peer whose line was changed, too;
 * those of the peers without a line, if the lines of all other machines were changed.

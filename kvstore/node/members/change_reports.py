@@ -1,10 +1,10 @@
 """Reports this node's progress in moves of replicas to the leader of the metadata group.
 
-A replica change runs in numbered steps that are recorded in the cluster's metadata. The leader begins the next
-step when the *confirmers* of the present one have reported that they are done.
+A replica change runs in numbered steps that are recorded in the cluster's metadata. The leader begins the next step
+when the nodes that must confirm the present one have reported it.
 
-A node reports a step only when the metadata on its disk has that step, and otherwise *flushes* it there first. So it
-never restarts in an earlier step than one that it has confirmed.
+A node reports a step only when the metadata on its disk has that step, and otherwise writes the metadata there first.
+So it never restarts in an earlier step than one that it has confirmed.
 """
 
 from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId

@@ -1,8 +1,7 @@
 """Handles `kvstore cluster recover`, which lets replica sets continue that have lost their quorum for good.
 
-An *inventory* lists the replicas of one node, and how far their logs reach. From all of them
-`planning/recovery_plan.py` chooses the replica with which each replica set continues. That replica is *forced* to be
-its only voter. Group 0 is the metadata group.
+Each node lists its replicas, and how far their logs reach. From these lists, `planning/recovery_plan.py` chooses the
+replicas that continue. In a Raft group, one replica is made the only voter.
 
 `server/admin/recovery.py` sends the requests in this order. An interrupted recovery can be repeated.
 

@@ -7,13 +7,13 @@ The node asks every listed node what it is, and every node that has dialled it. 
   not do: two of three may have lost their disks while the third is cut off.
 * Otherwise it waits, without a time limit.
 
-Answers may be outdated. So `Bootstrap` only fixes the *founders*, the first members. The node stores them before it
+Answers may be outdated. So `Bootstrap` only fixes the founders (`config/founders.py`). The node stores them before it
 sends a heartbeat, and keeps them whatever its list becomes; the cluster forms when all founders have stored the same
 (`identity.py`). Hence a disk takes part in one cluster at most, and no second cluster forms as long as one listed node
 has the disk of the first.
 
-The id of a removed member stays in version vectors and member lists, so it is never used again. A later node with that
-*name* gets the next *generation* as its id: `db3`, `db3.2`, `db3.3`. To all other code it is simply another node.
+The id of a removed member stays in version vectors and member lists, so it is never used again. A later node with the
+same name gets the next *generation* as its id: `db3`, `db3.2`, `db3.3`. To all other code it is simply another node.
 """
 
 import re

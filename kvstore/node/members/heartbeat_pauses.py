@@ -1,9 +1,9 @@
 """Sends fewer heartbeats to the peers that share no replica with this node, so that a large idle cluster costs little.
 
-A *partner* is a peer with a replica of one of this node's partitions. It gets every heartbeat, because failover
-depends on them. For the other peers, this node skips up to four heartbeats in five. Each heartbeat announces the
-*pause* that follows it, and the receiver does not count that time as silence. So it suspects this node no more often
-than before, and detects a silent failure later by at most the pause. A closed connection is noticed at once.
+A *partner* is a peer with a replica of one of this node's partitions. It gets every heartbeat, because failover depends
+on them. For the other peers, this node skips up to four heartbeats in five. Each heartbeat announces how long the node
+will pause after it, and the receiver does not count that time as silence. So it suspects this node no more often than
+before, and detects a silent failure later by at most the pause. A closed connection is noticed at once.
 """
 
 from math import ceil

@@ -1,11 +1,11 @@
 """The ids of a node, and how one with an empty disk finds out whether it founds a cluster or has lost its data.
 
-An *incarnation* is the random id of a data directory, and a *boot* that of one start of the process. A node is
+A *boot* is the random id of one start of the process; that of the data directory is an `Incarnation`. A node is
 *founded* once the manifest in its directory has the incarnations of the members. `Liveness` calls `next_manifest` with
 the latest heartbeats of the peers.
 
-A node with an empty disk holds no replica until it knows why its disk is empty. Every heartbeat has a flag
-whether its sender has been founded, and the incarnation of the receiver that is recorded on the sender's disk:
+A node with an empty disk holds no replica until it knows why its disk is empty. Every heartbeat says whether its sender
+has been founded, and has the incarnation of the receiver that is recorded on the sender's disk:
 
 * No node has been founded, and heartbeats of all founders have arrived: this is the founding. The node records all
   incarnations and takes part.

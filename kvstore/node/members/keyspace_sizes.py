@@ -1,8 +1,8 @@
 """Estimates how large the partitions of each keyspace are, so that moves of replicas can be planned by bytes.
 
 `NodeReporter` calls `measure` at heartbeats. Keys are hashed, so a few partitions show the size of a keyspace's others.
-One *pass* over all keyspaces reads their rows in small slices, so that no step takes long. Another pass begins when
-the disk has grown or shrunk by an eighth, a node has joined, a split has ended, or an operator has staged a change.
+Their rows are read a few at a time, so that no step takes long. Another pass over all keyspaces begins when the disk
+has grown or shrunk by an eighth, a node has joined, a split has ended, or an operator has staged a change.
 
 In a keyspace with hash tags every partition is read, because one tag can make it far larger than the others.
 """

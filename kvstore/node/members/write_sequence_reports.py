@@ -1,9 +1,9 @@
 """Tells the peers that rely on a disk write how far this node's disk is written.
 
-Peers remember its write sequence, and so can prove later that the disk was rolled back to an older copy
-(`storage/rollback.py`). Every heartbeat has it, but a rollback to a moment after the last one would go unnoticed. So an
-*extra* heartbeat follows each write after a short delay. Only the peers that `DiskWrites` names get it, so the cost of
-a write does not depend on the size of the cluster.
+Peers remember the disk's write sequence, and so can prove later that the disk was rolled back to an older copy
+(`storage/rollback.py`). Every heartbeat has it, but a rollback to a moment after the last one would go unnoticed. So a
+heartbeat with the flag `extra` follows each write after a short delay. Only the peers that `DiskWrites` names get it,
+so the cost of a write does not depend on the size of the cluster.
 
 While frames leave for these peers anyway, it goes with them after half that delay, and the others wait for a later
 frame or the next regular heartbeat. Frames of its own would take a tenth of a busy node's time.

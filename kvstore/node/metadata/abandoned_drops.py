@@ -1,8 +1,8 @@
 """Removes the flag from a keyspace whose drop was begun and never finished, for example because its node failed.
 
-A drop first sets the keyspace's flag `is_dropping`, so that it decides no more transactions of other keyspaces, and
-removes it once its partitions have confirmed that. The leader of the metadata group looks for old flags at every
-heartbeat. Removing one is safe at any time: the drop is then refused, and begins again
+A drop first sets the keyspace's flag `is_dropping`, so that it decides no more transactions of other keyspaces. It
+removes the keyspace once its partitions have confirmed that. The leader of the metadata group looks for old flags at
+every heartbeat. Removing one is safe at any time: the drop is then refused, and begins again
 (`server/admin/drop_keyspace.py`).
 """
 

@@ -1,9 +1,9 @@
 """This node's replica of the metadata group (group 0), the Raft group that holds the cluster's nodes and keyspaces.
 
 The base class `RaftGroup` runs Raft, and calls the `_on_...` methods here. On every node they apply committed commands
-and announce the new metadata, whose version is its *epoch*. On the leader, `change` and `propose` append commands, one
-at a time, and answer their requests when they are applied. The first leader also *founds* the cluster: it logs its
-nodes and creates the default keyspace.
+and announce the new metadata. On the leader, `change` and `propose` append commands, one at a time, and answer their
+requests when they are applied. The first leader also logs the cluster's nodes (`FormCluster`) and creates the default
+keyspace.
 
 A damaged row is written again from memory. If it is found while the state is opened, the replica requests a snapshot,
 and the node opens no other replica until it has one. That snapshot must not be older than the damaged rows: the node
@@ -185,7 +185,7 @@ class MetadataGroup(RaftGroup):
         self._state = None
 
     def _on_contradiction(self, out: StepOutput, lost: list[Entry] | None) -> None:
-        """End the node if changes are lost: the cluster may give the numbers of its replicas to other keyspaces."""
+        """End the node if changes are lost: the cluster may give the ids of its replica sets to other keyspaces."""
         if lost is None or any(entry.payload for entry in lost):
             out.effects.failure = _CONTRADICTED
 

@@ -1,6 +1,6 @@
 """Raises the format level of the cluster once all its nodes read a newer one, unless an operator holds it back.
 
-The *format level* says which formats nodes may write and send. While it is held back, a node can be downgraded.
+While the level (`core/format_levels.py`) is held back, a node can be downgraded.
 
 With every heartbeat a node announces the newest level that it reads, and whether the level is held back there. The
 leader of group 0 checks at its own heartbeats whether all nodes are up and none holds the level. It then proposes

@@ -1,11 +1,10 @@
 """Turns an operator's action on the plan of the cluster into a command of the metadata group, or refuses it.
 
 An operator *stages* changes (a node leaves, is replaced or gets another weight; a keyspace gets another number of
-replicas), and then *commits* them together. A commit only records the goal and sets the plan's *activity*: REPAIR
-allows the moves that the goal requires, BALANCE also those that even out the nodes. *Newcomers* are nodes that have
-joined and have no data yet.
+replicas), and then *commits* them together. A commit only records the goal and sets the `Activity`, which says which
+moves are made (`plan_state.py`).
 
-`PlanCoordinator` calls `command_for`; `preview_commit` also serves the preview. All functions are pure.
+`PlanCoordinator` calls `command_for`; `preview_commit` also serves the display of a plan. All functions are pure.
 """
 
 from collections.abc import Callable, Collection, Iterator

@@ -1,9 +1,9 @@
 """Runs the plan of the cluster on the leader of the metadata group.
 
-The *plan* holds the changes that operators have asked for, such as that a node leaves. `MetadataLeader` passes
-requests, reports and heartbeats here. The decisions are made by pure code: `command_for` for an operator's action,
-`PlanExecutor` for the next move, `AutoReplacement` for lost nodes, `show_plan` for the display. This module tells it
-which nodes are down, proposes its commands, and tracks the changes of replicas that carry the moves out.
+`plan_state.py` has the plan. `MetadataLeader` passes requests, reports and heartbeats here. The decisions are made by
+pure code: `command_for` for an operator's action, `PlanExecutor` for the next move, `AutoReplacement` for lost nodes,
+`show_plan` for the display. This module tells that code which nodes are down, proposes its commands, and tracks the
+replica changes that carry the moves out.
 """
 
 from dataclasses import dataclass

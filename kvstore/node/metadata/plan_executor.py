@@ -1,9 +1,7 @@
 """Decides the next command that brings the cluster closer to its plan: a new state of a node, or a move of replicas.
 
 `PlanCoordinator` calls `step` at every heartbeat on the leader of the metadata group, and proposes the result. The
-plan's *activity* says which moves are made: none, those that its goal requires (REPAIR), or also those that even out
-the nodes (BALANCE). A *task* is one planned move. *Newcomers* have joined and have no data yet. A node passes through
-these states:
+plan's `Activity` limits the moves, and `plan_tasks.py` begins them. A node passes through these states:
 
 JOINING ─ has caught up ─▶ UP ─ leave ─▶ LEAVING ─ holds nothing ─▶ GONE
                                 └── replace, forced leave ─▶ DEAD ─ holds nothing ─▶ GONE

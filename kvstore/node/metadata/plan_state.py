@@ -1,8 +1,7 @@
 """The part of the metadata that holds planned changes of the cluster.
 
-An operator first *stages* changes, such as that a node leaves or a keyspace gets more replicas, reviews their plan, and
-then *commits* them together. The metadata has only this goal. Each leader of the metadata group computes the moves that
-reach it (`plan_executor.py`).
+The metadata has only the goal that operators have staged and committed (`plan_actions.py`), such as that a node leaves.
+Each leader of the metadata group computes the moves that reach it (`plan_executor.py`).
 """
 
 from enum import IntEnum

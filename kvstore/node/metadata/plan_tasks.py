@@ -169,7 +169,7 @@ class TaskList:
         return bool(obstacle)
 
     def _name_group(self, created: AddGroup, group_id: RaftGroupId) -> None:
-        """Remove the task that creates a group, and put the group's number into the others."""
+        """Remove the task that creates a group, and put the group's id into the others."""
 
         def renamed(task: Task) -> Task:
             if isinstance(task, HandPartitions) and task.target == created.replica_set_id:
@@ -251,7 +251,7 @@ def _absent(ring: Ring, nodes: Collection[NodeId], down: Collection[NodeId]) -> 
 
 
 def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) -> str:
-    """Return why a change must not begin: it would hang, or leave the replica set with a quorum that is down."""
+    """Return why a replica change must not begin: it would hang, or leave too few running replicas for a quorum."""
     place = ring.place_of(task.replica_set_id)
     kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
     living = [node for node in dict.fromkeys(task.before + task.after) if ring.nodes[node].is_member]

@@ -1,8 +1,7 @@
 """Builds what `kvstore cluster plan` shows: the moves that remain, their cost, and each node's data before and after.
 
 `PlanCoordinator` calls `show_plan`, which changes nothing. Changes that an operator has only staged are shown as if
-they were committed. A *move* copies a replica to another node; a *hand-over* passes a partition to another Raft group
-without a copy.
+they were committed. Moves copy data; hand-overs do not.
 """
 
 from collections import Counter
@@ -34,7 +33,7 @@ HAND_OVER_SECONDS: Final = 0.4
 
 
 class MoveProgress(NamedTuple):
-    """What the leader of group 0 knows of a change in progress."""
+    """What the leader of group 0 knows of a replica change in progress."""
 
     copied_bytes: int = 0
     step_seconds: float = 0.0

@@ -1,8 +1,8 @@
-"""Drives changes of replicas on the leader of the metadata group: begins them, and advances their steps.
+"""Drives replica changes on the leader of the metadata group: begins them, and advances their steps.
 
-A replica change runs in numbered steps that depend on the mode (`partitioning/replica_change.py`). Each step names its
-*confirmers*: certain nodes, or whichever node leads the group. They report their progress at every heartbeat, and when
-all are done, the next step is proposed.
+A replica change runs in numbered steps that depend on the mode (`partitioning/replica_change.py`). Each step is
+confirmed by certain nodes, or by whichever node leads the group. They report their progress at every heartbeat, and
+when all are done, the next step is proposed.
 
 `MetadataLeader` passes requests, reports and heartbeats here. Reports are in memory only; a new leader gets them again.
 """

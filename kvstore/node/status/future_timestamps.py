@@ -1,4 +1,4 @@
-"""Warns of leaderless and multileader keyspaces in which a wrong clock has stamped writes."""
+"""Warns of leaderless and multileader keyspaces that have timestamps from a wrong clock."""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
 """Lists what keeps a node from being healthy, as sentences for an operator.
 
-The status report and the HTTP probes call `Health.problems`. It is this node's own view, and asks no peer. The
-*founding* is the first start of a cluster. A replica *recovers* while it copies data that this node has lost.
+The status report and the HTTP probes call `Health.problems`. It is this node's own view, and asks no peer.
+`members/identity.py` explains the founding of a cluster, and why replicas recover.
 """
 
 from collections.abc import Iterator

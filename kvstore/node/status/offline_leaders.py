@@ -1,6 +1,6 @@
 """The offline leaders in the status of a node: what each lacks, how many of its writes wait, and why.
 
-An *offline leader* is an embedded database that synchronizes a multileader keyspace from time to time.
+`partitioning/nodes.py` describes offline leaders.
 """
 
 from collections.abc import Iterable, Mapping

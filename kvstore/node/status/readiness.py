@@ -1,7 +1,6 @@
 """Decides whether a node is *ready*: it can serve requests, and all its replicas have their data.
 
-The readiness probes of the server and the status report ask here. The *ring* is the node's copy of the table that says
-where each partition is; it comes from the metadata group, group 0.
+The readiness probes of the server and the status report ask here.
 
 Orchestrators replace one machine after the other, and go on when the readiness probe passes. A node with a new disk can
 forward requests long before it has copied its data; if the next disk went then, the last copy could be lost.

@@ -115,7 +115,7 @@ def _raft_status(group: RaftGroup, place: Place | None) -> PartitionStatus:
 
 
 def _partition_statuses(group: SharedGroup, places: list[Place], status: PartitionStatus) -> Iterator[PartitionStatus]:
-    """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
+    """Describe the partitions of a shared group in the same form, with the log of the group."""
     group_state = group.state
     for keyspace, number, partition in places:
         state = group_state.partitions.states.get(partition.id) if group_state is not None else None

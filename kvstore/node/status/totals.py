@@ -1,8 +1,4 @@
-"""Sums over all replicas of a node, for its status report and its metrics.
-
-A *hint* is a leaderless write that is kept for a replica which was down.
-The *conflict ledger* keeps the values that lost a conflict.
-"""
+"""Sums over all replicas of a node, for its status report and its metrics."""
 
 from collections import Counter
 

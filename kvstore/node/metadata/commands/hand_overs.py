@@ -5,8 +5,7 @@ version) is higher if anything has changed.
 
 `partitioning/hand_over.py` describes the stages. The step to ADOPTING decides the hand-over, and cannot be undone.
 
-A *trial* spreads a busy keyspace over several groups by hand-overs, and is reversed if that does not raise its
-throughput.
+`planning/spreading.py` describes the trials that spread a busy keyspace by hand-overs.
 """
 
 import msgspec

@@ -3,8 +3,8 @@
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-Partitions and groups take their ids from one counter, `next_group`. The *revision* of a keyspace counts the changes of
-its settings, so that two concurrent changes cannot overwrite each other.
+Partitions and groups take their ids from one counter, `next_group`. `Keyspace.revision` keeps two concurrent changes of
+settings from overwriting each other.
 """
 
 from collections import Counter
@@ -35,13 +35,13 @@ class CreateKeyspace(msgspec.Struct, frozen=True, tag="create"):
 
 
 class CreateGroups(msgspec.Struct, frozen=True, tag="groups"):
-    """Create groups that carry many partitions, on these nodes."""
+    """Create shared groups on these nodes."""
 
     plan: tuple[tuple[NodeId, ...], ...]
 
 
 class CreateInGroups(msgspec.Struct, frozen=True, tag="create in groups"):
-    """Create a keyspace in leader mode, in groups that carry many partitions."""
+    """Create a keyspace in leader mode, in shared groups."""
 
     settings: Settings
     shares: tuple[tuple[RaftGroupId, int], ...]
@@ -75,7 +75,7 @@ def with_keyspace(state: Metadata, command: CreateKeyspace) -> Metadata:
 def with_carried_keyspace(state: Metadata, command: CreateInGroups) -> Metadata:
     if _is_known(state, command):
         return state
-    first = state.next_group  # the partitions get their numbers before the new groups
+    first = state.next_group  # the partitions get their ids before the new groups
     grown = with_groups(replace(state, next_group=first + command.settings.partitions), command.new_groups)
     nodes = {group.id: group.replicas for group in grown.groups}
     raft_groups = [group for group, count in command.shares for _ in range(count)]

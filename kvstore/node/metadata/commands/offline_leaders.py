@@ -3,9 +3,8 @@
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-An *offline leader* is an embedded database, as on a laptop, that accepts writes to a multileader keyspace and
-synchronizes them with a cluster, its *home*, when it is connected. The cluster records its offline leaders, because it
-must keep what they have not received yet.
+The home cluster records its offline leaders (`partitioning/nodes.py`), because it must keep what they have not received
+yet.
 """
 
 import msgspec

@@ -3,8 +3,8 @@
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
-The *plan* holds what operators have staged and committed, such as that a node leaves. The `size` of a shared group is
-the number of its partitions. A *trial* is an attempt to spread a busy keyspace over several such groups.
+See `metadata/plan_state.py` for the plan, and `planning/spreading.py` for trials. The `size` of a shared group is the
+number of its partitions.
 """
 
 import msgspec

@@ -1,11 +1,11 @@
 """The metadata command that lets replica sets continue after they have lost their quorum for good.
 
 `kvstore cluster recover` leads to it (`members/disaster_recovery.py`), and every node applies it through
-`apply_command`. It replaces the members of these replica sets at once, without the steps of an ordinary change.
+`apply_command`. It replaces the members of these replica sets at once, without the steps of a replica change.
 
-The *lineage* of a replica set records which change brought each replica; a node discards a replica on its disk that has
-another number. A new *timeline* tells clients that acknowledged writes may be lost. The hand-over of a partition
-between two groups survives only if it was decided (ADOPTING) and its target still has data.
+A node discards a replica on its disk if the `Lineage` names another change as its origin. A new `TimelineId` tells
+clients that acknowledged writes may be lost. The hand-over of a partition between two groups survives only if it was
+decided (ADOPTING) and its target still has data.
 """
 
 from typing import Final

@@ -1,11 +1,11 @@
-"""The metadata commands that begin, advance and cancel a change of replicas.
+"""The metadata commands that begin, advance and cancel a replica change.
 
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
 A replica change runs in numbered steps that depend on the mode (`partitioning/replica_change.py`). From the first step
-that `is_switched`, requests are routed to the new nodes. When a change ends, the *lineage* of the replica set records
-which change brought each replica, so that a node can tell it from an earlier replica on its disk.
+that `is_switched`, requests are routed to the new nodes. A change that ends is recorded in the `Lineage`, so that a
+node can tell its replica from an earlier one on its disk.
 """
 
 import msgspec

@@ -1,7 +1,7 @@
 """Drives splits on the leader of the metadata group.
 
 `MetadataLeader` passes requests, reports and heartbeats here. The decisions are made by pure code: `plan_split` for a
-request, and `SplitTracker` for the stages. This module tells it which nodes are up, and proposes its commands.
+request, and `SplitTracker` for the stages. This module tells that code which nodes are up, and proposes its commands.
 """
 
 import msgspec

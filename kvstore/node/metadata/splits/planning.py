@@ -1,6 +1,6 @@
 """Plans a requested split, and names what stands against it (pure).
 
-A request that can never succeed raises an error. What may pass, such as a node that is down, is a *refusal* in the
+A request that can never succeed raises an error. Temporary obstacles, such as a node that is down, are listed in the
 plan, so that a dry run shows all of them at once. During the split, `guard_split` and the tracker keep these conditions
 true, or cancel it.
 """

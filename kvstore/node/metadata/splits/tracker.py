@@ -1,8 +1,8 @@
 """Decides from the reports of the nodes when a split advances, begins another attempt, or is cancelled (pure).
 
 `SplitCoordinator` calls `step` after every report and at every heartbeat, and proposes the result. So a stage takes
-only the round trips of its commit and of its reports. The *pause* is the time from the fence to the switch, in which
-clients wait. If it takes too long, or a node fails, the fence is lifted, and the next attempt follows after a rest.
+only the round trips of its commit and of its reports. Clients wait from the fence to the switch. If this pause takes
+too long, or a node fails, the fence is lifted, and the next attempt follows after a rest.
 
 Safety does not depend on any of these times. A stage ends only when every member has reported that very stage and
 attempt from its present process. Reports and times are in memory: a new leader gets the reports again.
