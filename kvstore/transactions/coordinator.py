@@ -114,9 +114,7 @@ class Coordinator:
         participants: Iterable[PartitionId],
         fingerprint: int = 0,
     ) -> "Coordinator":
-        """Return the coordinator of a transaction that was decided before its first coordinator finished notifying the
-        participants.
-        """
+        """Return a coordinator for a decided transaction whose first coordinator did not notify all participants."""
         self = cls(transaction, primary, {})
         self.fingerprint = fingerprint
         self._participants = list(participants)
@@ -188,9 +186,7 @@ class Coordinator:
         return replace(result, context=branch.key_at(result.timestamp))
 
     def give_up(self, error: KvError) -> list[LogRequest]:
-        """Abort because a branch cannot be validated or the client's deadline has passed. Only the primary can confirm
-        the abort.
-        """
+        """Abort because a branch cannot be validated or the deadline has passed. Only the primary can confirm that."""
         if self.phase not in (Phase.PREPARING, Phase.DECIDING):
             return []
 

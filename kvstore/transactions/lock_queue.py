@@ -3,8 +3,7 @@
 The oldest transaction gets a lock first. In any other order, each older one would take it away from the one before.
 Only that request is tried again, so a release costs the same with few waiting requests and with thousands.
 
-A transaction's *age* is the timestamp at which it began, so the smallest is the oldest. It is *wounded* if an older one
-has taken one of its locks, and then has to restart.
+`locks.py` explains ages and wound-wait.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -1,18 +1,18 @@
 """Locks of transactions in one partition: those of prepared transactions, and those of running ones.
 
-*Prepared transactions* hold their locks until they are decided (`PreparedLocks`). Until then no other transaction may
-write what a prepared one has read, nor read or write what it writes. These locks are part of the replicated state
-machine: every replica has the same.
+`PreparedLocks` has the locks of prepared transactions until they are decided. Until then no other transaction may write
+what a prepared one has read, nor read or write what it writes. These locks are part of the replicated state machine:
+every replica has the same.
 
-*Running transactions* may lock keys and ranges in the memory of the partition's leader (`LockTable`). Such a lock keeps
-others from changing what the transaction has read, so that it need not restart. It is only an optimisation: when the
-leader changes the locks are lost, and the commit validates the transaction's reads like those of any other
+Before its commit, a transaction may lock keys and ranges in the memory of the partition's leader (`LockTable`). Such a
+lock keeps others from changing what the transaction has read, so that it need not restart. It is only an optimisation:
+when the leader changes the locks are lost, and the commit validates the transaction's reads like those of any other
 (`validation.py`). The lock of a range has the effect of a lock on each of its keys, including those that do not exist.
 
 Wound-wait prevents deadlocks between running transactions (Rosenkrantz, Stearns & Lewis, "System Level Concurrency
-Control for Distributed Database Systems", 1978): an older transaction takes the lock away from a younger one, which has
-to restart; a younger transaction waits. A transaction that is being committed keeps its locks, since that takes little
-time.
+Control for Distributed Database Systems", 1978): an older transaction takes the lock away from a younger one, which is
+thereby wounded and has to restart; a younger transaction waits. A transaction that is being committed keeps its locks,
+since that takes little time.
 
 A write that waits for such locks *reserves* its keys, or overlapping transactions could keep them locked for ever. It
 has the age of the youngest transaction that has locked one of them, and younger ones wait for it. So still nothing
@@ -129,8 +129,7 @@ class PreparedLocks:
         return key in self._read or key in self._ranges
 
     def expired_leaderless_reads(self, timestamp: int) -> set[bytes]:
-        """Return the keys that prepared transactions have read, if a leaderless value of theirs is expired at a
-        timestamp.
+        """Return the keys read by those prepared transactions that depend on an expired leaderless value.
 
         A primary partition with a slower clock may still commit them. So a reader must not find that value missing
         before then.

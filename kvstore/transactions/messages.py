@@ -1,5 +1,4 @@
-"""Messages of transactions to the partitions they touch, and their encoding. They extend the batches of
-`data_model/commands.py`.
+"""Messages of transactions to partitions, and their encoding. They extend the batches of `data_model/commands.py`.
 
     PrepareRequest    := [2, client, answered_below, sequence, snapshot, [Check ...], [RangeCheck ...], [Command ...],
                           primary, [partition ...], prepared_at]
@@ -79,9 +78,7 @@ class Check(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class RangeCheck(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """Checks that the range from `start` to before `end` (empty: no end) has the same keys and versions as when it
-    was read.
-    """
+    """Checks that the range from `start` to before `end` (empty: no end) still has the same keys and versions."""
 
     start: bytes
     end: bytes
@@ -188,16 +185,18 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
 
 class FingerprintedBranch(PrepareRequest, frozen=True, tag=10):
-    """A branch that is refused if its operation id was used for other content. It has the fingerprint of the whole
-    transaction, and so have the decisions and the queries for them.
+    """A branch that is refused if its operation id was used for other content.
+
+    It has the fingerprint of the whole transaction, and so have the decisions and the queries for them.
     """
 
     fingerprint: Fingerprint = 0
 
 
 class ExpiringBranch(FingerprintedBranch, frozen=True, tag=11):
-    """A branch of a transaction that has read a leaderless value with a ttl. No log has that value, so each compares
-    its own timestamp with the earliest expiry.
+    """A branch of a transaction that has read a leaderless value with a ttl.
+
+    No log has that value, so each compares its own timestamp with the earliest expiry.
     """
 
     valid_until: Annotated[int, msgspec.Meta(ge=0, le=TIMESTAMP_MAX)] = 0

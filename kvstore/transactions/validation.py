@@ -1,13 +1,11 @@
-"""Validation of a transaction at its commit: what it has read is unchanged, and no prepared transaction conflicts with
-it.
+"""Validates a transaction at its commit: its reads are unchanged, and no prepared transaction conflicts with it.
 
 One rule serves all strategies and isolation levels. The transaction lists its preconditions: `checks` and `ranges` name
 what it has read (serializable), `snapshot` requires that its keys were not written since that timestamp (snapshot
 isolation). Locks taken while it ran only make it likely that these hold (Kung & Robinson, "On Optimistic Methods for
 Concurrency Control", 1981: validate, then write).
 
-Each version of a key has its own. A *prepared* transaction is validated, and holds its locks until its primary
-partition has decided it.
+Versions are compared by their timestamps: each version of a key has its own.
 """
 
 from collections.abc import Iterable
@@ -38,9 +36,7 @@ class Rows(Protocol):
         ...
 
     def changed_after(self, key: bytes, timestamp: int) -> bool:
-        """Return whether the key was, or may have been, written or deleted after that timestamp. All replicas return
-        the same.
-        """
+        """Return whether the key may have been written or deleted after that timestamp. All replicas agree on it."""
         ...
 
     def digest(self, start: bytes, end: bytes) -> bytes:

@@ -1,9 +1,9 @@
 """Reads the rows and the log of a multileader or leaderless replica, for `BackupService`.
 
-In these modes a row is a *record*: all concurrent values of a key, with their versions. Each replica has a log of its
-own, so the position up to which a backup has read it is not just an index:
+In these modes a row is a record with all siblings of its key. Each replica has a log of its own, so the position up to
+which a backup has read it is not just an index:
 
-* Multileader: a *vector*, which has the number of the last applied write of each writer, or *actor*.
+* Multileader: a version vector.
 * Leaderless: the id of one replica's log, and an index in it. No replica need have all writes, so a backup reads
   several. A digest saves sending the pages on which they agree.
 """

@@ -1,7 +1,7 @@
 """Reads the rows and the log of a partition in leader mode, for `BackupService`.
 
 A backup copies pages of rows, and polls `log` for the writes since. The log is that of the partition's Raft group,
-which it may share with others. Writes that were cut from it may still be in the group's *archive*.
+which it may share with others. Writes that were cut from it may still be in the feed archive.
 
     position  the number of a log entry, as the partition counts them
     stretch   as much of a log as is searched at a time; the reader yields a `StretchEnd` after each
@@ -37,7 +37,7 @@ from kvstore.transactions.messages import PLAIN_BATCHES, Decision, LogBatch, Pre
 STRETCHES_MAX: Final = 2
 """An answer ends after this many stretches, even if they had no writes of its partition."""
 LATE_FRACTION: Final = 4
-"""A backup is *late*, and polls more often, if it is behind by more than one in this many of the kept log entries."""
+"""A backup polls more often if it is behind by more than one in this many of the kept log entries."""
 _WRITTEN: Final = int(Status.WRITTEN)
 
 
@@ -109,9 +109,7 @@ class RaftSource(Source):
 
 
 def _expiry_of(command: Command, timestamp: int, wall: int) -> int:
-    """Return when the value expires. A TTL counts from `wall`, the time of the subentry; for an edit, from
-    its timestamp.
-    """
+    """Return when the value expires. A TTL counts from `wall`, the subentry's time, or from an edit's timestamp."""
     return command.expiry(timestamp >> COUNTER_BITS if command.kind == Kind.EDIT else wall)
 
 
@@ -166,9 +164,7 @@ class ExecutedWrites(LogFeed):
                     yield command, own_timestamp, batch.committed
 
     def _was_written(self, key: bytes, answer: Answer | None, timestamp: int) -> bool:
-        """Return whether a command was executed at this timestamp. If its answer is not kept, the row of the key
-        decides.
-        """
+        """Return whether a command was executed at this timestamp. Without a kept answer, the key's row decides."""
         if not self._may_be_forgotten(answer, timestamp):
             return answer is not None and answer[STATUS] == _WRITTEN and answer[TIMESTAMP] == timestamp
 

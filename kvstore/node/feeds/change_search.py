@@ -4,7 +4,7 @@
 and `answer` to build the reply. The node does nothing else during a search. So its work is counted, in writes, and it
 stops at `EXAMINED_MAX`: the reply then has the position that was reached, and the client asks again.
 
-A search without a match caches the keys that it has passed, so that others can skip that *span* of the log.
+A search without a match caches the keys that it has passed, so that others can skip that part of the log.
 """
 
 from typing import Final

@@ -75,9 +75,7 @@ class ExaminedKeys:
         return position
 
     def skip_expired(self, offset: LogOffset, watermark: ExpiryWatermark, key_filter: KeyFilter) -> ExpiryWatermark:
-        """Return how far a watch can jump that has read the log up to `offset`, and the expirations up
-        to `watermark`.
-        """
+        """Return how far a watch can skip from this `offset` in the log and this `watermark` of the expirations."""
         for span in self.spans:
             if span.expirations is None or offset < span.end:
                 continue

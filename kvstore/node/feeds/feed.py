@@ -1,7 +1,8 @@
 """What the change feeds of all modes offer to the code that answers watches.
 
 A *feed* is the sequence of changes of one partition, as one replica has logged them. It yields *batches*: the changes
-that must be delivered together, such as those of a transaction, each as a key and an encoded *row*.
+that must be delivered together, such as those of a transaction, each as a key and an encoded row
+(`data_model/change_feed.py`).
 
 A client sends its position back, possibly to another replica. The form of a position depends on the mode. A feed
 translates it into a `LogOffset`, which is valid only here, but can be compared.

@@ -1,7 +1,7 @@
 """Starts the retention of a partition's change feed when it is first watched or backed up.
 
-Partitions in leader mode share the log of a Raft group. When that log is cut, only the partitions that *retain* their
-feed get their writes archived, so keyspaces without such readers cost nothing. Retention begins with a log entry, so
+Partitions in leader mode share the log of a Raft group. When that log is cut, only retained feeds are archived
+(`leader/group/log_retention.py`), so keyspaces without such readers cost nothing. Retention begins with a log entry, so
 that all replicas agree on it.
 
 The request router lets the first request of a watch wait here until that entry is applied; at the end of each step the

@@ -4,7 +4,7 @@
 executed and a later command removed the key, or it was a retry that had no effect. A watch must get it only in the
 first case. Many old puts ask about the same part of the log, so the removals that were read are indexed by key.
 
-A *position* here is the number of an entry in the partition's log.
+Positions here name whole entries (`leader/state/partition_state.py`).
 """
 
 from collections import defaultdict

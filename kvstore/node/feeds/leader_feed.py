@@ -1,8 +1,8 @@
 """The change feed of a partition in leader mode, from which its leader answers watches.
 
 The writes are in the log of the partition's Raft group, which it may share with others; older ones are in the feed
-archive. The timestamp of each command is one more than that of the command before. A *position* is an entry, and how
-many commands of the next one were read.
+archive. The timestamp of each command is one more than that of the command before. For positions, see
+`data_model/change_feed.py`.
 
 A log entry has the writes that clients requested. Whether they were executed is recorded in the client table
 (`kvstore/node/storage/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
@@ -208,9 +208,7 @@ class LogFeed:
     def _rows_of_batch(
         self, batch: LogBatch, position: int, timestamp: int, wall: Millis
     ) -> Iterator[tuple[int, Rows]]:
-        """Yield the changes of a batch, in parts that must be delivered whole, and how many timestamps each
-        part took.
-        """
+        """Yield the changes of a batch in parts that must be delivered whole, each with its count of timestamps."""
         if not isinstance(batch, PLAIN_BATCHES):
             try:
                 rows = [(each.key, encode_row(each)) for each in self._changes_of_transaction(batch, timestamp, wall)]
@@ -299,15 +297,15 @@ class LogFeed:
         return answer[DECIDED] - WINDOW_TIMESTAMPS > timestamp
 
     def _may_have_version(self, key: bytes, timestamp: int) -> bool:
-        """Return whether the key has or may have had a version with this timestamp. In doubt the change is
-        sent again.
-        """
+        """Return whether the key may have had a version with this timestamp. In doubt the change is sent again."""
         timestamps = [written_at for written_at, _, _ in self._state.rows.versions_of(key)]
         return timestamp in timestamps or not timestamps or min(timestamps) > timestamp
 
     def _change(self, command: Command, timestamp: int, wall: Millis, client: int, sequence: int) -> FeedChange:
-        """Return the change of a command. The log does not have the value after an update or an edit: if that version
-        is not kept any more, the change has the value of the next one that is.
+        """Return the change of a command.
+
+        The log does not have the value after an update or an edit: if that version is not kept any more, the change has
+        the value of the next one that is.
         """
         if command.is_put:
             return FeedChange(command.key, timestamp, command.value, command.expiry(wall), client, sequence)

@@ -3,9 +3,9 @@
 Each replica has its own order, and each record reaches all replicas. A client that watches queries all of them, and
 skips the changes that another one has sent. The entries come from `leaderless/retained_log.py`.
 
-The position of a watch has an entry, the number of records of the next entry that were sent, and the *log id* under
-which the last of these was written. A client adds {log id: entry} for the other replicas that it reads. A batch without
-records marks where a log id begins, so that an inherited feed can place each position with that id.
+The position of a watch has an entry, the number of records of the next entry that were sent, and the id that the log
+had when the last of these was written. A client adds {log id: entry} for the other replicas that it reads. A batch
+without records marks where a log id begins, so that an inherited feed can place each position with that id.
 
 After a move, the feed begins with what it inherits from an old replica, its source (`inherited_feed.py`). The new
 replica has compared its records with those of the source, so its own log is needed only from that comparison on.

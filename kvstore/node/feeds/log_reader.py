@@ -4,8 +4,8 @@ That log has the writes of up to thousands of partitions, and a watch that is be
 request decoded all entries after its cursor, the watch would cost entries times partitions. So all feeds of a log share
 a `LogReader`, and so do its backups. It saves work in three ways:
 
-* It *splits* an entry once into the writes of each partition, and caches the result.
-* It indexes each *block* of `BLOCK_ENTRIES` entries by partition, so that a request skips the entries of others.
+* It groups the writes of an entry by partition once, and caches the result.
+* It indexes the log by partition, `BLOCK_ENTRIES` entries at a time, so that a request skips the entries of others.
 * It tells its caller when a *stretch* of `STRETCH_BYTES` has been passed, where an answer should end. The requests of
   all partitions then pass the same entries at about the same time, and find them in the caches.
 """

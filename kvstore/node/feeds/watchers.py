@@ -1,14 +1,14 @@
 """Answers the requests of watches at one node, by long polling.
 
 A client that watches a partition sends one `FeedRequest` after the other. Each has a key or a prefix, and the
-position up to which the client has read the partition's *feed*, the sequence of its changes.
+position up to which the client has read the partition's change feed.
 
 * The request router calls `on_request`. If there are matching changes, they are the answer. Otherwise the request
   becomes a *poll*: it waits, and costs nothing until a matching key is written.
 * At the end of each step, the node calls `finish`, which answers the polls that the step's writes match.
 * `on_heartbeat` answers the polls that have waited long enough with the present position, and closes unused feeds.
 
-A step searches only a limited number of writes. Further requests go to the *backlog*, and `resume` returns them later.
+A step searches only a limited number of writes. Further requests are queued, and `resume` returns them later.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,7 +1,7 @@
 """The format of the chunks in which a leader sends a snapshot of its state to a follower.
 
-The *name* of a row is its key without the storage id, which differs between nodes. A fixed snapshot, which is read at
-one point in time, has plain rows:
+Rows are sent by name (`node/storage/state_rows.py`), because storage ids differ between nodes. A fixed snapshot, which
+is read at one point in time, has plain rows:
 
     chunk := msgpack [[name, value] ...]
 

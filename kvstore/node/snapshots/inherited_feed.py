@@ -1,9 +1,9 @@
 """The inherited feed in a snapshot: each partition's latest writes, which let watches continue at a new replica.
 
 A snapshot has only the state at its last included entry, and the cursors of watches are older than that. So after the
-state, the leader sends the writes before the last included entry. `InheritedFeedReader` takes them from the log, and
-then from the *feed archive*, which has the writes that were cut from the log. The follower collects them in
-`ReceivedFeed`, and begins its own archive with them. The chunks of the inherited feed have this format:
+state, the leader sends the writes up to that entry. `InheritedFeedReader` takes them from the log, and then from the
+feed archive (`storage/feed_archive.py`). The follower collects them in `ReceivedFeed`, and begins its own archive with
+them. The chunks of the inherited feed have this format:
 
     chunk := msgpack [[partition, after, [LoggedWrites ...]] ...]
 
@@ -32,7 +32,7 @@ PARTITION_BYTES_MIN: Final = 16 << 10
 PARTITION_BYTES_MAX: Final = 1 << 20
 """The bounds of that allowance for each partition."""
 GROUP_BYTES_MAX: Final = 16 << 20
-"""Limit for all inherited feeds of a snapshot. The receiver keeps it in memory until it installs the snapshot."""
+"""Limit for all inherited feeds of a snapshot. The receiver keeps them in memory until it installs the snapshot."""
 WORK_PER_CHUNK: Final = 256
 """Limit for the log entries or partitions that one step examines, which takes a few milliseconds."""
 SKIPPING_SPEED: Final = 4
@@ -75,9 +75,7 @@ class InheritedFeedReader:
         state_bytes: int,
         cursors: Mapping[PartitionId, int],
     ) -> None:
-        """`upto` is the last included entry of the snapshot. `cursors` has the position of each partition's slowest
-        watch.
-        """
+        """`upto` is the last included entry. `cursors` has the position of each partition's slowest watch."""
         self._chunk_bytes = chunk_bytes
         self._watch_positions = cursors
         even_bytes = state_bytes // STATE_TO_FEED_RATIO // max(1, len(spans))
@@ -100,9 +98,7 @@ class InheritedFeedReader:
         return self._chunk_number >= 0
 
     def chunk(self, number: int) -> tuple[bytes, bool] | None:
-        """Return the next chunk or the last one again, and whether it ends the inherited feed; None for any other
-        number.
-        """
+        """Return the next chunk or the previous one, and whether it ends the feed; None for any other number."""
         if number == self._chunk_number + 1:
             self._chunk_number = number
             self._chunk = self._next_chunk()

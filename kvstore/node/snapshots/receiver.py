@@ -1,15 +1,15 @@
 """Stores the snapshot that a follower receives, and installs it in place of the follower's state.
 
-A Raft group calls `store` for each chunk, and `install` after the last. Until then the rows are *staged*: they are
-stored under a new storage id, `ReplicaMetadata.staging`, beside the present state. So installing is one small atomic
-write, which switches the ids.
+A Raft group calls `store` for each chunk, and `install` after the last. Until then the rows are stored under a new
+storage id, `ReplicaMetadata.staging`, beside the present state. So installing is one small atomic write, which switches
+the ids.
 
 A chunk has one of three kinds of content:
 
 * Plain rows, from a fixed snapshot.
 * Instructions to put and delete rows, from a rolling snapshot. Its cursor is stored, so it continues after a restart.
-* *Inherited feed*: the latest writes before the last included entry. They begin the feed archive, from which older
-  watches continue.
+* The latest writes of each partition (`inherited_feed.py`). They begin the feed archive, from which older watches
+  continue.
 """
 
 from kvstore.core.ids import PartitionId, RaftGroupId, level1_partition

@@ -9,8 +9,8 @@ continues the copy. So neither a reader of the engine nor the log is kept for lo
 A row is *due* if it has to be sent again. When nothing is left, the receiver has exactly the rows of the last round.
 They determine the snapshot's last included entry.
 
-The leader calls `read` for each chunk that the receiver requests with a *cursor*. Chunks are numbered, and only the
-last one can be repeated. A chunk has *items*, each of which puts or deletes rows, or adds or removes a partition.
+The leader calls `read` for each chunk that the receiver requests. Chunks are numbered, and only the last one can be
+repeated. Each item of a chunk puts or deletes rows, or adds or removes a partition (`chunks.py`).
 """
 
 from collections import deque
@@ -32,9 +32,7 @@ from kvstore.storage.replica_metadata import NO_DATA, PartitionRow, encode_parti
 
 ROUND_MS: Final = 30_000
 ROUND_BYTES: Final = 16 << 20
-"""A round ends after this time, or when this much was written to the group's rows, or when its last included entry is
-too old.
-"""
+"""A round ends after this time or this many bytes written to the group, or if its last included entry is too old."""
 DUE_ROWS_MAX: Final = 2_000_000
 """Limit for the keys in memory. It is reached only if rows are written faster than they can be sent."""
 CHANGES_SPEED: Final = 4

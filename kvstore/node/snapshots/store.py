@@ -1,7 +1,7 @@
 """Keeps the snapshots that a node is sending, and reads the fixed ones.
 
-A Raft leader sends a *snapshot*, a copy of its state, to a follower that needs entries which the log no longer has. The
-follower gets it in chunks; a *cursor* says where the next chunk begins.
+A Raft leader sends a snapshot to a follower that needs entries which the log no longer has. The follower gets it in
+chunks; a *cursor* says where the next chunk begins.
 
 A *fixed* snapshot is read from one snapshot of the storage engine, which stays open until the transfer is over. Its
 cursor is the last row sent. Only the metadata group and the voters of a group with a single partition get this kind.

@@ -1,7 +1,7 @@
 """Keeps snapshots from crowding out clients and heartbeats.
 
-A snapshot is sent in chunks, one in each round trip. The senders ask `MoveThrottle` when they may send
-the next one to a replica that is being moved. A rolling snapshot asks `ChunkSize` how much its link can take at once.
+A snapshot is sent in chunks, one in each round trip. The senders ask `MoveThrottle` when they may send the next one to
+a replica that is being moved. A rolling snapshot asks `ChunkSize` how much its link can take at once.
 """
 
 from typing import Final

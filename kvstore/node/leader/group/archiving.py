@@ -1,4 +1,4 @@
-"""Copies the past writes of partitions from a group's log to their *archives*, and reads them back for watches.
+"""Copies the past writes of partitions from a group's log to their feed archives, and reads them back for watches.
 
 That is done before the log is cut, and before a partition moves to another group. One step copies only a slice, so
 that it stays short.

@@ -1,8 +1,8 @@
 """Finds the keys of committed entries that the rest of the cluster has lost, so that they can be saved in a file.
 
-That happens if a majority returns with older disks: its leader then *contradicts* entries that this replica has
-applied. `PartitionGroup` calls this before it gives up its state: `written_keys` if it knows these entries, otherwise
-`all_keys`.
+That happens if a majority returns with older disks: its leader then has a log that conflicts with entries which this
+replica has applied. `PartitionGroup` calls this before it gives up its state: `written_keys` if it knows these entries,
+otherwise `all_keys`.
 
 The entries name the keys, and the state has their values. So edits and transactions count with their results, and
 writes whose conditions failed do not count.

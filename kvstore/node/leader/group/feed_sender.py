@@ -1,7 +1,7 @@
 """Sends the recent writes of each partition after a snapshot, so that watches can continue on its receiver.
 
-A follower requests a snapshot chunk by chunk, each with the *cursor* that the previous chunk has named. The sender of
-the state passes its chunks through `follow`, which points the last one at these writes; `read` serves these cursors.
+The sender of the state passes its chunks through `follow`, which points the cursor of the last one at these writes.
+`read` serves the chunks that follow (`snapshots/inherited_feed.py`).
 """
 
 from collections.abc import Callable
@@ -50,9 +50,7 @@ class FeedSender:
         self._readers = 0
 
     def follow(self, peer: NodeId, chunk: Chunk, state_bytes: int | None) -> Chunk:
-        """Let the inherited feed follow the last chunk of the state; without `state_bytes`, as much as the limits
-        allow.
-        """
+        """Let the inherited feed follow the state's last chunk; without `state_bytes`, as much as the limits allow."""
         group = self._group
         log = self._group.raft.log
         transfer = self._transfers.get(peer)

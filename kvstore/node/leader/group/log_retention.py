@@ -2,10 +2,10 @@
 
 The base class decides after each flush where to cut, and calls `cut`.
 
-The past writes of a partition, its *feed*, are in the log of the group, and before that in the archive of the partition
+The change feed of a partition is in the log of the group, and before that in the archive of the partition
 (`storage/feed_archive.py`). Entries go to the archive when the log is cut, and before a hand-over. A keyspace that
 still fills a large part of the log needs no archive. So the writes of the busiest keyspaces, which cause the cuts, are
-not written a second time; only those of *quiet* ones are.
+not written a second time; only those of quiet keyspaces are.
 
 Most keyspaces never have a reader of their past writes. So a shared group retains the feed of a partition only after
 the entry `RetainFeeds`. Its leader proposes that for the first watch or backup of the keyspace, and returns no cursor
@@ -53,7 +53,7 @@ class SharedLogCompaction(LogCompaction):
         """Partitions with a retained feed that are known to have an archive."""
 
     def count_usage_after(self, applied: Index) -> None:
-        """Handle that the state was opened at this entry: it counts only what it applies from now on."""
+        """Count usage from this entry, at which the state was opened: it counts only what it applies from now on."""
         self._usage = LogUsage(self.limits, applied)
 
     def restart(self, applied: Index) -> None:

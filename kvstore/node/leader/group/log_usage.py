@@ -1,7 +1,7 @@
 """Counts how much of a group's log each keyspace fills, to tell busy keyspaces from quiet ones.
 
 `SharedLogCompaction` asks before it cuts off the start of the log. A busy keyspace still has enough past writes in the
-rest for its watches. Those of a quiet one have to be copied to an *archive* first.
+rest for its watches. Those of a quiet one have to be copied to the feed archive first.
 """
 
 from collections import Counter, deque

@@ -37,9 +37,7 @@ class PartitionChanges:
         """At a leader: the partitions that may have older settings than the metadata. None: any of them."""
 
     def accepts_writes(self, partition: PartitionId, state: PartitionState | None) -> bool:
-        """Return whether this leader, which has applied its log, may propose writes for a partition with this
-        `state_of`.
-        """
+        """Return whether this leader, which has applied its log, may propose writes for a partition in this state."""
         return state is not None and (partition != self._sealing or not self._is_unapplied)
 
     @property

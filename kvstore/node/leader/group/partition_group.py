@@ -13,8 +13,8 @@ work, which its components do:
     rolling             sends a snapshot to a replica that lacks the log
     feed_sender         sends recent writes after it
 
-This class is abstract; clusters run its subclass `SharedGroup`. The *archive* has writes that were cut off the log, for
-watches. The *alarm* is when the group needs a step for its own work, besides Raft's timers.
+This class is abstract; clusters run its subclass `SharedGroup`. For its archive, see `archiving.py`. The *alarm* is
+when the group needs a step for its own work, besides Raft's timers.
 """
 
 from abc import abstractmethod
@@ -365,9 +365,7 @@ class PartitionGroup(RaftGroup):
     # ── damage, loss of leadership ────────────────────────────────────────────────────────────────────────────────────
 
     def on_damage(self, out: StepOutput, error: Corruption) -> None:
-        """Handle a damaged row. Other replicas repair the state with a snapshot; without them, reads of the row
-        fail.
-        """
+        """Handle a damaged row. A snapshot from another replica repairs it; without other replicas, its reads fail."""
         if not error.facts.get("is_missing"):
             out.damaged.append((self.id, str(error)))
         if self.is_single_replica:

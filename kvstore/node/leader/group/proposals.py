@@ -86,8 +86,9 @@ class ProposedEntry:
         _fail(out, self.writes, error)
 
     def changes(self, partition: LeaderPartition, keys: KeySet | None) -> bool:
-        """Return whether it writes any key of a partition (None), one of a range in that partition, or one of these
-        keys of the partition's keyspace.
+        """Return whether it writes one of `keys`; None: any key of the partition.
+
+        A range is limited to the partition. Single keys may be anywhere in its keyspace.
         """
         if keys is None:
             return any(write.concerns(partition) for write in self.writes)
@@ -225,13 +226,11 @@ class Proposals:
         return False
 
     def is_clock_steady(self, now: Instant) -> bool:
-        """Return whether this process has stamped an entry, and the wall clock has not jumped ahead since."""
+        """Return whether this process has timestamped an entry, and the wall clock has not jumped ahead since."""
         return self._clock_offset is not None and now.wall - now.monotonic <= self._clock_offset + AHEAD_MS_MAX
 
     def propose_time(self, out: StepOutput, due: Millis) -> Millis | None:
-        """Propose an entry without writes if the next value, which expires at `due`, needs it now. Return when to check
-        again.
-        """
+        """Propose an entry without writes if the next expiry, at `due`, needs one now. Return when to check again."""
         wall = out.now.wall
         if due == NEVER or due <= self.time or self._group.queues.writing:  # an entry with that time is on its way
             return None

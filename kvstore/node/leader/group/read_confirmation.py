@@ -1,10 +1,10 @@
 """Confirms that this replica still leads its group, before the queued reads of its partitions are served.
 
-A deposed leader would return outdated values. While its *lease* lasts, no other leader can be elected, and reads are
-served at once. Otherwise they wait for a *round* of heartbeats that a majority answers (Raft's ReadIndex).
+A deposed leader would return outdated values. Under a leader lease, no other leader can be elected, so reads are served
+at once. Otherwise they wait until a majority has answered a round of heartbeats (Raft's ReadIndex).
 
-`PartitionGroup` calls `start` at the end of a step. One step serves reads only up to a limit of *effort*, which is
-counted in bytes; the others are queued again.
+`PartitionGroup` calls `start` at the end of a step. One step serves reads only up to a limit of effort
+(`serving/read_results.py`); the others are queued again.
 """
 
 from collections.abc import Iterator

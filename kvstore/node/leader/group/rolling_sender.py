@@ -1,10 +1,10 @@
 """Sends snapshots from a group's leader to replicas that lack its log, and reports the progress of moves.
 
-The snapshots are *rolling*: writes continue during the copy, and rows that change after they were sent are *due* to be
-sent again. So the snapshot's last included entry advances, and the log may be cut meanwhile.
+Writes continue during the copy, and changed rows are sent again (`snapshots/rolling.py`). So the snapshot's last
+included entry advances, and the log may be cut meanwhile.
 
-The group calls `read` for each chunk that Raft requests; the *cursor* says where the previous chunk has ended. A
-*learner* is a new replica that does not vote yet. Its copy is throttled, and the group repeats the `delayed` requests.
+The group calls `read` for each chunk that Raft requests. The copy for a learner is throttled, and the group repeats the
+`delayed` requests.
 """
 
 from collections.abc import Callable

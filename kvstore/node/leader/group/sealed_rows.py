@@ -22,8 +22,7 @@ class SealedRows:
         self._open_group = open_group
 
     def find(self, adoption: AdoptPartition) -> int:
-        """Return the storage id of the rows. Raises Corruption if this node does not have them, complete up to the
-        seal.
+        """Return the storage id of the rows. Raises Corruption unless this node has all of them up to the seal.
 
         That happens after the loss of a disk. The replica of the target group then needs a snapshot.
         """

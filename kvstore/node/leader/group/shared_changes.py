@@ -4,8 +4,8 @@ The leader compares the metadata with its log, and proposes entries that open or
 the others; a new leader continues. Writes to a new partition follow in the log. The leader's metadata may be older than
 its log, so it drops only what its metadata knows to have left.
 
-The base class calls `_missing` whenever `is_outdated` is set, and proposes the result as one entry. To *retain* a feed
-is to keep a partition's past writes for watches and backups.
+The base class calls `_missing` whenever `is_outdated` is set, and proposes the result as one entry. For the retention
+of feeds, see `log_retention.py`.
 """
 
 from collections.abc import Callable, Iterable, Iterator

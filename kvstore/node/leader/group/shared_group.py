@@ -1,13 +1,13 @@
 """The Raft group that clusters run: it carries many partitions, and one log entry has the writes of all of them.
 
 The replica factory creates it. Its base class runs the steps; this one finds the partitions, encodes entries, and
-stores `rows`: a record for each partition with its settings and the storage id of its rows. A partition's *archive* has
-its writes that were cut off the log, for watches and backups.
+stores `rows`: a record for each partition with its settings and the storage id of its rows.
 
-A snapshot is stored beside the old rows. If the disk has no room for both, the replica *discards* these, and from then
-on behaves like a damaged one: it votes and appends entries, but applies none until the snapshot is complete. It does so
-only if a quorum of other replicas has a state, and has reached a position beyond its log. The first condition keeps the
-group safe from the loss of a node. The second one makes a late chunk harmless: two replicas never rely on each other.
+A snapshot is stored beside the old rows. If the disk has no room for both, the replica deletes the old rows first, and
+from then on behaves like a damaged one: it votes and appends entries, but applies none until the snapshot is complete.
+It does so only if a quorum of other replicas has a state, and has reached a position beyond its log. The first
+condition keeps the group safe from the loss of a node. The second one makes a late chunk harmless: two replicas never
+rely on each other.
 """
 
 from collections.abc import Sequence

@@ -4,7 +4,7 @@ The replica factory creates it for a partition that no shared group carries yet.
 that the first release reads. Once the cluster is at level 2, it seals its partition, and a shared group adopts the
 rows.
 
-Before that move, its log is copied to an *archive* for watches. It cuts its log without regard to the archive, so a
+Before that move, its log is copied to the feed archive for watches. It cuts its log without regard to the archive, so a
 cancelled move may leave one that the log does not continue.
 """
 

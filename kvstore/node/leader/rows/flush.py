@@ -1,7 +1,7 @@
 """Writes the frozen memory table of a partition to the engine, in slices that keep each commit short.
 
-`PartitionFlusher` asks for the slices. The disk has a *current* row for each key, and a *superseded* row for each older
-version that is kept. A *place* is the number of a write in the memory table.
+`PartitionFlusher` asks for the slices. `row_format.py` describes the current and superseded rows. A *place* is the
+number of a write in the memory table.
 
 A slice touches few pages, because its rows are close together: first the answers (`client_table.py`), then the
 superseded versions in the order of their timestamps, then the current values in the order of their keys. The price is

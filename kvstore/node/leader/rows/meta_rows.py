@@ -71,7 +71,7 @@ class GroupMeta(NamedTuple):
     """The timestamp after all writes up to there."""
     closed_timestamp: int = 0
     opened: int = 0
-    """The largest number of a partition that was opened or adopted up to there."""
+    """The largest id of a partition that was opened or adopted up to there."""
     adopted: int = 0
     """The number of the last hand-over to this group."""
 

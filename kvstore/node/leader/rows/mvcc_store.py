@@ -6,12 +6,10 @@ Newest first, a key's versions are in the memory table `dirty`, in the table `fl
 disk, where each row leads to the one that it has replaced. A read of the past gets the newest version that had taken
 effect then; or HistoryGone if that may have been dropped, because it was too many versions or too long ago.
 
-Time is that of the log: the largest timestamp applied. A value expires at the timestamp of its entry plus its ttl. It
-is gone for every command and reader from the entry on whose timestamp has reached that, whatever clocks show.
+Time is that of the log: the largest timestamp applied. A value expires at the timestamp of its entry plus its ttl. Once
+an entry's timestamp has reached that time, the value is gone for every command and reader, whatever clocks show.
 
-A *gap* is a range of keys that are all deleted or expired. Scans record the gaps that they pass, each with the
-timestamp since which it has had no value, and later scans skip them (`gaps.py`). They are a cache, and change no
-result.
+Scans cache and skip the ranges in which all keys are deleted or expired (`gaps.py`). That changes no result.
 """
 
 from collections.abc import Iterator, Sequence
@@ -167,9 +165,7 @@ class PartitionRows:
     # ── writes ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def put(self, command: Command, timestamp: int, committed: int) -> None:
-        """Write a put or a delete at a timestamp. `committed` is when its whole batch or transaction took effect (0:
-        `timestamp`).
-        """
+        """Write a put or a delete. `committed` is when its batch or transaction took effect; 0: at `timestamp`."""
         if command.kind == _DELETE:
             self.dirty.put(command.key, timestamp, None, 0, committed)
             return
@@ -214,7 +210,7 @@ class PartitionRows:
         return Flush(self._engine, self.storage_id, table, keys, self.meta, after, versions, expiring=self.is_expiring)
 
     def end_flush(self, meta: PartitionMeta) -> None:
-        """Handle that the frozen table is on disk, with this meta row."""
+        """Finish a flush: the frozen table is on disk, with this meta row."""
         self.meta = meta
         self.flushing = NO_WRITES
         self.flushed_history = self.flushed_history.with_settings(meta.altered)
@@ -522,9 +518,7 @@ class PartitionRows:
         return list(self.iter_versions(key))
 
     def version_from(self, key: bytes, timestamp: int) -> Version | None:
-        """Return the version of a key with this timestamp; if that is not kept, the next one that is. Raises
-        Corruption.
-        """
+        """Return the key's version with this timestamp, or else the next one that is kept. Raises Corruption."""
         for table in (self.dirty, self.flushing):
             if (place := table.place_of(timestamp)) is not None:
                 return table.version_at(place)
@@ -541,7 +535,7 @@ class PartitionRows:
         return None if record is None else read_current(record)
 
     def iter_versions(self, key: bytes, before: int = 0) -> Iterator[Version]:
-        """Yield the same one by one; with `before`, the timestamp of one, only older ones. Raises Corruption."""
+        """Yield `versions_of` a key; with `before`, the timestamp of one, only older ones. Raises Corruption."""
         kept = self.history.readable_versions
         return (version for _, version in islice(self._versions_with_times(key, before), kept))
 
@@ -570,8 +564,7 @@ class PartitionRows:
         return 0 if record is None else int.from_bytes(verified_body(record, "state meta"))
 
     def expired_after(self, time: int, key: bytes) -> Iterator[tuple[int, bytes, int]]:
-        """Yield expiry, key and timestamp of the current versions that have expired after (`time`, `key`), in that
-        order.
+        """Yield (expiry, key, timestamp) of the current versions that have expired after (`time`, `key`), sorted.
 
         Raises Corruption.
         """

@@ -8,9 +8,9 @@ Flushes pack these rows, and reads and scrubs unpack them.
                 ->  flags u8  key length u16  key  the current row as it was, with its checksum
 
 A superseded version is stored under the timestamp of the write that replaced it (unique inside a partition). So the
-version before the current one is at `h` of the current one's timestamp, the one before that at `h` of *its* timestamp,
-and so on; and everything superseded before some time is one range of `h`. A tombstone is a current row without a value;
-it is deleted with its history.
+version before the current one is at `h` of the current one's timestamp, the one before that at `h` of that version's
+timestamp, and so on; and everything superseded before some time is one range of `h`. A tombstone is a current row
+without a value; it is deleted with its history.
 
 `behind` is how many superseded versions may follow this one. It is incremented at every overwrite, is too high once old
 versions were removed, and stops at `BEHIND_MAX`. Flags show whether `expires` (milliseconds since 1970) and `committed`
@@ -55,9 +55,7 @@ BEHIND_MAX = 0xFFFF
 
 
 DROPPED = with_checksum(b"")
-"""Stands for a superseded row that was dropped before its time, while the tombstone that replaced it is still
-needed.
-"""
+"""Stands for a superseded row that was dropped early, while the tombstone that replaced it is still needed."""
 
 
 class SupersededVersion(NamedTuple):
@@ -91,8 +89,10 @@ def pack_currents(
     *,
     with_tombstones: bool,
 ) -> list[bytes]:
-    """Pack many versions. It takes three quarters of the time if there are surely no tombstones, and nothing expires
-    or took effect earlier (None).
+    """Pack many versions.
+
+    It takes three quarters of the time if there are surely no tombstones, and nothing expires or took effect earlier
+    (None).
     """
     if with_tombstones or expiries is not None or committed is not None:
         return list(map(pack_current, timestamps, values, behind, expiries or repeat(0), committed or repeat(0)))

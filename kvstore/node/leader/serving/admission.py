@@ -1,11 +1,12 @@
 """Decides at a partition's leader which writes may enter the log, and which wait for the locks of transactions.
 
-`LeaderPartition` asks for each write. A transaction is *wounded* if an older one has taken one of its locks.
+`LeaderPartition` asks for each write.
 
 Transactions lock keys in two ways (`transactions/locks.py`): in the leader's memory while they run, and in the log once
 they are prepared. Plain writes, and transactions with only this partition, wait for either; nothing can wait for them
 in the meantime. A branch of a larger transaction must not wait, for then two could wait for each other: it is refused
-if another transaction has locked what it writes. (What is prepared refuses it, too, when the log validates it.)
+if another transaction has locked what it writes. A conflict with a prepared transaction fails it, too, when its entry
+is applied.
 """
 
 from typing import Final
@@ -32,9 +33,7 @@ class Admission:
         """Transactions that the partition's log decided, and those that it refused."""
 
     def admit(self, branch: PrepareRequest) -> None:
-        """Admit the branch of a transaction to the log. Raises TransactionConflict if it lost a lock, or would have
-        to wait.
-        """
+        """Admit a branch to the log. Raises TransactionConflict if it lost a lock, or would have to wait."""
         self.is_transactional = True
         if not self.locks.affects_commits:
             return  # the usual case: no transaction has taken a lock

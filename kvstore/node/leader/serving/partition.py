@@ -4,8 +4,8 @@ The node's request router calls `write`, and `read` of the base class. Writes ar
 them for its next log entry; it also answers them. Requests are *blocked* while transactions have locked their keys, and
 try again after each applied entry.
 
-A *spanning* write also has keys of other partitions of the group. A *divisible* one may be refused with a list of its
-locked keys, so that the client sends the others again.
+A *divisible* write may be refused with a list of its locked keys, so that the client sends the others again. For writes
+to several partitions, see `spanning.py`.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -196,8 +196,10 @@ class LeaderPartition(LeaderPartitionReads):
         return self._partition_place.keyspace
 
     def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
-        """Return the collected writes for a log entry, and refuse those that it must not have: retries that are older
-        than all kept answers, spanning writes that not all their partitions accept, and commits during a drop.
+        """Return the collected writes for a log entry, and refuse those that it must not have.
+
+        These are retries that are older than all kept answers, spanning writes that not all their partitions accept,
+        and commits during a drop.
 
         Called when everything in the log is applied.
         """

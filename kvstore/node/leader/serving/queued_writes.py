@@ -1,7 +1,7 @@
 """Writes at the leader that are in no log entry yet, and the queue of those that wait for locks.
 
 `LeaderPartition` creates a `QueuedWrite` for each request, with its batch of commands both encoded (`data`) and
-decoded. A waiting write *reserves* its keys, so that later transactions cannot lock them first.
+decoded. Later transactions cannot lock the keys of a waiting write (`transactions/locks.py`).
 """
 
 from collections.abc import Callable
@@ -66,9 +66,7 @@ class BlockedWrites:
         self._admission = admission
         self._writes: list[QueuedWrite] = []
         self._divided: list[int] = []
-        """Request ids of the writes that the last heartbeat refused. Their keys stay reserved while the
-        parts arrive.
-        """
+        """Ids of the requests that the last heartbeat refused. Their keys stay reserved while clients resend them."""
 
     def __bool__(self) -> bool:
         return bool(self._writes)
@@ -83,8 +81,9 @@ class BlockedWrites:
         self._admission.locks.reserve(write.request_id, keys_written(write.batch))
 
     def replace_earlier_copy(self, out: StepOutput, write: QueuedWrite) -> None:
-        """Give the write that was just added the place of its earlier copy. A client repeats a write that waits, and
-        the copies would fill the node's queue.
+        """Give the write that was just added the place of its earlier copy.
+
+        A client repeats a write that waits, and the copies would fill the node's queue.
         """
         writes = self._writes
         place = next((place for place, each in enumerate(writes) if each.data == write.data), len(writes))
@@ -116,8 +115,9 @@ class BlockedWrites:
         return writes
 
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> None:
-        """Drop the writes whose clients have given up. Refuse the divisible ones of which only some keys were
-        released, so that these wait no longer.
+        """Drop the writes whose clients have given up.
+
+        Refuse the divisible ones of which only some keys were released, so that these wait no longer.
         """
         held = [write for write in self._writes if is_open(write.request_id)]
         self._writes = []

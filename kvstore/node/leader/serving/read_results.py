@@ -1,8 +1,8 @@
 """Builds the answers to reads from a partition's state, and checks whether a read has to wait.
 
-`reads.py` and `spanning.py` call this once the replica may serve the read. It has to wait for a key that is
-*undecided*, because a prepared transaction may have changed it. It also waits for a value that has expired by the
-node's clock (`wall`) but not yet by the time of the log, on which all replicas agree.
+`reads.py` and `spanning.py` call this once the replica may serve the read. It has to wait for a key that a prepared
+transaction may have changed. It also waits for a value that has expired by the node's clock (`wall`) but not yet by the
+time of the log, on which all replicas agree.
 
 The *effort* of each read, counted in bytes, is added to `out.read_effort`, which limits the reads of one step.
 """

@@ -3,8 +3,8 @@
 A *batch* is one request in the log: writes of a client, or a step of a transaction. The group's state machine calls
 `apply_batches`, which passes each to the function for its kind.
 
-After a crash in the middle of a flush, the rows may already have some of the writes. Such entries are *redone* from
-their recorded answers, and not decided again.
+After a crash in the middle of a flush, the rows may already have some of the writes. Such entries are not decided
+again: their recorded answers say what to redo (`rows/flush.py`).
 """
 
 from collections.abc import Iterable

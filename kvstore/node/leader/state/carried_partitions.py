@@ -6,8 +6,8 @@ the storage id of its rows.
 Entries of the log open, adopt and drop partitions. A state is opened at its first use, so that idle partitions cost
 nothing. Only those with values that expire, open transactions or a seal are opened at the start.
 
-The row's `offset` lets the positions of a state continue after a hand-over. A *retained feed* means that the
-partition's past writes are kept for watches and backups.
+The row's `offset` lets the positions of a state continue after a hand-over. For retained feeds, see
+`group/log_retention.py`.
 """
 
 from collections.abc import Callable

@@ -1,10 +1,10 @@
 """Checks and executes *edits*: commands that compute a key's value from its present one, such as an increment.
 
 The node calls `check_edits` when a request arrives, and `write_batches.py` calls the others for committed entries. An
-edit has a *reply*, such as the new number, which is kept for retries. A *redo* repeats an edit after a crash has
-interrupted its flush.
+edit has a *reply*, such as the new number, which is kept for retries.
 
-The time of an edit is that of its own timestamp, so a redo and a restore compute the same expiry.
+The time of an edit is that of its own timestamp, so a redo after a crash (`rows/flush.py`) and a restore compute the
+same expiry.
 
 An edit of a few bytes may write a large value. So a partition executes the edits of one log entry only until they have
 searched `ENTRY_BYTES_MAX`. It refuses the others with Overloaded, and their clients send them again.

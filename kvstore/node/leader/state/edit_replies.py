@@ -1,7 +1,7 @@
 """Keeps the replies to edits, such as the result of an increment, so that a retry gets the first one.
 
 The table of answers (`client_table.py`) has only their status and timestamp. `edit_commands.py` adds and finds replies,
-and the partition's flush writes them. A client numbers its commands with a *sequence*.
+and the partition's flush writes them.
 
     r storage_id timestamp  ->  checksum, then MessagePack [key, is_deletion, reply]
 

@@ -13,8 +13,7 @@ kind with 64 puts of 100 bytes. Applying is only a part of what a write costs.
 The state machine tries these first. They take only *new* puts without a ttl: their sequence numbers exceed all
 that the partition knows of the client, so they are no retries.
 
-After a crash, a partition is *ahead* if its rows have the entry already, and *redoing* if an interrupted flush may have
-written a part of it.
+For partitions that are ahead or redoing after a crash, see `shared_state.py` and `rows/flush.py`.
 
 The simulator switches the shortcuts off on some replicas (`uses_fast_paths`), so that the replicas check each other. A
 further one has to gain 10 % end to end.

@@ -2,9 +2,8 @@
 
 `SharedEntry` calls `apply_together` on every replica.
 
-Partitions are flushed one after the other. So when a restart applies the entry again, each is in one of three
-conditions: *ahead* (its rows have the entry), *redoing* (they have its answer and perhaps some of its writes), or
-without any trace of it.
+Partitions are flushed one after the other. So when a restart applies the entry again, a partition may have all of it
+(it is ahead), its answer and perhaps some of its writes (`rows/flush.py`), or no trace of it.
 """
 
 from itertools import repeat

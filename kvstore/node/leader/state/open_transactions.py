@@ -2,10 +2,9 @@
 
 The state machine adds and removes them, and the leader looks here for locks and for overdue transactions.
 
-A transaction is *prepared* here from the validation of its branch until its decision is in the partition's log. It is
-*decided* here, if this is the primary partition, until every participant has the decision. Most are open for
-milliseconds and never get a row: rows are written with the last slice of a flush, as of the index that this slice
-records as applied.
+A participant keeps a `Prepared` from the validation of its branch until the decision is in its log. The primary
+partition keeps a `Decided` until every participant has the decision. Most are open for milliseconds and never get a
+row: rows are written with the last slice of a flush, as of the index that this slice records as applied.
 
     x storage_id client sequence      checksum, then MessagePack of `Prepared`, or of `Decided`
 """

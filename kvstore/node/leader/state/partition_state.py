@@ -217,7 +217,5 @@ class PartitionState:
         return self.rows.meta.applied
 
     def begin_flush(self, group_timestamp: int = TIMESTAMP_MAX) -> None:
-        """Begin a flush of everything applied so far. `group_timestamp`: from where a shared group would replay its
-        log.
-        """
+        """Begin a flush of all that is applied. A shared group would replay its log from `group_timestamp`."""
         self.flusher.begin(self.seal, group_timestamp)

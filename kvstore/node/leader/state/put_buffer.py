@@ -4,12 +4,11 @@ If a batch has one put for each of many partitions, their memory tables cost fiv
 `SharedState` answers such puts at once, and only appends them to a list for each partition. The table gets them all
 together, before the partition is used or flushed.
 
-A client numbers its writes with a *sequence*, by which retries are recognized.
-
 A put may be answered at once only if it is certainly written. So `SharedState.can_buffer` first *checks* each partition
 for the client: the partition has no prepared transaction that could lock a key, is not closed for a move to another
-group, and has none of the entry's writes from before a crash. The check also finds the client's largest sequence there.
-It stays valid for later batches until the group applies anything else to the partition, and calls `uncheck`.
+group, and has none of the entry's writes from before a crash. The check also finds the client's largest sequence number
+there, which tells new puts from retries. It stays valid for later batches until the group applies anything else to the
+partition, and calls `uncheck`.
 """
 
 from collections import defaultdict

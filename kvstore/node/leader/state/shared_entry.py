@@ -230,9 +230,7 @@ def _apply_transaction(
     states: Mapping[PartitionId, PartitionState | None],
     behind: Container[PartitionId],
 ) -> list[Answers | None]:
-    """Apply the branches of any transaction, each with its timestamp. Partitions that are not `behind` have
-    the entry.
-    """
+    """Apply a transaction's branches, each at its timestamp. Partitions that are not `behind` have the entry."""
     parts = []
     for partition, branch, timestamp in branches:
         state = states[partition]

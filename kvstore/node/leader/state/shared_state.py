@@ -1,11 +1,11 @@
 """The state machine of a Raft group: a `PartitionState` for each partition, and one time for all.
 
-`SharedGroup` gives it the committed entries, and lets it flush them to disk in slices. The *closed timestamp* is the
-timestamp up to which leaders may have served snapshot reads.
+`SharedGroup` gives it the committed entries, and lets it flush them to disk in slices.
 
 An entry has the writes of some partitions. The others only advance: to its index, to its time, and to its closed
-timestamp. They do so when they are used next, so that idle partitions cost nothing. Puts that are scattered over
-partitions wait in a buffer until then. That is why a partition's state is always fetched through this class.
+timestamp (`group/closed_timestamps.py`). They do so when they are used next, so that idle partitions cost nothing. Puts
+that are scattered over partitions wait in a buffer until then. That is why a partition's state is always fetched
+through this class.
 
 Partitions are flushed one after the other. So after a crash some may be *ahead* of the group, and skip the entries that
 their rows contain.
@@ -171,8 +171,9 @@ class SharedState:
     # ── log entries ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def apply(self, entry: Entry, batches: Sequence[LogBatch] | None = None) -> list[Answers | None]:
-        """Apply the next committed entry, as `GroupState.apply` says. Batches of partitions that are dropped, or
-        ahead, have no answer.
+        """Apply the next committed entry, as `GroupState.apply` says.
+
+        Batches of partitions that are dropped, or ahead, have no answer.
         """
         assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
         answers: list[Answers | None] = []

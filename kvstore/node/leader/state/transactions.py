@@ -7,7 +7,7 @@ On every replica, `apply_batches.py` calls the function for each kind of entry:
     DecisionQuery      answer with the primary's decision; a transaction without one is aborted permanently
     DecisionForgotten  delete decisions that every participant has
 
-`branch.primary` is set only if *another* partition decides. The primary partition's own branch has `participants`
+`branch.primary` is set only if a different partition decides. The primary partition's own branch has `participants`
 instead, and that of a single partition has neither. Each function gets the first `timestamp` of its batch. A validated
 write has its place in the branch as its `sequence`, and is stored at `timestamp + sequence`.
 
@@ -20,10 +20,8 @@ was lost, gets the first answer and is not validated again. An answer ends with 
     (REUSED, 0, timestamp)       its id belongs to an operation with another fingerprint; this is not recorded
     (status, place, timestamp)   validation has failed at the check or command with that number
 
-A *fingerprint* is a hash of a transaction's content, which tells a retry from another transaction with the same id.
-
-After a crash during a flush, entries are applied again (*redone*): their answers are recorded already, and the writes
-may be in the rows. A write is repeated if the row is older.
+After a crash during a flush, entries are applied again (`rows/flush.py`): their answers are recorded already, and the
+writes may be in the rows. A write is repeated if the row is older.
 """
 
 from kvstore.core.write_status import Status

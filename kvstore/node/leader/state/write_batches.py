@@ -2,8 +2,8 @@
 
 Every replica does so for each committed batch, through `apply_batches.py`.
 
-Each command is executed at most once. A client numbers its commands with a *sequence*, the partition records the
-answers in that client's *window*, and a retry gets the recorded one. An answer is a tuple of the status, perhaps a
+Each command is executed at most once. The partition records each answer by its sequence number in the client's window
+(`node/storage/client_table.py`), and a retry gets the recorded one. An answer is a tuple of the status, perhaps a
 detail, and the command's timestamp.
 """
 

@@ -1,12 +1,11 @@
 """Keeps a keyspace that is being dropped from deciding transactions that also write to other keyspaces.
 
-Their decisions would vanish with it. So a drop first sets the keyspace's flag `is_dropping` in a new *revision* of its
-settings, and a partition's leader calls this check before it proposes any step of a transaction. The *ring* is a node's
-copy of the cluster's metadata.
+Their decisions would vanish with it. So a drop first sets the keyspace's flag `is_dropping`, and a partition's leader
+calls this check before it proposes any step of a transaction.
 
-A leader finds the flag in its ring, which may be outdated. But every revision of a keyspace also passes through the
-logs of its partitions. So a drop waits until the log has the marked revision, and a later leader whose ring is older
-than its log assumes that the keyspace is marked.
+A leader finds the flag in its ring, which may be outdated. But every revision of a keyspace's settings also passes
+through the logs of its partitions. So a drop waits until the log has the revision with the flag, and a later leader
+whose ring is older than its log assumes that the flag is set.
 """
 
 from kvstore.core.errors import NotReady, TransactionConflict

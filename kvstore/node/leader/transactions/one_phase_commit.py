@@ -3,7 +3,7 @@
 The request router creates a `OnePhaseCommit` at the leader, and adds it to the group's queue. `Proposals` takes it from
 there, and reports the answers of the log.
 
-A request has one transaction (`CommitRequest`), which waits for locked keys, or many (`CommitBatch`). These
+A request has one transaction (`CommitRequest`), which waits for locked keys, or many (`CommitBatch`). Those of a batch
 never wait, because each would delay the results of all. One that has to wait, or that cannot be admitted, gets no
 result, and its client sends it again alone. The log has the same branches in both cases.
 """
@@ -268,8 +268,9 @@ class OnePhaseCommitQueue:
             self.add(commit)
 
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
-        """Drop blocked commits whose clients have given up. Refuse those that now wait for a running transaction:
-        they reserve no keys, so they could wait without end.
+        """Drop blocked commits whose clients have given up.
+
+        Refuse those that now wait for a running transaction: they reserve no keys, so they could wait without end.
 
         Return whether any was refused.
         """

@@ -1,7 +1,6 @@
 """Runs the two-phase commits of this node, and finishes those that other nodes have left open.
 
-The other *participants* first prepare their branches, and later get the decision. The request router calls `begin`; the
-node calls `step` and `on_heartbeat`.
+The request router calls `begin`; the node calls `step` and `on_heartbeat`.
 
 The leader of the primary partition's group coordinates (`transactions/coordinator.py`). It sends its requests to the
 participants' logs like a client, but from inside this node. They reach the leader of their partition, here or on
@@ -18,9 +17,8 @@ be decided within that second, and the participants would abort them.
 If a keyspace is dropped, its partitions need no decisions any more, and transactions that they had to decide are
 aborted. A drop therefore waits for their earlier decisions (`server/admin/drop_keyspace.py`).
 
-If a keyspace's quota refuses a branch, the whole transaction is *weighed*. If it adds no more to that keyspace than it
-removes, the branch is sent again with an exemption. A *fingerprint* is a hash of a transaction's content, which tells a
-retry from another transaction with the same id. The *ring* is this node's copy of the cluster's metadata.
+If a keyspace's quota refuses a branch, but the whole transaction adds no more to that keyspace than it removes, the
+branch is sent again with an exemption.
 """
 
 from collections import OrderedDict
@@ -407,8 +405,9 @@ class TransactionCoordinators:
                 self._first_seen[partition.id, transaction] = seen.get((partition.id, transaction), out.now.monotonic)
 
     def _is_overdue(self, out: StepOutput, partition: PartitionId, transaction: TransactionId, timestamp: int) -> bool:
-        """Return whether a transaction is overdue: by its timestamp, which may be ahead of this clock, or since it was
-        first seen.
+        """Return whether a transaction is overdue.
+
+        Its timestamp may be ahead of this clock, so the time since it was first seen counts, too.
         """
         is_old = wall_of(Timestamp(timestamp)) <= out.now.wall - DECISION_TIMEOUT_MS
         return is_old or self._first_seen[partition, transaction] <= out.now.monotonic - DECISION_TIMEOUT_MS
