@@ -3,7 +3,7 @@
 A replica recognises a retry only if it has received the first attempt. So two replicas may each execute one attempt,
 with a dot and a timestamp of its own. Two rules limit the harm:
 
-* An attempt *expires*. Its sender names a time on the node's clock (`clocks/remote_clock.py`), and while the connection
+* The sender gives each attempt a deadline on the node's clock (`clocks/remote_clock.py`), and while the connection
   lasts, it makes no other attempt before that time. A node that was paused or cut off refuses what it finds in its
   sockets afterwards. An estimate of the clock that is too low costs a retry, and loses nothing.
 * Where the last writer wins, a retry is stamped with the time of the first attempt, and so loses against what was

@@ -48,18 +48,14 @@ class DroppedValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 def operation_id_of(sibling: Sibling) -> OperationId:
-    """Return the operation id of the write; a retry has the same id under another dot. A write without a client uses
-    its dot.
-    """
+    """Return the operation id of the write, which a retry under another dot shares. Without a client, use the dot."""
     return OperationId(
         ClientId(sibling.client or sibling.actor), sibling.sequence if sibling.client else sibling.counter
     )
 
 
 def dropped_by(winner: Sibling, others: Iterable[Sibling], key: bytes) -> list[DroppedValue]:
-    """Return the values that a key loses when `winner` is kept of these concurrent values. Values equal to the
-    winner's are not lost.
-    """
+    """Return those of the concurrent values that are lost if `winner` is kept. Values equal to it are not."""
     return [
         DroppedValue(key, Reason.LAST_WRITER_WINS, each, winner)
         for each in others

@@ -51,8 +51,7 @@ _Level: TypeAlias = "array[int] | defaultdict[int, int]"
 
 
 def bits_for(partitions: int) -> int:
-    """Return the depth of a partition's tree: 2**bits leaves of 8 bytes, about half a million for all partitions of a
-    keyspace.
+    """Return the depth of a partition's tree: 2**bits leaves of 8 bytes, about half a million in a whole keyspace.
 
     >>> bits_for(8), bits_for(64), bits_for(4096)
     (16, 13, 10)
@@ -155,9 +154,7 @@ class Tree:
         return level
 
     def below(self, depth: int) -> int:
-        """Return the depth of the next level. Raises InvalidRequest if the tree has no level here, or this is the
-        last.
-        """
+        """Return the depth of the next level. Raise InvalidRequest if there is no level here, or none below it."""
         try:
             return self.depths[self.depths.index(depth) + 1]
         except (ValueError, IndexError) as error:

@@ -7,10 +7,10 @@
 The design follows DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", SOSP 2007. The sources for
 versions are named in `clocks/causality.py`.
 
-*Write*: the coordinator merges the write into its own record of the key (`clocks.causality.after_write`), sends the
-result to all other replicas, and answers when W of the N have it on disk. *Read*: the coordinator queries R replicas,
-merges their records, and repairs those that lacked something. Writes are not ordered: two writes that did not see each
-other become siblings.
+The coordinator merges a write into its own record of the key (`clocks.causality.after_write`), sends the result to all
+other replicas, and answers when W of the N have it on disk. For a read, the coordinator queries R replicas, merges
+their records, and repairs those that lacked something. Writes are not ordered: two writes that did not see each other
+become siblings.
 
 Guarantees with R + W > N: at least one of the R replicas of a read has the latest acknowledged write on disk. Before a
 read is answered, all R replicas have the merged result on disk; so if R is more than half of N, no later read returns
@@ -18,25 +18,25 @@ an older state. Limits: writes are not ordered, a failed write may become visibl
 compare-and-set. With R + W <= N, or with sloppy quorums while replicas are down, reads may be stale. An acknowledged
 write is lost only if all disks that acknowledged it are lost.
 
-*Sloppy quorums*: while replicas are down, a write that allows it (`sloppy`) can still reach its quorum. Fallback nodes,
-which are not replicas of the key, store hints for the missing replicas on disk (`handoff.py`) and return
-them later (`hint_store.py`).
+While replicas are down, a write that allows it (`sloppy`) can still reach its quorum. Fallback nodes, which are not
+replicas of the key, store hints for the missing replicas on disk (`handoff.py`) and return them later
+(`hint_store.py`).
 
-*Expiry*: the coordinator computes when a value expires from its timestamp and the ttl, and the time travels with the
-value. Replicas do nothing when it passes. The coordinator of a read treats an expired value as deleted, by its hybrid
-clock, and a write replaces expired values. So replicas stay equal whatever their clocks show.
+The coordinator computes when a value expires from its timestamp and the ttl, and the time travels with the value.
+Replicas do nothing when it passes. The coordinator of a read treats an expired value as deleted, by its hybrid clock,
+and a write replaces expired values. So replicas stay equal whatever their clocks show.
 
-*Last writer wins*: a key keeps the newest of concurrent values. The replica that drops the others reports them
+Where the last writer wins, a key keeps the newest of concurrent values. The replica that drops the others reports them
 (`Effects.lost`), and sends nothing until that report is on its disk: to the other replicas the dropped values look
 replaced, so they would not report them.
 
-*CRDTs* (`kvstore.crdt`): a coordinator joins all siblings, applies the update, and replaces them with the result
-(`crdt_updates.py`). Everything else treats such values like any other.
+To update a CRDT (`kvstore.crdt`), a coordinator joins all siblings, applies the update, and replaces them with the
+result (`crdt_updates.py`). Everything else treats such values like any other.
 
-*Merge functions* (`crdt/merge_functions`): replicas use them only when a key has many siblings. The replica that
-accepts a write merges the siblings that the write did not replace. Readers get one value from the node.
+Replicas use merge functions (`crdt/merge_functions`) only when a key has many siblings. The replica that accepts a
+write merges the siblings that the write did not replace. Readers get one value from the node.
 
-*Crashes*: a replica never loses what it acknowledged, because its log entry is on disk before `Stored` leaves. Other
+A crash never loses what a replica has acknowledged, because its log entry is on disk before `Stored` leaves. Other
 replicas may still have what it sent before that, so it writes as a new actor afterwards (`clocks/causality.py`).
 
     messages.py        messages between replicas; read this first
@@ -48,7 +48,7 @@ replicas may still have what it sent before that, so it writes as a new actor af
     read_repair.py     repairs what a read found stale            read_state.py     the state of one read
     range_reads.py     reads by range                             staleness.py      stale replicas, many siblings
     rebuild.py         rebuild of a lost disk
-    tombstone_gc.py    removal of tombstones, by vote             configuration.py  replicas and quorums in a change
+    tombstone_gc.py    removal of tombstones, by vote             configuration.py  quorums in a replica change
     reconfiguration.py from one step of a change to the next      catch_up.py       how a new replica gets the records
 
     early_writes.py                   writes that wait for the value which they replace

@@ -1,7 +1,7 @@
 """The replicas of a leaderless partition, and the quorums in each step of their change.
 
-A change leads from the replicas `before` to those `after`. A replica confirms a step when it has that step on disk and
-all its open requests use the quorums of the step. The next step begins when all replicas have confirmed. So
+A replica change leads from the replicas `before` to those `after`. A replica confirms a step when it has that step on
+disk and all its open requests use the quorums of the step. The next step begins when all replicas have confirmed. So
 coordinators are at most one step apart, and the quorums of neighbouring steps intersect:
 
     step        reads query   writes, and results of reads, go to   what else happens

@@ -6,8 +6,7 @@ readers join them in the same way. For storage, comparison and repair a CRDT is 
 The state after an update contains not only this update but everything that its coordinator had. So neither of two
 attempts of one operation may replace the other, as is done for plain values (`record_store.py`).
 
-A *dot* (actor, counter) identifies a write, and a *context* is the set of writes that a client or a record has seen
-(`clocks/causality.py`). A put carries a whole CRDT, which is merged into the present one.
+A put carries a whole CRDT, which is merged into the present one.
 """
 
 from collections.abc import Sequence
@@ -37,8 +36,7 @@ _DELETE = int(Kind.DELETE)
 def check_contexts(
     commands: Sequence[Command], contexts: Sequence[Context], known: Sequence[Versions], latest: Dot
 ) -> None:
-    """Raise NotReady if a client removes something that it has seen elsewhere, and this replica lacks updates that the
-    client has seen.
+    """Raise NotReady if a client removes something, and has seen updates that this replica lacks.
 
     The replica could not mark the removed part as seen without marking the other updates as seen, too; those would be
     lost. Raise InvalidRequest for a whole value that has seen later writes of this replica than `latest`, its last dot.

@@ -105,9 +105,7 @@ class Hedging:
             usual.ms = max(DELAY_MS_MIN, usual.ms * (1 - LEARNING_RATE * (1 - QUANTILE)))
 
     def on_no_response(self, peer: NodeId, now: Millis, waited: Millis) -> None:
-        """Record that a replica had not responded after `waited` milliseconds, when its response was no longer
-        needed.
-        """
+        """Record that a replica was still silent after `waited` ms, when its response was no longer needed."""
         if waited >= self.delay_ms(peer, now):  # otherwise it might still have responded in time
             self.on_response(peer, now, waited)
 

@@ -20,9 +20,7 @@ OperationRun = tuple[int, int, int, int]
 
 
 class Superseded(msgspec.Struct, frozen=True, gc=False):
-    """What the records of a `Store` replaced. Used only if each record is its predecessor plus new writes of
-    clients.
-    """
+    """What the records of a `Store` replaced. Used only if each record is its predecessor plus new client writes."""
 
     digests: list[int]
     """Digest of the sender's previous record of each key (`partitioning.hashing.record_digest`)."""
@@ -74,8 +72,7 @@ class Fetch(msgspec.Struct, frozen=True, gc=False):
 
 
 class Fetched(msgspec.Struct, frozen=True, gc=False):
-    """Records or digests, in the order of the keys; only the first ones if all of them would be too large for one
-    message.
+    """Records or digests, in the order of the keys; only as many as fit into one message.
 
     `recovering`: the sender has lost its disk and is not rebuilt yet, so the response counts for no quorum.
     """
@@ -111,8 +108,7 @@ class PageFetched(msgspec.Struct, frozen=True, gc=False):
 
 
 class FetchOperations(msgspec.Struct, frozen=True, gc=False):
-    """Request of a new replica for the operations that the receiver recorded below the timestamp `bound`, from `start`
-    on.
+    """A new replica's request for the operations recorded below the timestamp `bound`, from `start` on.
 
     With `bound` 0 it asks only for the receiver's timestamp (`operation_copy.py`).
     """
@@ -138,9 +134,7 @@ class OperationsFetched(msgspec.Struct, frozen=True, gc=False):
 
 
 class CompareTrees(msgspec.Struct, frozen=True, gc=False):
-    """First request of an exchange: the size (`bits`) and the root of the sender's tree, to be compared with the
-    receiver's.
-    """
+    """First request of an exchange: the size (`bits`) and the root of the sender's tree."""
 
     id: int
     bits: int
@@ -163,9 +157,7 @@ class TreesCompared(msgspec.Struct, frozen=True, gc=False):
 
 
 class FetchHashes(msgspec.Struct, frozen=True, gc=False):
-    """Request for the hashes at depth `below` under these nodes at `depth`; of the nodes themselves if both are
-    equal.
-    """
+    """Request for the hashes at depth `below` under these nodes at `depth`; for their own if the depths are equal."""
 
     id: int
     depth: int
@@ -181,9 +173,7 @@ class HashesFetched(msgspec.Struct, frozen=True, gc=False):
 
 
 class ListLeaves(msgspec.Struct, frozen=True, gc=False):
-    """Request for the keys from `start` on in these leaves (empty: in all leaves). The listing ends after `limit`
-    keys were inspected.
-    """
+    """Request for the keys from `start` on in these leaves (empty: in all). At most `limit` keys are inspected."""
 
     id: int
     leaves: list[int]
@@ -257,8 +247,7 @@ class Propose(msgspec.Struct, frozen=True, gc=False):
 
 
 class Voted(msgspec.Struct, frozen=True, gc=False):
-    """A vote, which is on the sender's disk. `agreed`: positions of the keys of which the sender has just that
-    tombstone.
+    """A vote, which is on the sender's disk. `agreed`: indexes of the keys of which it has just that tombstone.
 
     `why`: the reason if the sender can agree to nothing. `round`: the latest round that the sender voted in; if it is
     not the requested one, the request came too late.

@@ -1,8 +1,7 @@
-"""Stores the records of committed transactions (`transactions/intents.py`). They have their dots, and no limit refuses
-them.
+"""Stores the records of committed transactions (`transactions/intents.py`). No limit refuses them.
 
-A transaction commits in a hidden keyspace in leader mode, whose leader then *publishes* each write to the leaderless
-replicas. The record already names its write by a *dot* (actor, counter), so a repeated publication changes nothing.
+A transaction commits in a hidden keyspace in leader mode, whose leader then publishes each write to the leaderless
+replicas. The record already has its dot, so a repeated publication changes nothing.
 """
 
 from typing import TYPE_CHECKING

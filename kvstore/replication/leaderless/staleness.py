@@ -1,9 +1,8 @@
 """Measurements of a leaderless keyspace: how stale replicas were in quorum reads, and which keys have many siblings.
 
 `Staleness` counts the keys for which a replica lacked a write, and how old that write was. The age is the time from the
-write, by the coordinator's clock of the write, to the read, by the reader's clock. This is the t of *t-visibility*
-(Bailis et al. 2012, probabilistically bounded staleness), as far as the clocks agree. The counts of the past hour are
-kept by minute.
+write, by the coordinator's clock of the write, to the read, by the reader's clock. This is the t of probabilistically
+bounded staleness (Bailis et al. 2012), as far as the clocks agree. The counts of the past hour are kept by minute.
 
 `SiblingCounter` finds keys whose writers do not send back the context that they read.
 """

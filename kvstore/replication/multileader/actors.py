@@ -1,12 +1,9 @@
 """Actors of leaders, and the proof that one belongs to an offline leader.
 
-An *actor* is the random id under which a leader numbers its writes. An *offline leader* is a database outside the
-cluster that also leads the partition, perhaps only for the keys with a *prefix* (`log_shipping.py`).
-
 Change sets with the numbers of another actor would take the place of that actor's writes, whatever their keys. An
-offline leader with a prefix may lack the right to those keys. So its actor is a hash of a random *proof*, which it
-stores in its log and sends only to nodes, with its change sets. Other leaders see the actor, and cannot compute the
-proof from it.
+offline leader that has only the keys with a prefix (`log_shipping.py`) may lack the right to those keys. So its actor
+is a hash of a random *proof*, which it stores in its log and sends only to nodes, with its change sets. Other leaders
+see the actor, and cannot compute the proof from it.
 
 These actors are even and all others are odd, so no proof fits the actor of a node.
 """

@@ -1,7 +1,6 @@
 """Change sets of other leaders that wait: for change sets that they depend on, or for the next fsync of a busy leader.
 
-A change set has the writes `first` to `last` of one actor, its `origin`. A *vector* has, for each actor, the number of
-the last write that a leader has applied (`change_sets.py`).
+A change set has the writes `first` to `last` of one actor, its `origin` (`change_sets.py`).
 """
 
 from typing import Final
@@ -66,9 +65,7 @@ class CausalBuffer:
         return None
 
     def drop_applied(self, vector: Context) -> None:
-        """Drop change sets that were applied meanwhile because they also arrived another way. Only changed actors are
-        checked.
-        """
+        """Drop change sets that have also arrived another way, and are applied. Only changed actors are checked."""
         before, self._dropped_up_to = self._dropped_up_to, vector
         for origin, waiting in list(self._waiting.items()):
             done = vector.get(origin, 0)

@@ -3,7 +3,7 @@
 A message with one small write costs its receiver a step, an fsync and a reply, nearly as much as one with twenty. So
 while a node is busy, its leaders save each of these:
 
-* The sender ships its log once in each interval, in a message that is marked as *deferred*.
+* The sender ships its log once in each interval, and flags that message.
 * The receiver does not acknowledge such a message. A later acknowledgement covers it (`log_shipping.py`).
 * A busy receiver applies it together with its next own writes, in their fsync, or at the end of its interval.
 

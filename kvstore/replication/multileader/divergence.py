@@ -4,8 +4,7 @@ A node may lose its disk after an offline leader got its writes, and before anot
 them back from its log. But it has no change sets for writes that came in a state transfer, and only parts of change
 sets if it has a prefix. Its own later writes depend on the lost ones, so no node can apply them.
 
-An *offline leader* is a database outside the cluster that also leads the partition (`log_shipping.py`). It `is_partial`
-if it has only the keys with a prefix. Each of its *links* has the vector that one node has reported.
+`log_shipping.py` explains offline leaders. One that has only the keys with a prefix `is_partial`.
 """
 
 from kvstore.clocks.causality import Context

@@ -3,10 +3,8 @@
 Where the last writer wins, a tombstone is collected when all leaders have confirmed it (`tombstone_gc.py`). If the node
 ran on another disk meanwhile, that disk gave the confirmation, and knew nothing of these writes. So a put may have lost
 to a tombstone that is gone. Such a put becomes a delete with the same dot and timestamp, which leaves the key as it is,
-and its value goes to the conflict ledger. All other writes are applied and sent unchanged.
-
-The *conflict ledger* keeps dropped values, so that an operator can restore them. A *dot* (actor, counter) identifies a
-write, and its timestamp decides which write is the last.
+and its value goes to the conflict ledger, from which an operator can restore it. All other writes are applied and sent
+unchanged.
 """
 
 from msgspec.structs import replace

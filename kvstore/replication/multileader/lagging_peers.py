@@ -1,8 +1,8 @@
 """Lets another leader that is far behind catch up while writes continue.
 
 Under a bulk load, a leader may write faster than its peer applies or fetches. The peer then falls behind the log, and
-each state transfer is outdated when it ends. Two rules prevent that. Both rest on the peer's *progress*: the bytes of
-change sets that it has applied and of records that it has fetched, which it reports with its vector.
+each state transfer is outdated when it ends. Two rules prevent that. For both, the peer reports its progress beside its
+version vector: the bytes of applied change sets and fetched records.
 
 * While a peer is far behind and makes progress, the log may grow by only half of that progress. Beyond that, the node
   delays its answers to large writes (`node/multileader/delayed_answers.py`).

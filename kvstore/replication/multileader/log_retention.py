@@ -1,7 +1,6 @@
 """Which entries the log of a leader keeps for the other leaders.
 
-A *link* is what this leader knows of another one, above all its vector: the writes that it has applied. That leader is
-a *source* unless it is an offline leader, a database outside the cluster (`log_shipping.py`).
+That depends on the version vectors that they have reported (`log_shipping.Link`).
 """
 
 from typing import TYPE_CHECKING

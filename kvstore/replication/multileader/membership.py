@@ -5,7 +5,7 @@
     joint       a write to all leaders waits for the old and the new ones. An old leader confirms when the arriving
                 ones have what it had applied before
     switching   the arriving leaders serve, and the leaving ones do not
-    closing     a leaving leader applies nothing, so its vector is final. It confirms when every remaining leader has
+    closing     a leaving leader applies nothing, so its version vector is final. It confirms when all that remain have
                 that vector on disk
     removing    the remaining leaders confirm that they know which nodes are dead
 
@@ -14,11 +14,9 @@ Smaller quorums count the leaders that the ring names. A write that counted a le
 it is on all remaining leaders at the end.
 
 A tombstone may be collected without the arriving leader only before its admission. Then all leaders had applied the
-delete, so the state that it fetches later has the delete, too. A dead leader has no link, but its last writes may still
-spread. So collection continues only when no dead node is a replica, and with vectors that were sent after that.
-
-A *vector* has, for each writer (*actor*), the number of the last write that a leader has applied (`change_sets.py`). A
-leader has a *link* to each other one, with the vector that this peer has reported.
+delete, so the state that it fetches later has the delete, too. A dead leader has no link (`log_shipping.Link`), but its
+last writes may still spread. So collection continues only when no dead node is a replica, and with vectors that were
+sent after that.
 """
 
 from collections.abc import Iterable

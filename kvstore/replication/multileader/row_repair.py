@@ -6,9 +6,9 @@ keys: under load it always does. Until then the key counts as damaged for copies
 that is up has those writes.
 
 A leader that copies the state of one with a damaged row may lack writes to that key, and treats its own row as damaged,
-too. If that has happened at all leaders, those writes are gone. The leader with the smallest name then merges the
-rows that are still readable, and the others repair theirs from it. Without any readable row the key is *lost*: it is
-refused until a client deletes it.
+too. If that has happened at all leaders, those writes are gone. The leader with the smallest name then merges the rows
+that are still readable, and the others repair theirs from it. Without any readable row the value is lost, and the key
+is refused until a client deletes it.
 """
 
 from collections import Counter

@@ -1,10 +1,8 @@
 """Executes the commits of causal transactions at one leader.
 
-A transaction is an atomic batch with checks. Its checks and writes happen in one step, so the transactions of one
-leader are serializable. The writes of a step are replicated as one change set, so all leaders show them together.
-
-A *check* is a key that the transaction has read, with a digest of what it found. In a `before_any_change` block, an
-unexpected exception fails only the request (RequestFailed), instead of ending the node.
+A transaction is an atomic batch that checks the keys it has read against digests of what it found. Its checks and
+writes happen in one step, so the transactions of one leader are serializable. The writes of a step are replicated as
+one change set, so all leaders show them together.
 """
 
 from collections.abc import Callable, Sequence

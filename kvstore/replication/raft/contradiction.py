@@ -1,8 +1,8 @@
 """A follower whose committed entries the leader's log contradicts.
 
 Raft rules this out as long as disks keep what they have acknowledged. But a node on an older copy of its disk and one
-that was down can elect a leader that lacks committed entries. The logs then diverge. The leader's log
-continues, and a follower with the other one
+that was down can elect a leader that lacks committed entries. The logs then diverge. The leader's log continues, and a
+follower with the other one
 
 1. reports the contradiction to its node, which sets the lost writes aside;
 2. acknowledges nothing, and does not campaign. It still votes, for logs that reach as far as the leader's did: the
@@ -14,9 +14,9 @@ Before that write its log stays on disk, so after a restart the follower finds t
 Both logs may have used the same terms, and then log matching (§5.3) takes different entries for equal. So followers
 also compare payloads, and a probe has a checksum of the entry before it.
 
-Of compacted entries, a snapshot has the *landmarks*: the first entries of each term. A contradiction goes unnoticed if
-the leader has compacted all that the follower has, and has restarted since; or if both have compacted the beginning of
-a term that both have used, and their logs do not overlap.
+Of compacted entries, a snapshot has only the landmarks (`log.py`). A contradiction goes unnoticed if the leader has
+compacted all that the follower has, and has restarted since; or if both have compacted the beginning of a term that
+both have used, and their logs do not overlap.
 """
 
 from contextlib import suppress

@@ -8,11 +8,9 @@ The caller of `RaftReplica.step` must keep this order:
    the group* had to persist is on disk; in their order.
 3. `committed` goes to the state machine, in order. Entries at or below its applied index (after a restart) are skipped.
 4. When a step with `append` or `install` is on disk, the replica gets `Persisted(end)`: the last entry appended, or
-   else the last included entry of the installed snapshot. Of several steps in one transaction, the last one's is
-   enough.
+   else the last included entry of the installed snapshot. Of several steps in one transaction, only the last needs it.
 
-A snapshot is sent in chunks, and a *cursor* says where a chunk
-begins.
+`snapshot.py` explains chunks and their cursors.
 """
 
 import msgspec
@@ -38,9 +36,7 @@ class Received(msgspec.Struct, frozen=True, gc=False):
 
 
 class ProposalRequested(msgspec.Struct, frozen=True, gc=False):
-    """Append these to the log, one entry per payload. Payloads are not empty: an empty one is a leader's first
-    entry.
-    """
+    """Append one log entry for each payload. None may be empty, because that marks a leader's first entry."""
 
     payloads: tuple[bytes, ...]
     may_defer: bool = False
@@ -85,9 +81,7 @@ class Persisted(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadRequested(msgspec.Struct, frozen=True, gc=False):
-    """A linearizable read. `context` is the caller's number for it and comes back in `reads_ready` or
-    `reads_failed`.
-    """
+    """A linearizable read. `context` is the caller's id for it, and comes back in `reads_ready` or `reads_failed`."""
 
     context: int
 
@@ -118,7 +112,7 @@ class PeerDown(msgspec.Struct, frozen=True, gc=False):
 
 
 class ChunkRead(msgspec.Struct, frozen=True, gc=False):
-    """The part of the state that `chunks_wanted` requested.
+    """The snapshot chunk that `chunks_wanted` requested.
 
     If that snapshot is closed by now, the node opens a new one and answers with its last included entry and from an
     empty cursor.
@@ -133,9 +127,7 @@ class ChunkRead(msgspec.Struct, frozen=True, gc=False):
 
 
 class Damaged(msgspec.Struct, frozen=True, gc=False):
-    """The local state machine is corrupt and needs a snapshot. (A replica that lost log rows starts as RECOVERING
-    instead.)
-    """
+    """The state machine is corrupt and needs a snapshot. A replica that lost log rows starts as RECOVERING instead."""
 
     needs_whole_log: bool = False
     """Whether the snapshot must contain every committed entry of the present log, so that the state never goes back."""
@@ -164,8 +156,7 @@ Event = (
 
 
 class SnapshotChunkRequest(msgspec.Struct, frozen=True, gc=False):
-    """Read a part of the state for `peer`. `last_included` None: open a snapshot at the durable applied index and
-    begin.
+    """Read a snapshot chunk for `peer`. If `last_included` is None, open a snapshot at the durable applied index.
 
     The snapshot must be at least at `index_min`; a newer one is fine. If the state is older, answer when it has got
     there.

@@ -5,8 +5,7 @@ campaign although their leader is alive, so the lease must end first: it is not 
 in this term once TimeoutNow was sent, since that message and the vote requests it causes may arrive late.
 
 The node names the *preferred* leader, so that the leaders of all groups are spread over the cluster. A *drained* node
-is to lead only if no other one can. A *damaged* replica has a corrupt state machine, and needs another leader to send
-it a snapshot.
+is to lead only if no other one can. A replica with a damaged state machine needs another leader to send it a snapshot.
 """
 
 from typing import TYPE_CHECKING
@@ -102,9 +101,7 @@ def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effe
 
 
 def is_pending(replica: "RaftReplica", leadership: LeaderState) -> bool:
-    """Return whether a transfer is in progress, or will start as soon as the preferred leader has kept up for long
-    enough.
-    """
+    """Return whether a transfer is in progress, or starts once the preferred leader has kept up long enough."""
     preferred = replica.preferred_leader
     if leadership.transfer is not None or _successor_of_drained(replica, leadership) is not None:
         return True

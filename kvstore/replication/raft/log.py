@@ -101,9 +101,7 @@ class Log:
         return self.term_at(end.index) == end.term
 
     def between(self, after: Index, upto: Index) -> list[Entry]:
-        """Return the entries after < index <= upto, all of which must be present. Raises Corruption if evicted ones
-        cannot be read.
-        """
+        """Return the entries after < index <= upto, which must exist. Raise Corruption for unreadable evicted ones."""
         evicted = self.evicted
         if after >= evicted:
             return self.entries[after - evicted : max(0, upto - evicted)]
@@ -148,8 +146,7 @@ class Log:
         return tuple(self.between(after, Index(after + count))), total
 
     def last_possible_match(self, other: LogPosition) -> LogPosition:
-        """Return the last entry that a log with the entry `other` may have as well: not above its index, not of a later
-        term.
+        """Return the last entry that a log with the entry `other` may have, too: neither index nor term is higher.
 
         Both sides use it to find where two logs match with one round trip per term, not per entry (the end of §5.3, in
         the form of etcd: terms never fall, so what lies above is certainly different).
@@ -207,8 +204,7 @@ class Log:
             self.persisted = self.last.index
 
     def on_persisted(self, end: LogPosition) -> bool:
-        """Handle the disk's report that the write with this end, and all before it, are done. Return whether
-        `persisted` grew.
+        """Record that the write with this end, and all before it, are on disk. Return whether `persisted` grew.
 
         An entry may leave the log and come back: 5@1, then 5@2, then 5@1 again. When the first 5@1 is on disk, the disk
         has yet to delete it. So ends are matched with writes in their order, and indexes that a later pending write

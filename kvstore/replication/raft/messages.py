@@ -117,9 +117,7 @@ class HeartbeatReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, gc=False):
-    """The leader of `term` transfers its leadership: campaign at once. It has given up its lease for the rest of
-    this term.
-    """
+    """The leader of `term` transfers its leadership: campaign at once. It has no lease for the rest of this term."""
 
     term: Term
 
@@ -132,7 +130,7 @@ class Landmark(msgspec.Struct, frozen=True, gc=False):
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
-    """A part of the state as of `last_included`. An empty `cursor` begins a snapshot; `done` marks the last chunk.
+    """A chunk of the state as of `last_included`. An empty `cursor` begins a snapshot; `done` marks the last chunk.
 
     `configuration` is the payload of the last configuration up to `last_included`; empty if the members have never
     changed. `is_on_quorum`: a quorum without the receiver is up, has a state, and has reached `last_included`.
@@ -148,13 +146,11 @@ class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
     configuration: bytes = b""
     is_on_quorum: bool = False
     landmarks: list[Landmark] = []
-    """In the first part: those of the leader's log (`contradiction.py`)."""
+    """In the first chunk: those of the leader's log (`contradiction.py`)."""
 
 
 class SnapshotReply(msgspec.Struct, frozen=True, gc=False):
-    """Everything of the snapshot `last_included` before `cursor` is on disk; continue there. `done`: no more of it is
-    needed.
-    """
+    """The snapshot `last_included` is on disk before `cursor`; continue there. `done`: no more of it is needed."""
 
     term: Term
     last_included: LogPosition = msgspec.field(name="mark")

@@ -95,9 +95,7 @@ def _quiesce_if_agreed(replica: "RaftReplica", leadership: LeaderState) -> None:
 
 
 def follow_leader(replica: "RaftReplica", leader: NodeId, message: Heartbeat) -> None:
-    """Stop the clock if this replica has everything the leader has, and would be notified if the leader's node
-    failed.
-    """
+    """Stop the clock if this replica has all that the leader has, and would learn that the leader's node has failed."""
     log = replica.log
     if (
         leader not in replica.down

@@ -3,8 +3,8 @@
 The Merkle tree is rebuilt after a crash. Until it covers all records, the replica begins no exchange, and responds
 to other replicas that it is busy.
 
-An *exchange* compares this replica with one peer, and repairs the differences. Its *ticket* routes the result: it is
-the id of a client request, one of the constants below, or 0 for a scheduled exchange.
+The `ticket` of an exchange (`merkle_exchange.py`) routes its result: to a client's repair request with that id, to the
+catch-up of a replica change (`catch_up.py`), or to `reconcile`. Scheduled exchanges have 0.
 """
 
 from collections.abc import Collection
@@ -32,7 +32,7 @@ CATCH_UP_TICKET: Final = -(1 << 62)
 """Marks the exchanges of a catch-up. No client request has this id."""
 GATHER_TICKET: Final = CATCH_UP_TICKET - 1
 SPREAD_TICKET: Final = CATCH_UP_TICKET - 2
-"""Mark the two rounds of a reconciliation. The second passes on what the first has pulled, if anything."""
+"""Mark the two rounds of `reconcile`. The second passes on what the first has pulled, if anything."""
 
 
 class CountedTree(Protocol):
@@ -132,7 +132,7 @@ class AntiEntropyDriver:
         self._repairs: dict[int, PendingRepair] = {}
         """By the id of the client request."""
         self._reconciling = 0
-        """The exchanges of a reconciliation that have not ended."""
+        """The exchanges that `reconcile` has requested and that have not ended."""
         self._must_spread = False
 
     @property
@@ -201,7 +201,7 @@ class AntiEntropyDriver:
             self.reconcile(replica, now, out, SPREAD_TICKET)
 
     def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
-        """Handle that the partition has other replicas."""
+        """Update the peers after a step of a replica change, and cancel a catch-up that is no longer needed."""
         if self._scheduler is not None:
             if (
                 replica.configuration.step != ReplicaChangeStep.COPYING
@@ -212,9 +212,7 @@ class AntiEntropyDriver:
             self._apply_effects(replica, now, done, out)
 
     def _answer(self, request_id: int, now: Millis, out: Effects) -> None:
-        """Answer a client request when all comparisons are done or its deadline has passed; unfinished ones count as
-        failed.
-        """
+        """Answer a repair request that is done or past its deadline. Unfinished comparisons count as failed."""
         repair = self._repairs.pop(request_id)
         late = [
             ExchangeResult(peer, now, request_id, failed="it was not finished before the deadline")

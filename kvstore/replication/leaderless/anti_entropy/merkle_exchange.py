@@ -6,9 +6,9 @@
     list        fetch keys and digests in these leaves page by page, and compare them with the local ones
     pull, push  fetch the records that the peer has newer, then send those that are newer here
 
-The exchange is a coroutine that yields requests and is resumed with the responses. Its driver (scheduler.py) handles
-message ids, timeouts and retries. The passive side has no state, so an aborted exchange leaves nothing behind: the next
-one starts from the beginning, and what was repaired stays repaired.
+The exchange is a coroutine that yields requests and is resumed with the responses. `scheduler.py` handles message ids,
+timeouts and retries. The passive side has no state, so an aborted exchange leaves nothing behind: the next one starts
+from the beginning, and what was repaired stays repaired.
 
 Replicas differ for some milliseconds most of the time, because of writes in progress, and repairing those would be a
 waste. So a leaf is listed only if it differs both times and none of its hashes changed in between (a `thorough`
@@ -83,14 +83,10 @@ class ReplicaView(Protocol):
         ...
 
     def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
-        """Return the keys in these leaves (None: all) from `start` on. Inspects at most `limit` keys, and at least
-        one.
-        """
+        """Return the keys in these leaves (None: all) from `start` on. Inspect between one and `limit` keys."""
 
     def record(self, key: bytes) -> bytes:
-        """Return the encoded versions of a key; b"" if there is no record, or if the row is damaged, so that it is
-        repaired.
-        """
+        """Return the encoded versions of a key; b"" if it has none. A damaged row gives b"", so that it is repaired."""
 
     def merge(self, records: list[Record]) -> None:
         """Merge these records. They reach the disk later."""
@@ -243,9 +239,7 @@ class Comparison:
         return differing
 
     def _still_differing(self, leaves: dict[int, LeafSnapshot]) -> Steps[dict[int, LeafSnapshot]]:
-        """Return the leaves that still differ after `settle_ms`; unless thorough, only those that did not change
-        meanwhile.
-        """
+        """Return the leaves that still differ after `settle_ms`; unless `thorough`, only those unchanged since."""
         if not leaves:
             return {}
         yield ExchangePause(self._settings.settle_ms)

@@ -198,7 +198,7 @@ class ExchangeScheduler:
         return self._advance(now, Exchanged())
 
     def on_peer_up(self, now: Instant, peer: NodeId) -> Exchanged:
-        """Handle that a node can be reached (again): compare with it soon."""
+        """Compare soon with a node that has become reachable."""
         self._down.discard(peer)
         if peer in self._due:
             soon = Millis(now.monotonic + self._jitter(self._settings.after_up_ms))
@@ -206,7 +206,7 @@ class ExchangeScheduler:
         return self._advance(now, Exchanged())
 
     def on_peer_down(self, now: Instant, peer: NodeId) -> Exchanged:
-        """Handle that a node is unreachable: abort the exchange with it."""
+        """Abort the exchange with a node that has become unreachable."""
         out = Exchanged()
         self._down.add(peer)
         if self._active is not None and self._active.outcome.peer == peer:
@@ -219,7 +219,7 @@ class ExchangeScheduler:
     def set_peers(
         self, now: Instant, peers: Sequence[NodeId], scheduled: Sequence[NodeId], down: Collection[NodeId]
     ) -> Exchanged:
-        """Handle that the replicas have changed. Regular exchanges take place only with those in `scheduled`."""
+        """Replace the peers. Regular exchanges take place only with those in `scheduled`."""
         out = Exchanged()
         self._down = {*down, *(peer for peer in self._peers if peer not in peers)}
         self._peers = tuple(peers)
