@@ -1,9 +1,9 @@
 """Hands the writes of a step to the disk, and tells the replicas when the disk has completed them.
 
-A step has up to two writes. Its *batch* has log entries and votes, and messages may wait for it. Its *rows* are a
-slice of a flush: applied values that are in the log already, for which no message waits. Each write gets a number,
-its *ticket*, which comes back in the event `Persisted` or `RowsWritten`. A replica that is notified is *touched*, so
-that the node completes the step for it. The `snapshot_groups` of a batch are the groups whose snapshots it changes.
+A step has up to two writes. Its *batch* has log entries and votes, and messages may wait for it. The other write has
+the rows of a flush. They are in the log already, so no message waits for them. Each write gets a number, its *ticket*,
+which comes back in the event `Persisted` or `RowsWritten`. The node completes the step for each replica that is
+notified. The `snapshot_groups` of a batch are the groups whose snapshots it changes.
 """
 
 from collections.abc import Iterable

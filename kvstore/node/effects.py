@@ -1,7 +1,6 @@
 """The interface of `Node.step`: the events that go in, the messages between nodes, and the `Effects` that come out.
 
-The server and the simulator create the events and carry out the effects. An *incarnation* is the random id of a data
-directory, whose *manifest* is a small file that says to which cluster it belongs. A *ticket* numbers a disk write.
+The server and the simulator create the events and carry out the effects. `disk_writes.py` explains batches and tickets.
 
 `batch` is given to the disk, and `send` may leave at once. Messages that depend on a batch stay inside the node until
 the disk has reported `Persisted`, and leave as `send` of a later step. `replies` are final. `rows` are in the log
@@ -27,9 +26,7 @@ NODE_LEVEL = ReplicaSetId(0xFFFF_FFFF)
 
 
 class DiskSeen(msgspec.Struct, frozen=True, gc=False):
-    """The last known state of a peer's disk: it had everything up to `write_sequence`, written by the process with this
-    `boot`.
-    """
+    """The last known state of a peer's disk: it had everything up to `write_sequence`, written during `boot`."""
 
     incarnation: Incarnation
     boot: int
@@ -276,9 +273,7 @@ Event = (
 
 
 class ClusterFormation(msgspec.Struct, frozen=True):
-    """The members' incarnations at the founding of the cluster, which the manifest must have before the node
-    continues.
-    """
+    """The incarnations of the founding members. The manifest must have them before the node continues."""
 
     members: dict[str, int]
     member_list: MemberList | None = None

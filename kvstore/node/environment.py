@@ -1,8 +1,7 @@
 """The interface for everything that a node needs from outside: the disk, the network, clients and the timer.
 
 The server and the simulator implement it. After each `Node.step` they call `execute_effects`, so both carry out the
-effects in the same order. The *manifest* is the small file that identifies a data directory: its cluster, its format
-level, and its random id, the *incarnation*. A *ticket* numbers a disk write.
+effects in the same order. The manifest is the data directory's `manifest.json`. `disk_writes.py` explains tickets.
 """
 
 from typing import Protocol
@@ -22,9 +21,7 @@ class Environment(Protocol):
         ...
 
     def record_level(self, level: int) -> None:
-        """Write this format level into the manifest, unless it has this or a later one. It is on disk when this
-        returns.
-        """
+        """Raise the format level in the manifest to at least this one. It is on disk when this returns."""
         ...
 
     def set_aside(self, keys: SetAside) -> None:

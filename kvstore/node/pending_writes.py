@@ -3,9 +3,8 @@
 This module keeps the rule on which durability rests: a message that depends on a write leaves when that write is on
 disk, and not before. Such a message from a step without a batch still waits for the batches of all earlier steps.
 
-`DiskWrites` calls `open` at the end of a step, and the `on_...` methods when the disk reports a write by its number,
-its *ticket*. A *batch* has log entries and votes. *Rows* are applied values that are in the log already, so no message
-waits for them.
+`DiskWrites` calls `open` at the end of a step, and the `on_...` methods when the disk reports a write. `disk_writes.py`
+explains tickets, and why messages wait for batches but not for rows.
 """
 
 from collections import deque
@@ -99,7 +98,7 @@ class PendingWrites:
     def on_persisted(
         self, number: int, effects: Effects, on_written: OnWritten
     ) -> tuple[dict[ReplicaSetId, LogPosition], list[RaftGroupId]]:
-        """Complete the batches up to this number, and add the messages and replies that waited for them to `effects`.
+        """Complete the batches up to this ticket, and add the messages and replies that waited for them to `effects`.
 
         Return up to where the log of each replica set is on disk now, and the groups whose snapshots are.
         """
@@ -116,7 +115,7 @@ class PendingWrites:
         return log_ends, snapshot_groups
 
     def on_rows_written(self, number: int, on_written: OnWritten) -> list[ReplicaSetId]:
-        """Complete the rows up to this number. Return the replicas that flushed with them."""
+        """Complete the rows up to this ticket. Return the replicas that flushed with them."""
         replica_set_ids: list[ReplicaSetId] = []
         while self._rows and self._rows[0].number <= number:
             done = self._rows.popleft()

@@ -3,8 +3,7 @@
 Usually a replica builds these itself, and other replicas store them without checks. So the server's access rules and
 the loading of backups call this first, lest a number out of range make a record unreadable later.
 
-A *record* has the concurrent values of a key, its *siblings*. Each write has a *dot*, which is the id of its writer
-(*actor*) and a counter, and a timestamp. `merges` says that the values are CRDTs, whose encoding is checked, too.
+`clocks/` explains siblings, dots and actors. `merges` says that the values are CRDTs, whose encoding is checked, too.
 """
 
 from typing import Final

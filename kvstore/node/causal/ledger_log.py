@@ -1,11 +1,11 @@
 """Stores the entries of the conflict ledger in the storage engine, oldest first, within limits of age and size.
 
-`ConflictLedger` has two such logs, and encodes their entries. An entry belongs to an *operation*, the (client,
-sequence) of a write, and has the unique timestamp at which it was recorded. A log has three kinds of rows:
+`ConflictLedger` has two such logs, and encodes their entries. An entry belongs to one operation of a client
+(`operations.py`), and has the unique timestamp at which it was recorded. A log has three kinds of rows:
 
     (timestamp, operation) -> the entry
-    operation          -> its timestamp, to find an entry by its operation
-    totals             -> the number and the size of all entries
+    operation              -> its timestamp, to find an entry by its operation
+    totals                 -> the number and the size of all entries
 
 The rows are written through the journal, so the engine may not show them, or their removal, for a long time. Therefore
 recent rows are also in memory, and the log remembers up to which timestamp it has removed rows.

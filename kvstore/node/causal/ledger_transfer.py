@@ -71,7 +71,7 @@ class LedgerTransfer:
             self._send_at = Millis(out.now.monotonic + RESEND_MS)
 
     def on_request(self, out: StepOutput, request: LedgerPart | LedgerPartStored) -> None:
-        """Store a part, or handle that the receiver has stored one."""
+        """Store a part, or handle the receiver's acknowledgement of one."""
         if isinstance(request, LedgerPartStored):
             self._stored_up_to = max(self._stored_up_to, request.upto)
             self._send_at = Millis(0)

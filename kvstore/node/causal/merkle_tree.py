@@ -1,7 +1,7 @@
 """Keeps a Merkle tree over the records of a replica up to date, so that replicas can find where they differ.
 
-The hash of a key selects a leaf, and a leaf is the XOR of the digests of its records. A record is *counted* when its
-digest is in the tree. Leaderless anti-entropy and multileader state transfers compare such trees.
+The hash of a key selects a leaf, and a leaf is the XOR of the digests of its records. Counting a record adds its digest
+to its leaf. Leaderless anti-entropy and multileader state transfers compare such trees.
 
 The tree is kept in memory. Its user calls `count` repeatedly, which reads the records page by page in key order while
 the replica works, until the tree `is_complete`. The state reports every change before it happens: one before the cursor
@@ -89,8 +89,9 @@ class StateTree:
         self.damaged_keys.clear()
 
     def count(self, limit: int) -> int:
-        """Count the next records, at most `limit`. Return how many were read: 0 once `is_complete`, and while they
-        are not in memory.
+        """Count the next records, at most `limit`, and return how many were read.
+
+        That is 0 once `is_complete`, and while they are not in memory.
         """
         if self._cursor is None or not self.is_page_loaded(self, self._cursor, limit):
             return 0

@@ -2,7 +2,7 @@
 
 An *operation* is one write of a client, named by the client's id and a sequence number. The replication protocols
 record operations and look them up through `CausalState`, which also flushes them. They are stored in a `ClientTable`,
-as in leader mode, with a *window* of recent answers for each client.
+as in leader mode.
 
 Writes of other replicas arrive in any order of their timestamps. So the age of an operation is counted from the largest
 timestamp that was ever recorded, and it is forgotten at the age of `WINDOW_TIMESTAMPS`.

@@ -1,10 +1,11 @@
 """Decides whether one replica may continue to write as the actor of the node's previous process.
 
-A replica numbers its writes under an id, its *actor*. A number must never be used twice, so a replica that may have
-lost writes takes a new actor. But each actor makes version vectors longer. So at an orderly stop the partition stores a
-`ShutdownRecord` with its actor and counter. After the next start the record is *pending* until enough other nodes, its
-*witnesses*, have recorded that start. Then it is *confirmed*: no copy of the disk can use it again, and the actor may
-continue. `OrderlyStops` knows the witnesses; this class holds one partition's record until that is decided.
+An actor (`clocks/causality.py`) must never use a counter twice, so a replica that may have lost writes takes a new
+actor. But each actor makes version vectors longer. So at an orderly stop the partition stores a `ShutdownRecord` with
+its actor and counter.
+
+After the next start, this class holds the record until `OrderlyStops` confirms that enough other nodes have recorded
+that start. Then no copy of the disk can use the record again, and the actor may continue.
 """
 
 from kvstore.core.errors import NotReady

@@ -1,8 +1,8 @@
 """The records of one leaderless or multileader replica: recent ones in memory, the others in the storage engine.
 
-A *record* is all that the replica knows of a key: its concurrent values (*siblings*) and their version vector, encoded.
-The replication protocol merges a write into the record, `put`s the result here, and appends it to its log, which makes
-it durable. Each mode has a subclass that replays its log at a start.
+A *record* is all that the replica knows of a key: its siblings and their version vector, encoded. The replication
+protocol merges a write into the record, `put`s the result here, and appends it to its log, which makes it durable. Each
+mode has a subclass that replays its log at a start.
 
 A record is looked up in three places, in this order:
 
@@ -10,12 +10,13 @@ A record is looked up in three places, in this order:
     _flushing   being written by the flush in progress
     the engine  one row for each key
 
-The node's flush scheduler decides when to *flush*: `begin_flush`, then `flush_slice` and `end_slice` for each disk
-batch. Afterwards a start no longer needs the log up to there.
+The node's flush scheduler calls `begin_flush`, then `flush_slice` and `end_slice` for each disk batch. Afterwards a
+start no longer needs the log up to there.
 
-A flush writes the records first, then the recent operations of clients, and last the *meta row* with the log position.
-Operations must not go first, because the log may be found damaged after a crash. An operation that is recorded and is
-none of the siblings counts as replaced, so its value would be dropped everywhere when another replica sends it.
+A flush writes the records first, then the recent operations of clients, and last the meta row, which has the log
+position. Operations must not go first, because the log may be found damaged after a crash. An operation that is
+recorded and is none of the siblings counts as replaced, so its value would be dropped everywhere when another replica
+sends it.
 """
 
 from bisect import bisect_left
@@ -211,8 +212,7 @@ class CausalState:
     # ── pages ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def page(self, start: bytes, end: bytes, limit: int, bytes_max: int) -> tuple[list[Record], bytes]:
-        """Return records of keys from `start` to before `end` (b"": no end) in key order, those of deleted keys
-        included.
+        """Return the records from `start` to before `end` (b"": no end) in key order, also those of deleted keys.
 
         The second value is how far the page goes: it has everything before that key; b"": everything. The page has at
         least one record if there are any. It ends at `limit` of them (0: no limit) or at `PAGE_ROWS_MAX`, once it has

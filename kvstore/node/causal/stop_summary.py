@@ -1,8 +1,8 @@
 """Keeps over an orderly restart what a leaderless or multileader replica could otherwise learn only from all its rows.
 
-A *summary* describes the records after one log entry. Peers may still send writes to a node that stops, so the next
-start adds the later entries to it. That needs rows that are no newer than the summary, which is therefore written again
-if another flush begins.
+The summary is valid as of one log entry. Peers may still send writes to a node that stops, so the next start adds the
+later entries to it. That needs rows that are no newer than the summary, which is therefore written again if another
+flush begins.
 
 Only the next start of the node uses a summary. After a crash, or if the summary is damaged, the replica reads its rows.
 """

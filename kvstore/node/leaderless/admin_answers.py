@@ -1,7 +1,7 @@
 """Converts the results of two admin requests from the leaderless protocol's form into the JSON that clients get.
 
-`kvstore repair` compares a replica with the others, and reports each comparison. `kvstore why-not-gc` asks why the
-*tombstone* of a deleted key is still stored: it is removed only when no node objects.
+`kvstore repair` compares a replica with the others, and reports each comparison. `kvstore why-not-gc` asks why a
+tombstone is still stored: it is removed only when no node objects.
 """
 
 from msgspec import json

@@ -1,8 +1,8 @@
 """Keeps a change of a partition's replicas from losing acknowledged writes. The metadata group calls these checks.
 
-A replica change has several steps, each of which the replicas confirm. A node is *dead* when it was removed from the
-cluster with its data. In leaderless mode a write is on W replicas and a read asks R, so reads find all writes only
-while R + W exceeds the number of replicas.
+A replica change has several steps, each of which the replicas confirm. The data of a node that was declared dead is
+lost. In leaderless mode a write is on W replicas and a read asks R, so reads find all writes only while R + W exceeds
+the number of replicas.
 
 The `check_` functions refuse a change before it begins. The others judge one in progress, when nodes die during it.
 """
@@ -33,8 +33,7 @@ def check_quorums_overlap(settings: Settings, before: int, after: int) -> None:
 
 
 def must_cancel(change: ReplicaChange, nodes: Iterable[NodeInfo]) -> bool:
-    """Return whether a leaderless or multileader change would delete old replicas whose records have reached only
-    dead nodes.
+    """Return whether a causal partition's move would delete old replicas whose records reached only dead nodes.
 
     If all new replicas are dead, no read queries them, and so the change can be cancelled at any step.
     """

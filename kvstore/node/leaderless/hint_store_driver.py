@@ -1,9 +1,8 @@
 """Connects the hint store of one leaderless partition with the node and its disk.
 
-A *hint* is a write that this node keeps for a replica that is down, and returns to it later. `HintStore` is the
-protocol for that, without any I/O. This class writes its log and sends its messages. The node drives it like a replica,
-under the id of the partition. So it has a replica's attributes, but never rows to flush or writes of clients to
-propose.
+`HintStore` is the protocol of hinted handoff (`hint_stores.py`), without any I/O. This class writes its log and sends
+its messages. The node drives it like a replica, under the id of the partition. So it has a replica's attributes, but
+never rows to flush or writes of clients to propose.
 """
 
 from kvstore.core.ids import Millis, PartitionId
@@ -25,8 +24,9 @@ class HintStoreDriver(EventDrivenReplica):
     def __init__(
         self, partition_id: PartitionId, replica_metadata: ReplicaMetadata, store: HintStore, engine: Engine | None
     ) -> None:
-        """Replay the log, or begin empty without an engine: it may still show the log of an earlier store, whose
-        deletion is on its way to the disk.
+        """Replay the log, or begin empty if no engine is given.
+
+        The engine may still show the log of an earlier store, whose deletion is on its way to the disk.
 
         Raises Corruption if the log is damaged.
         """

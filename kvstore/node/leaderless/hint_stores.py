@@ -1,12 +1,12 @@
 """Creates, opens and deletes the hint stores of a node: one for each leaderless partition for which it has hints.
 
-While a replica is down, a write with a *sloppy quorum* goes to a node without a replica instead. That node keeps the
-write as a *hint* for its *owner*, the missing replica, and returns it later. If the owner has left by then, the hint
-goes to the *heirs*, the present replicas.
+While a replica is down, a sloppy quorum counts a node without a replica instead. That node keeps the write as a *hint*
+for its *owner*, the missing replica, and returns it later. If the owner has left by then, the hint goes to the present
+replicas (`heirs`).
 
 The registry of replicas calls `on_first_message` when it has no receiver for a message. The replica lifecycle calls the
-other methods as the *ring*, the cluster's map of partitions to nodes, changes. On disk a store is a log and a metadata
-row, under the id that a replica of the partition would use.
+other methods as the ring changes. On disk a store is a log and a metadata row, under the id that a replica of the
+partition would use.
 """
 
 from collections import Counter
@@ -77,9 +77,7 @@ class HintStores:
     # ── opening and closing ──────────────────────────────────────────────────────────────────────────────────────
 
     def open(self, batch: DiskBatch, ring: Ring, next_id: int) -> list[PartitionId]:
-        """Open the stores on disk of partitions below `next_id`, and delete those of dropped keyspaces. Return their
-        partitions.
-        """
+        """Open the stores on disk with ids below `next_id`, or delete them if dropped or damaged. Return these ids."""
         known = [partition for partition in self.unopened if partition < next_id]
         for partition in known:
             replica_metadata = self.unopened.pop(partition)

@@ -1,7 +1,6 @@
-"""Publishes committed intents to the replicas of their leaderless keyspace, and then deletes them
-(`transactions/intents.py`).
+"""Publishes committed intents to the replicas of their leaderless keyspace, and then deletes them.
 
-The leader of a partition of intents does so on three occasions:
+The leader of a partition of intents (`transactions/intents.py`) does so on three occasions:
 
 * A commit is answered when its intents are published, or after a short wait.
 * A linearizable read of an intent is answered only when it is published. Clients send one after such a wait.

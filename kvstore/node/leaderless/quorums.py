@@ -1,4 +1,4 @@
-"""Works out how many replicas a request to a leaderless partition needs: its *quorum*.
+"""Works out the quorum of a request to a leaderless partition.
 
 A request names a number or a level, or leaves the choice to the `settings` of its keyspace. The partition passes the
 result to the protocol. That turns `MAJORITY` and `ALL` into numbers, because the replicas may change meanwhile.

@@ -1,9 +1,9 @@
 """Translates what the cluster's metadata says of a partition's nodes into the terms of the leaderless protocol.
 
 Partitions and hint stores call this whenever the metadata changes. A `ReplicaSet` has the nodes with a replica, and the
-replica change in progress, if there is one. Replicas confirm each step of a replica change, and can attach a *value*.
-With the first step, each old replica sends the last round of tombstone removal (GC) that it has completed. The largest
-becomes the GC floor, so that no replica accepts records from before that round, which could bring deleted values back.
+replica change in progress, if there is one. Replicas confirm each step of a replica change. The `value` in an old
+replica's first confirmation is the last round of tombstone removal (GC) that it has completed. The largest becomes the
+GC floor, so that no replica accepts records from before that round, which could bring deleted values back.
 """
 
 from kvstore.core.ids import NodeId

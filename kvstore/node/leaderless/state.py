@@ -4,9 +4,9 @@ At a start, the partition passes `replay` each log entry that the rows may lack.
 usually replace those in the rows. But a flush that a crash interrupted may have written newer rows. So entries up to
 the end of that flush (`redo_until`) are merged with the rows.
 
-Replicas remove the tombstones of deleted keys in numbered *GC rounds*, by a vote. A replica must never forget the last
-round in which it voted, and the last that it completed. They are logged, and get a row at the end of each flush,
-after which the log is deleted.
+Replicas remove the tombstones of deleted keys in numbered rounds, each decided by a vote. A replica must never forget
+the last round in which it voted, and the last that it completed. They are logged, and get a row at the end of each
+flush, after which the log is deleted.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """Reads the writes of a multileader replica back from a log that was put aside.
 
 When a node finds that its disk was restored from an older copy, its replicas begin empty and fetch the records of the
-others. The old log is *kept* under another id, because it may have writes that no other leader got. Afterwards the
+others. The old log stays under another id, because it may have writes that no other leader got. Afterwards the
 partition reads its change sets here, some in each step, and applies those that are new.
 
 Where the last writer wins, an old put may have lost to a delete whose tombstone is gone by now. Such a value must not

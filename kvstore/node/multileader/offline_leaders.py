@@ -1,8 +1,8 @@
 """What a multileader partition needs to know about offline leaders: its links to them, and the requests they refuse.
 
-An *offline leader* is an embedded database, on a laptop for example, that accepts writes for a keyspace of a cluster,
-its *home*, and synchronizes when it is connected. It may have only the keys with a *prefix*. The same partition code
-runs on both sides: `keyspace.home` is set in the embedded database, and `keyspace.offline_leaders` in the cluster.
+An offline leader (see the glossary) accepts writes for a keyspace of its home cluster, and synchronizes when it is
+connected. It may be limited to the keys under one prefix. The same partition code runs on both sides: `keyspace.home`
+is set in the embedded database, and `keyspace.offline_leaders` in the cluster.
 """
 
 from collections.abc import Iterable

@@ -1,11 +1,11 @@
-"""Reports how far a multileader replica is with a change that moves its partition to other nodes.
+"""Reports how far a multileader replica is with a replica change, which moves its partition to other nodes.
 
 The node sends these reports to the metadata leader, which begins the next step when all replicas are done:
 
-    admitting  All leaders learn of the *arriving* ones, and report their clocks.
+    admitting  All leaders learn of the ones that arrive, and report their clocks.
     copying    The arriving leaders fetch the records.
     joint      Each old leader waits until the arriving ones have what it had applied.
-    switching  The arriving leaders serve clients, in place of the *leaving* ones.
+    switching  The arriving leaders serve clients, in place of the ones that leave.
     closing    The leaving leaders wait until the others have all their writes.
     removing   The remaining leaders confirm the result.
 

@@ -1,8 +1,8 @@
 """Holds the requests that reach a multileader replica before the writes that their session has already seen.
 
-A session must never see the data go back in time, even if it changes to another leader. So its requests carry a
-*vector*: for each writer (*actor*), the number of the last write that the session has seen. If the leader's own vector
-does not include that one, the partition adds the request here, and calls `on_applied` after each of its steps.
+A session must never see the data go back in time, even if it changes to another leader. So its requests carry a version
+vector of the writes that it has seen. If the leader's own vector does not include that one, the partition adds the
+request here, and calls `on_applied` after each of its steps.
 
 A client without a session also sends the latest vector that it has seen, so that a change of leaders rarely takes it
 back in time (`client/rpc/seen_positions.py`). It marks that vector with the prefix `BRIEF_WAIT`, because it would

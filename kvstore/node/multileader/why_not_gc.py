@@ -1,6 +1,6 @@
 """Answers `kvstore why-not-gc KEY` for a multileader partition: why is the row of a deleted key still stored?
 
-A deleted or expired value stays as a *tombstone* until no older write can arrive from any leader. The answer says that
+The tombstone of a deleted or expired value stays until no older write can arrive from any leader. The answer says that
 the key is "alive", "absent", or "kept" as a tombstone, and names the leaders that prevent the removal, with reasons.
 """
 

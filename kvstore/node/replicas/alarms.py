@@ -1,7 +1,7 @@
 """The timers of all replicas of a node, in one heap, so that a step costs nothing for the idle ones.
 
 Each replica says in `wake_at` when it next has work, such as an election timeout. That changes only in a step in which
-the replica was *touched*, so the node calls `set_for_touched` at the end of each step, and `fire` when the first alarm
+the replica had an event, so the node calls `set_for_touched` at the end of each step, and `fire` when the first alarm
 is due. An alarm is only ever made earlier. If a replica postpones its work, the old alarm fires without an effect, and
 the later one is set then.
 """

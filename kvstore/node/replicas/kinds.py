@@ -1,9 +1,9 @@
 """Names for the kinds of objects that run the replicas of a node.
 
 A *replica* has a log and a state, and exchanges messages with its peers. In leader mode it belongs to a Raft group,
-which may replicate many partitions; clients address those, and not the group. In the leaderless and multileader modes,
-called *causal* for their version vectors, each partition has replicas of its own. The `id` of a replica is that of its
-Raft group or of its causal partition.
+which may replicate many partitions; clients address those, and not the group. In the causal modes, leaderless and
+multileader, each partition has replicas of its own. The `id` of a replica is that of its Raft group or of its causal
+partition.
 """
 
 from kvstore.node.leader.group.partition_group import PartitionGroup

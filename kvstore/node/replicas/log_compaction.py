@@ -1,11 +1,10 @@
 """Decides how much of a Raft log is kept, on disk and in memory.
 
 `RaftGroup` calls this after each flush of its state machine, and in the periodic clean-up. A restart does not need
-flushed entries, but followers that lag do, or they need a whole snapshot. So the start of the log is *cut* off only
-beyond the `LogLimits`.
+flushed entries, but followers that lag do, or they need a whole snapshot. So old entries are deleted only beyond the
+`LogLimits`.
 
-Only the end of a log stays in memory; older entries are *evicted*. Followers and watches that lag more get them from
-the data file.
+Only the end of a log stays in memory. Followers and watches that lag more get older entries from the data file.
 """
 
 from typing import TYPE_CHECKING

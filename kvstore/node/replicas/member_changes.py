@@ -1,8 +1,7 @@
-"""Moves a Raft group to other nodes: its leader logs the members that each step of the change requires.
+"""Moves a Raft group to other nodes: its leader logs the members that each step of a replica change requires.
 
 The metadata group (group 0) decides the steps, and begins the next one when `drive` reports that the present one is
-done. A *learner* gets the log and does not vote; a *joint* configuration needs majorities of both the old and the new
-voters. In each step the leader
+done. In each step the leader
 
     preparing    does nothing. Each new node confirms that it has opened the replica of this change. Before that it may
                  have one from an earlier time, which would catch up, be promoted, and then be deleted
@@ -10,8 +9,8 @@ voters. In each step the leader
     switching    logs the joint configuration, and confirms when the final one is committed
     cancelling   logs the members without these learners
 
-A change ends with either of the last two (`is_last_step`). A *drained* node leads only if no other one can, and an
-*unfit* one has a bad disk.
+A change ends with either of the last two (`is_last_step`). A node that an operator has drained leads only if no other
+one can. Nodes with a bad disk count as unfit.
 
 The leader compares the step with the configuration in its log, so a new leader continues. Its metadata may be older
 than its log: each configuration has a version, from the number of the change and its step, and versions never fall.

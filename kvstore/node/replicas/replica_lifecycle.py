@@ -1,18 +1,17 @@
 """Keeps the open replicas of a node equal to those that the cluster's metadata assigns to it.
 
 `open` runs once, when the node starts or joins. From then on the metadata group (group 0) calls `_follow_ring` with
-each change; the *ring* is the part of the metadata that says where partitions are. The node calls `finish` and
-`on_heartbeat` for what had to wait.
+each change. The node calls `finish` and `on_heartbeat` for what had to wait.
 
-Here `metadata` is always that of the cluster. Each replica is described on disk by its *row* (`replica_metadata`). The
+Here `metadata` is always that of the cluster. Each replica is described on disk by a row, its `ReplicaMetadata`. The
 row names the move that brought the replica (`joined`), which tells it from an earlier replica of the same replica set.
 A replica that is not simply open is in one of these states:
 
     ahead     After a restart, the metadata is older than its row. It stays closed until the node has caught up.
               So does the child of a split, until the row that the switch has given it is on disk.
     dropped   It has left this node. Its data is deleted once the metadata on disk says so, too.
-    clearing  Its log is being deleted, or a *hint store* uses it to keep leaderless writes for other nodes. A replica
-              that comes to this node with that id is created when the log is gone.
+    clearing  Its log is being deleted, or still has hints for other nodes. A replica that comes to this node with
+              that id is created when the log is gone.
     emptied   It is a group of format level 1, whose one partition was handed over to a shared group.
     kept      It is from a disk that was rolled back, and is set aside until its successor has recovered.
     inactive  It is open, but the node has lost its disk. It serves no clients until the metadata is current.

@@ -1,8 +1,9 @@
 """Frees disk space in the background: old versions, expired values, old log entries, and the rows of dropped data.
 
 `Housekeeping` calls `run` at every heartbeat. To keep that step short, the replicas take turns, unless the disk is
-full. Values expire by the time in a group's log, so an idle group that *waits for time* logs an entry with the present
-time. That time never goes back, so it is taken only from a clock that peers confirm or that has run steadily.
+full. Values expire by the time in a group's log, so an idle group logs an entry with the present time when it needs one
+(`waits_for_time`). That time never goes back, so it is taken only from a clock that peers confirm or that has run
+steadily.
 """
 
 from kvstore.core.ids import PartitionId

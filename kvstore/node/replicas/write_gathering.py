@@ -1,7 +1,5 @@
 """Group commit across replicas: decides at the end of each step whether they may propose the writes they collected.
 
-A replica is *touched* if it had an event in this step.
-
 The writes that the replicas have collected become log entries together. They are held back while earlier entries are
 undecided, or on too few disks, for `GATHER_MS` or `GATHER_COMMANDS` at most. So all partitions that a node leads or
 coordinates propose at the same time, and share the frames, commits and wake-ups of three nodes. A single writer never
@@ -32,7 +30,7 @@ class WriteGathering:
         self._proposed: deque[Steppable] = deque()
         self._proposed_at = Millis(0)
         self._waits_for_batch = 0
-        """The number of the last batch that was pending when the first write was collected."""
+        """The ticket of the last batch that was pending when the first write was collected."""
         self.commands = 0
         """Commands that wait to become log entries."""
         self.wake_at = NEVER
@@ -43,8 +41,9 @@ class WriteGathering:
         return bool(self._gathering)
 
     def finish(self, out: StepOutput, touched: dict[ReplicaSetId, Steppable], pending: Sequence[PendingBatch]) -> None:
-        """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
-        replicas are added to `touched`.
+        """Let the replicas with events in this step propose and answer.
+
+        If collected writes are proposed now, their replicas are added to `touched`.
         """
         now = out.now.monotonic
         proposed = self._proposed

@@ -2,8 +2,8 @@
 
 They need format level 2, and splits level 3; `messages.py` has all other requests, and the answers. Nodes forward them
 under their class names, so these must not change. `group` is the partition or Raft group to which a request is routed,
-mostly the metadata group (group 0). The *epoch* is the version of the metadata, and of the *ring*, its part that says
-where partitions are. A *report* is repeated by its sender, which does not wait for an answer.
+mostly the metadata group (group 0). Some answers are a ring epoch (`partitioning/ring.py`). Nodes repeat their reports,
+and do not wait for an answer.
 """
 
 import msgspec
@@ -66,9 +66,7 @@ class ChangeReplicasRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class ChangeReport(msgspec.Struct, frozen=True, gc=False):
-    """The progress of `node` in a step of a replica change (`partitioning/replica_change.py`). It ignores
-    the answer.
-    """
+    """The progress of `node` in a step of a replica change. It ignores the answer."""
 
     node: str
     change: int

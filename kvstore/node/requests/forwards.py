@@ -1,11 +1,10 @@
 """Tracks the requests that this node has forwarded to peers, and those that peers have forwarded to it.
 
-The routers decide where a request goes. Inside a node it is known by its request id, and on the link by a *number* that
-the sender draws and the answer repeats. A forwarded request is never sent again: if its peer fails, the client learns
-that the outcome is unknown.
+The routers decide where a request goes. A request id is valid only inside one node, so the sender numbers each request
+that it forwards, and the answer repeats that number. A forwarded request is never sent again: if its peer fails, the
+client learns that the outcome is unknown.
 
-A *long poll* is a request for a change feed that waits for the next change. Equal polls are sent only once, so that a
-value crosses the link once for many watches. A *boot* is the random id of one start of a peer's process.
+Equal long polls of a change feed are sent only once, so that a value crosses the link once for many watches.
 """
 
 from collections import OrderedDict, deque
@@ -226,8 +225,9 @@ class Forwards:
         out.reply(forwarded.request_id, Failure.of(error))
 
     def expire(self, out: StepOutput) -> None:
-        """Drop requests that have been answered in another way, as by their deadline. Fail lost long polls,
-        the expired writes at silent peers, and the requests that keep others out.
+        """Drop requests that have been answered in another way, as by their deadline.
+
+        Also fail lost long polls, the expired writes at silent peers, and the requests that keep others out.
         """
         while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()

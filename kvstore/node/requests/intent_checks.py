@@ -1,8 +1,8 @@
 """Checks the writes to a keyspace of intents (`transactions/intents.py`) against the limits of its owner.
 
-A transaction in a leaderless keyspace, the *owner*, commits its writes as *intents* to a hidden keyspace in leader
-mode. They are *published* to the owner's replicas later. The checks precede the commit, because the publication of a
-committed intent must not be refused.
+A transaction in a leaderless keyspace (`owner`) first commits to a hidden keyspace in leader mode, and is published to
+the owner's replicas later. The checks precede the commit, because the publication of a committed intent must not be
+refused.
 """
 
 from collections.abc import Callable

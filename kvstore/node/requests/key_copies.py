@@ -1,7 +1,7 @@
 """Reads what one node has of a key, so that an operator can compare its replicas.
 
-It answers a `KeyCopyRequest`. No peer is asked, and nothing is repaired. Besides its own copy, a node
-may have *hints*: leaderless writes that it keeps for replicas that were down, their *owners*.
+It answers a `KeyCopyRequest`. No peer is asked, and nothing is repaired. Besides its own copy, a node may have hints
+for other replicas (`leaderless/hint_stores.py`).
 """
 
 import msgspec

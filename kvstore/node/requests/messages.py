@@ -1,8 +1,8 @@
 """Requests of clients, or of peers on their behalf, and the answers of a node.
 
 The server builds requests from the calls of clients, and `RequestRouter` takes them to the component that answers. A
-request about data has the id of its partition in `group`; clients find that in the *ring*, the table of all partitions,
-whose version is its *epoch*. Requests about the cluster go to the leader of the metadata group, group 0.
+request about data has the id of its partition in `group`; clients find that in the ring (`partitioning/ring.py`).
+Requests about the cluster go to the leader of the metadata group, group 0.
 
 Answers about data have a receipt, and every error is a `Failure`. All these classes also travel between nodes, so their
 names and fields must stay compatible.
@@ -346,8 +346,9 @@ class WhyNotGcRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
-    """Read the conflict ledger of `node` for these partitions, newest entries first. The answer is MessagePack, a
-    `LedgerPage`.
+    """Read the conflict ledger of `node` for these partitions, newest entries first.
+
+    The answer is MessagePack, a `LedgerPage`.
     """
 
     node: str
@@ -560,8 +561,9 @@ def _short(fact: str | int | bytes | None) -> str | int | bytes | None:
 
 
 class Written(msgspec.Struct, frozen=True, gc=False):
-    """Results of a write. MessagePack, Results of `data_model.commands`; leaderless: [[status, timestamp, decided,
-    context] …].
+    """Results of a write.
+
+    MessagePack, Results of `data_model.commands`; leaderless: [[status, timestamp, decided, context] …].
     """
 
     results: bytes
@@ -569,8 +571,9 @@ class Written(msgspec.Struct, frozen=True, gc=False):
 
 
 class Found(msgspec.Struct, frozen=True, gc=False):
-    """Versions of keys. MessagePack [StoredValue | nil …] in key order (`data_model.commands`); leaderless: [encoded
-    versions | nil …].
+    """Versions of keys.
+
+    MessagePack [StoredValue | nil …] in key order (`data_model.commands`); leaderless: [encoded versions | nil …].
     """
 
     versions: bytes
@@ -578,8 +581,9 @@ class Found(msgspec.Struct, frozen=True, gc=False):
 
 
 class PageFound(msgspec.Struct, frozen=True, gc=False):
-    """Rows of a range. MessagePack [StoredRow …] (`data_model.commands`), and whether more follow; leaderless: [[key,
-    versions] …].
+    """Rows of a range.
+
+    MessagePack [StoredRow …] (`data_model.commands`), and whether more follow; leaderless: [[key, versions] …].
 
     Of a history: [StoredVersion …].
     """
@@ -601,9 +605,7 @@ class OutcomeFound(msgspec.Struct, frozen=True, gc=False):
 
 
 class FeedFound(msgspec.Struct, frozen=True, gc=False):
-    """Changes (a feed of `data_model.change_feed`), and the position after them and after all changes that did not
-    match.
-    """
+    """Changes (`data_model.change_feed`), and the position after them and after those that did not match."""
 
     feed: bytes
     position: bytes

@@ -73,8 +73,10 @@ class OpenRequests:
     def admit(
         self, request_id: int, request: Request, deadline: Millis, now: Millis, *, forwarded: bool = False
     ) -> None:
-        """Accept a request, or raise why not: NotReady, Overloaded, DeadlineExceeded, RequestTooLarge, MalformedFrame
-        or InvalidRequest. `forwarded`: it comes from a peer, which may send more than a client.
+        """Accept a request, or raise why not.
+
+        Raises NotReady, Overloaded, DeadlineExceeded, RequestTooLarge, MalformedFrame or InvalidRequest. `forwarded`:
+        it comes from a peer, which may send more than a client.
         """
         if isinstance(request, WriteRequest):
             size = len(request.commands)

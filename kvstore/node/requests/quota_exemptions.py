@@ -156,8 +156,9 @@ def _rows_of(
 
 
 def _check_growth(growth: Growth, parts: list[AtomicWrites], refusal: StorageFull) -> None:
-    """Raise StorageFull if any part grows the data. If others do not, its fact `is_partial` makes the client divide
-    the batch.
+    """Raise StorageFull if any part grows the data.
+
+    If others do not, its fact `is_partial` makes the client divide the batch.
     """
     growing = list(map(growth.grows, parts))
     if all(growing):

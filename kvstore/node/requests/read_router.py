@@ -1,11 +1,11 @@
 """Takes a read, a page of a scan or a poll of a change feed to this node's replica of its partition.
 
 `RequestRouter` calls `read` and `feed`. Without a suitable replica here, the request goes to another node. `forwarded`
-means that a request came from a peer and not from a client. A replica that got work is *touched*, so that the node
-completes the step for it; in leader mode that is the partition's Raft group.
+means that a request came from a peer and not from a client. The node completes the step for each replica that got work;
+in leader mode that is the partition's Raft group.
 
-Pages are expensive, so each step has a budget for them, its *effort*, and further ones wait in a backlog. A client in
-the same process can read a single key without a request or a step (`read_key`).
+Pages are expensive, so each step has a budget for them (`STEP_EFFORT_MAX`), and further ones wait in a backlog. A
+client in the same process can read a single key without a request or a step (`read_key`).
 """
 
 from collections.abc import Iterator

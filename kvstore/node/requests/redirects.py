@@ -89,8 +89,9 @@ class Redirects:
         return None
 
     def preferred_replica(self, out: StepOutput, replicas: tuple[NodeId, ...]) -> NodeId | None:
-        """Return a replica that is up, preferably one whose disk works, then one without recent errors, then a fast
-        one, then a near one. It leads, or knows the leader.
+        """Return a replica that is up. It leads, or knows the leader.
+
+        Prefer one whose disk works, then one without recent errors, then a fast one, then a near one.
         """
         nodes = self._replicas.ring.nodes if self._replicas.ring is not None else {}
         zone = self._config.node.zone

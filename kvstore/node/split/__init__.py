@@ -1,4 +1,4 @@
-"""A node's part in a split: it divides its replicas of a keyspace, the *parents*, among new partitions, the *children*.
+"""A node's part in a split: it divides its replicas of the parent partitions among their children.
 
 The metadata group decides the stages (`partitioning/split.py`). `docs/internals/splits.md` explains why no write is
 lost.

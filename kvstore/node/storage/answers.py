@@ -1,10 +1,10 @@
 """The answers to a client's recent writes, in memory until the client table stores them.
 
 A retry has to get the answer of the first attempt. So whatever applies a write records its answer in the `Window` of
-the client, under the *sequence* with which the client has numbered it.
+the client, under the write's sequence number.
 
-Most answers are kept as *runs*: consecutive sequences that were all written, at consecutive timestamps. Answers, runs
-and parts are plain tuples, because one may be built for each write, and named tuples take several times as long.
+`client_table.py` explains runs and parts. Answers, runs and parts are plain tuples, because one may be built for each
+write, and named tuples take several times as long.
 """
 
 from bisect import bisect_left

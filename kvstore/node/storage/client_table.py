@@ -3,7 +3,7 @@
 The state of each partition has one table. It looks up and records answers as it applies commands. When it flushes, it
 calls `freeze`, `flush_slice` and `end_flush`, and `sweep` to delete old rows.
 
-    operation  one command, named by its client and the *sequence* with which the client has numbered it
+    operation  one command, named by its client and the client's sequence number
     answer     (status, timestamp, decided): the result for the client, and the timestamp of the command that got it;
                `decided` is left out if both timestamps are equal
     run        consecutive operations that were all written, at consecutive timestamps; most answers are kept in runs
@@ -200,9 +200,7 @@ class ClientTable:
         return self.find_or_ignore(client, sequence, timestamp)
 
     def fingerprint(self, client: int, sequence: int, timestamp: int) -> int:
-        """Return the fingerprint of an operation; 0 if it has none, or is forgotten at `timestamp`.
-        Raises Corruption.
-        """
+        """Return an operation's fingerprint; 0 if it has none, or is forgotten at `timestamp`. Raises Corruption."""
         answer = self.known_answer(_fingerprints_of(client), sequence, timestamp)
         return 0 if answer is None else answer[TIMESTAMP]
 
@@ -274,8 +272,10 @@ class ClientTable:
     def written_runs(
         self, start: bytes, oldest: int, bound: int, limit: int
     ) -> tuple[list[tuple[int, int, int, int]], bytes]:
-        """Return the writes in table `o` that were decided from `oldest` to before `bound`, as (client, first sequence,
-        count, first timestamp), and the next `start` (b"": the end). About `limit` operations are examined.
+        """Return the writes in table `o` that were decided from `oldest` to before `bound`.
+
+        Each run is (client, first sequence, count, first timestamp). Also return the next `start` (b"": the end). About
+        `limit` operations are examined.
         """
         runs: list[tuple[int, int, int, int]] = []
         first_key, end = table_range(OUTCOME, self._storage_id)

@@ -12,8 +12,8 @@ A stall moves a leader only if the other disks are a quorum, because votes have 
 lose a leader that still serves reads, and could not elect another. In the other modes a stalled node forwards its
 requests (`requests/redirects.py`).
 
-The node calls `on_heartbeat`, and `WriteAdmission` calls `check_write`. A disk has two queues that can stall: *batches*
-of log entries and votes, and the *rows* of flushes. A *ticket* is the number of a write in its queue.
+The node calls `on_heartbeat`, and `WriteAdmission` calls `check_write`. A disk has two queues that can stall: one for
+log entries and votes, and one for the rows of flushes (`node/disk_writes.py`).
 """
 
 from typing import Final

@@ -69,8 +69,9 @@ class DiskSpace:
         """Whether a write was refused for lack of space since the node last reclaimed some."""
 
     def measure(self, more_bytes: int = 0) -> None:
-        """Update the figures, and allocate space for the rows in memory that still have to be written and for
-        `more_bytes`. Other programs may fill the disk at any time, but not take this space.
+        """Update the figures, and allocate space for the unflushed rows and for `more_bytes`.
+
+        Other programs may fill the disk at any time, but not take this space.
         """
         engine = self._engine
         free_bytes = engine.free_bytes()

@@ -1,8 +1,8 @@
 """Schedules the writing of applied values to disk: slice by slice, oldest first, and never much at once.
 
-Replicas apply writes to memory, where they are *dirty*. A *flush* writes them as rows, after which the log can be cut.
-The node calls `step` at the end of each of its steps. A replica with dirty rows is *waiting* for `flush_interval_ms`,
-or until it has many or space is short. Then it is *due*. After the flush, its memory is freed a little in each step.
+Replicas apply writes to memory. A *flush* writes these dirty rows to disk, after which the log can be cut. The node
+calls `step` at the end of each of its steps. A replica with dirty rows is due for a flush after `flush_interval_ms`, or
+earlier if it has many or space is short. After the flush, its memory is freed a little in each step.
 
 A *slice* is the content of one commit: as many rows as a transaction can have without delaying the next one noticeably.
 It is built over several steps, because everything in a step waits for that work. For the same reason, a
@@ -117,8 +117,9 @@ class FlushScheduler:
         self._is_active |= self._is_short_of_space
 
     def flush_now(self, replica: AnyReplica, *, is_urgent: bool = False) -> None:
-        """Let the flush of a replica be due. `is_urgent`: requests wait for it, so this step does not pause, and
-        flushes many rows.
+        """Make the flush of a replica due.
+
+        `is_urgent`: requests wait for it, so this step does not pause, and flushes many rows.
         """
         self._is_hurried = is_urgent
         self._is_active = True
@@ -246,8 +247,9 @@ class FlushScheduler:
         return max(backlog, int(waiting * self._excess_share))
 
     def _has_replaced_state(self, replicas: Replicas) -> bool:
-        """Return whether a replica of the slice was dropped, or is getting another state. Its rows have to be written
-        before those of the new state, and before the rows of the old one are deleted.
+        """Return whether a replica of the slice was dropped, or is getting another state.
+
+        Its rows have to be written before those of the new state, and before the rows of the old one are deleted.
         """
         for replica_set_id in self._slice_replicas:
             replica = replicas.by_id(replica_set_id)
@@ -324,9 +326,7 @@ class FlushScheduler:
             self._waiting[replica.id] = Millis(replica.dirty_since + self._config.flush_interval_ms)
 
     def unflushed_bytes(self, replicas: Replicas) -> tuple[int, int]:
-        """Return the size of the applied values that wait in memory for a flush, and of those that are being
-        flushed.
-        """
+        """Return the size of the applied values that wait for a flush, and of those that are being flushed."""
         waiting_bytes = 0
         flushing_bytes = 0
         for replica_set_id in self._unflushed.union(replicas.touched):

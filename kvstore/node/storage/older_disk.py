@@ -1,8 +1,8 @@
 """Prepares a disk that is an older copy, such as a restored snapshot of the machine, for the start of its node.
 
-When peers prove that its disk lacks acknowledged writes (`rollback.py`), a node starts again under a new id, its
-*incarnation*. The rows still name the earlier one as their *owner*, and by this the server recognizes such a disk. The
-command `kvstore node accept-older` calls `accept`.
+When peers prove that its disk lacks acknowledged writes (`rollback.py`), a node starts again under a new incarnation.
+The rows still say that the earlier one owns them, and by this the server recognizes such a disk. The command
+`kvstore node accept-older` calls `accept`.
 
 `recover_if_older` prepares the replicas on such a disk, before a node opens it. All of them have to recover, as after
 the loss of a disk, but nothing is deleted that may be the last copy:
@@ -115,8 +115,9 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
 
 
 def _can_continue(reader: Reader, replica_set_id: ReplicaSetId, ring: Ring | None) -> bool:
-    """Return whether a replica can continue with its state. If the ring lacks the replica set, a hard state shows
-    leader mode.
+    """Return whether a replica can continue with its state.
+
+    If the ring lacks the replica set, a Raft hard state shows that it is in leader mode.
     """
     place = ring.place_of(replica_set_id) if ring is not None else None
     if replica_set_id == METADATA_GROUP or place is None:

@@ -1,7 +1,7 @@
 """Lets a replica keep its actor over an orderly restart, so that version vectors do not grow with each one.
 
-A leaderless or multileader replica numbers its writes under an id, its *actor*. It calls `new_record` when it stops,
-`take` when it is opened, and `is_confirmed` before it uses the actor again. A *boot* is the random number of one start.
+A leaderless or multileader replica calls `new_record` when it stops, `take` when it is opened, and `is_confirmed`
+before it uses its actor again.
 
 An actor may continue only on a disk that has all its writes (`clocks/causality.py`). At an orderly stop the replica
 stores a `ShutdownRecord`, which is valid for the next start of the same folder. But a snapshot of the stopped disk has

@@ -1,7 +1,7 @@
 """Stores how far the disks of the peers had got, so that an older copy of one is detected after a stop of all nodes.
 
-Heartbeats tell each peer's write sequence and its *boot*, the random number of the start that wrote the last one. An
-*incarnation* identifies a disk. The node calls `save` with batches that it writes anyway, and at an orderly stop.
+Heartbeats tell each peer's write sequence and the boot that wrote it (`storage/disk_history.py`). The node calls `save`
+with batches that it writes anyway, and at an orderly stop.
 
 The write sequences of the peers are in one row:
 

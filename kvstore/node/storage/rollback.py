@@ -5,7 +5,7 @@ The node calls `is_rolled_back` for each heartbeat that it receives. `older_disk
 The copy may be one of the folder, or a snapshot of the machine. Such a disk lacks writes that the node had acknowledged
 and votes that it had given, and does not show it. Only peers can detect it. The rule is:
 
-* Each batch adds one to the write sequence of the disk, and each start of the node has a random number, its *boot*
+* Each batch adds one to the write sequence of the disk, and the disk records which boot of the node wrote it
   (`storage/disk_history.py`). Heartbeats have the write sequence that is on disk, and the list of starts that wrote it.
 * Each node keeps the latest such write sequence of each peer, and returns it with its own heartbeats. It also stores
   these write sequences (`PeerDisks`), so that they are still known after a stop of all nodes.

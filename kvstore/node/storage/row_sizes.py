@@ -1,7 +1,7 @@
 """Reads a table of a partition's rows a little at a time, to count or measure them without delaying requests.
 
-The quota meter, the node's reports and the web page use it. A *pass* over all rows is an iterator, of which a heartbeat
-takes only a few slices. No reader of the engine is open between them, so the result is not that of one point in time.
+The quota meter, the node's reports and the web page use it. An iterator goes over all rows, and each heartbeat takes
+only a few slices from it. No reader of the engine is open between them, so the result is not that of one point in time.
 """
 
 from collections.abc import Iterator

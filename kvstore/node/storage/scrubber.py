@@ -78,8 +78,9 @@ class Scrubber:
     """Scrubs at intervals and on request. A request during a pass is answered at the end of that pass."""
 
     def __init__(self, config: StorageConfig, engine: Engine, now: Millis, boot: int) -> None:
-        """The first pass begins at a time that depends on the random number `boot`, in the first interval, and each
-        pass at such a partition. So a node that restarts more often than it completes a pass scrubs everything, too.
+        """Choose from the random `boot` when in the first interval scrubbing begins, and at which partition.
+
+        So a node that restarts more often than it completes a pass scrubs everything, too.
         """
         self._interval_ms = config.scrub_interval_s * 1000
         self._bytes_per_ms = config.scrub_bytes_per_s / 1000

@@ -4,8 +4,7 @@ A *state* is what a replica has built by applying its log. Its rows are in sever
 
     key := table letter, storage id (4 bytes), rest
 
-Each node chooses its own storage ids. So rows are sent to other nodes with their *name*, which is the key without the
-id.
+Each node chooses its own storage ids. So rows are sent to other nodes under their *name*, the key without that id.
 """
 
 from collections.abc import Iterable, Iterator
@@ -74,8 +73,9 @@ def check_row(table: bytes, row: bytes) -> None:
 
 
 def load_applied(reader: Reader, storage_id: int) -> LogPosition:
-    """Return the log position up to which a state's rows are complete. It is first in the meta row of every kind of
-    state.
+    """Return the log position up to which a state's rows are complete.
+
+    It is first in the meta row of every kind of state.
 
     Raises Corruption.
     """

@@ -1,8 +1,8 @@
 """Allocates the storage ids under which states are stored, and deletes the states that are no longer used.
 
-A *state* is the rows that a replica has built from its log. Their keys all have the same storage id. A state may be too
-large to delete at once. So code that drops or replaces one calls `schedule_deletion`, which stores a *deletion marker*,
-and the node calls `delete_some` at each heartbeat. The markers let this continue after a restart.
+A state (`state_rows.py`) may be too large to delete at once. So code that drops or replaces one calls
+`schedule_deletion`, which stores a marker for it, and the node calls `delete_some` at each heartbeat. The markers let
+this continue after a restart.
 
 The snapshot of a shared group brings a state for each partition. While it is being received, these are *staged*: their
 markers name the snapshot, by its own storage id `staging`. They are deleted if it is abandoned, and lose their markers

@@ -2,7 +2,7 @@
 
 A write needs room in four places: in the quota of its keyspace, on this node's disk, on the disks of a quorum, and in
 the memory where applied writes wait for a flush. A write that frees space, such as a delete, is accepted on a full disk
-too. It is stored in the *reserve*, the space that the storage engine keeps back for this.
+too. It is stored in the disk's reserve (`disk_space.py`).
 """
 
 from collections.abc import Collection
