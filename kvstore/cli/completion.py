@@ -319,8 +319,9 @@ def completion_script(shell: str, command: click.Command) -> str:
 
 
 def print_completions(request: str, command: click.Command) -> None:
-    """Print the completions that a script requests with `bash_complete`, for example. Nothing if that fails: the
-    terminal shows the line that is being typed.
+    """Print the completions that a script requests, for example with `bash_complete`.
+
+    A failure prints nothing, because the terminal shows the line that is being typed.
     """
     shell = request.partition("_")[0]
     with suppress(click.ClickException, KvError, OSError, ValueError, LookupError):

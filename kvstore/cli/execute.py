@@ -20,8 +20,9 @@ TIMED = ("data", "inspection and repair", "keyspaces")
 
 
 def execute(context: Context, command: CliCommand, parsed: Parsed, given: Mapping[str, Any]) -> int:
-    """Run the command and return its exit code. An OSError is raised to the caller, unless it concerns only the
-    output. `given` are the global options on its line.
+    """Run the command and return its exit code. `given` are the global options on its line.
+
+    Raises OSError, unless that concerns only the output.
     """
     began = time.perf_counter()
     result = None
@@ -83,9 +84,7 @@ def _fact_text(fact: object) -> str:
 
 
 def _footer(context: Context, command: CliCommand, result: CliResult, began: float) -> Callable[[], str]:
-    """Return a function that makes the footer of a result in the table format. It is called after the result is
-    shown.
-    """
+    """Return a function that makes the footer of a result in the table format, after the result is shown."""
     ended = time.perf_counter()
 
     def footer() -> str:
@@ -99,9 +98,7 @@ def _footer(context: Context, command: CliCommand, result: CliResult, began: flo
 
 
 def _shows_time(context: Context, command: CliCommand, result: CliResult) -> bool:
-    """Return whether to show the duration: in the shell if timing is on; on the command line for writes, and with -v
-    for all.
-    """
+    """Return whether to show the duration: in the shell if timing is on; elsewhere for writes, or with -v."""
     if command.section not in TIMED:
         return False
     if context.shell is not None:

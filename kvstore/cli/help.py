@@ -158,8 +158,9 @@ def command_help(command: CliCommand, registry: Registry, where: Availability, p
 
 
 def reflow(text: str, width: int = TEXT_COLUMNS) -> list[str]:
-    """Return the lines of a text with its paragraphs wrapped to a width. A paragraph ends with a full stop or colon at
-    the end of a line. Lines with columns are unchanged.
+    """Return the lines of a text with its paragraphs wrapped to a width.
+
+    A paragraph ends with a full stop or colon at the end of a line. Lines with columns are unchanged.
     """
     paragraph = ""
     lines = list[str]()
@@ -266,9 +267,7 @@ def group_help(name: str, registry: Registry, where: Availability, paint: Paint 
 
 
 def help_about(words: tuple[str, ...], registry: Registry, where: Availability, paint: Paint = plain) -> str | None:
-    """Return the help page of a command, a group or a topic; the overview if no words are given; None if there is no
-    such page.
-    """
+    """Return the help page of a command, group or topic, or None if it has none; without words, the overview."""
     if not words:
         return overview(registry, where, paint)
     found, used = registry.find(words, where)

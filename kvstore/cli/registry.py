@@ -87,9 +87,7 @@ Run = Callable[["Context", Parsed], "CliResult"]
 
 @dataclass(frozen=True, slots=True)
 class CliCommand:
-    """A verb, or a verb of a group (`keyspace create`). Names of backslash commands of the shell begin with a
-    backslash.
-    """
+    """A verb, or a verb of a group (`keyspace create`). The name of a backslash command includes the backslash."""
 
     path: tuple[str, ...]
     summary: str
@@ -190,9 +188,7 @@ class Registry:
         return found
 
     def find(self, words: Iterable[str], where: Availability) -> tuple[CliCommand | None, int]:
-        """Return the command at the start of a line and the number of words in its name. The case of letters is
-        ignored.
-        """
+        """Return the command at the start of a line, ignoring case, and the number of words in its name."""
         names = tuple(word.lower() for word in islice(words, 2))
         for length in (2, 1):
             command = self.get(*names[:length]) if len(names) >= length else None

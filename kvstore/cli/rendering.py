@@ -27,9 +27,7 @@ from kvstore.cli.spreadsheets import CsvWriter
 from kvstore.cli.terminal import Terminal, escape_controls, escape_output, visible_length
 
 TABLE_ROWS_MAX = 1_000
-"""Rows drawn together. A longer table has several parts, each with its own column widths, so that streams need no
-memory.
-"""
+"""Rows drawn together. Each part of a longer table has its own column widths, so that streams need little memory."""
 
 Row = tuple[Any, ...]
 Cell = Callable[[Column, Any, str], Any]
@@ -49,9 +47,7 @@ class Renderer:
         self.warn: Callable[[str], None] = terminal.print_note
 
     def show(self, result: CliResult, footer: Footer = str) -> None:
-        """Write the result. `footer` is called after all else is written; the table format shows its text faintly at
-        the right.
-        """
+        """Write the result, and then call `footer`. The table format shows its text faintly at the right."""
         if type(result) is CliResult:
             return  # the command has printed its output itself
         if self.output == "table":

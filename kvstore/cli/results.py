@@ -30,9 +30,7 @@ class Shape(enum.Enum):
 
 
 class ReplicasCell(NamedTuple):
-    """The nodes that hold a partition. Programs get their names; people also see the leader (n1*) and failed nodes
-    ((n3)).
-    """
+    """The nodes of a partition. Programs get their names; people also see the leader `n1*` and failed nodes `(n3)`."""
 
     nodes: tuple[str, ...]
     leader: str | None = None
@@ -69,9 +67,7 @@ class ResponseInfo:
     acknowledged: int | None = None
     replicas: int | None = None
     remarks: list[str] = field(default_factory=list)
-    """Other remarks, for example that a follower served the read, or that fewer replicas than requested have it on
-    disk.
-    """
+    """Other remarks, such as that a follower served the read, or that too few replicas have the write on disk."""
     summary: str = ""
     """The vector clock and the repaired replicas, which -v prints above the receipt."""
     facts: dict[str, Any] = field(default_factory=dict)

@@ -79,8 +79,9 @@ def draw_records(
 def fit_widths(
     natural: Sequence[int], at_columns: Sequence[int], available: int, floors: Sequence[int] | None = None
 ) -> list[int]:
-    """Return column widths whose sum is `available`, if shrinking these columns suffices. The widest shrinks first, to
-    its floor at most.
+    """Return column widths whose sum is `available`, if shrinking these columns suffices.
+
+    The widest shrinks first, but not below its minimum.
 
     >>> fit_widths([4, 500, 6], [0, 1], 40)
     [4, 30, 6]

@@ -137,9 +137,7 @@ class Terminal:
         _redirect_to_devnull(self.stdout)
 
     def fold(self, text: str) -> str:
-        """Return the text with its lines folded to the terminal's width; unchanged if standard output is no
-        terminal.
-        """
+        """Return the text with its lines folded to the width of standard output, if that is a terminal."""
         if not self.stdout_is_terminal:
             return text
         return "\n".join(part for line in text.split("\n") for part in fold_line(line, self.width))

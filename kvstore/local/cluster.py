@@ -210,8 +210,9 @@ class ProcessCluster:
         return data_folder(self.folder, self.node(n).id)
 
     def wait_ready(self, nodes: Iterable[Node] | None = None, seconds: float = READY_S_MAX) -> None:
-        """Wait until these nodes (default: all that run) can serve, or were removed. Raises NotReady with the end of
-        the log.
+        """Wait until these nodes (default: all that run) can serve, or were removed.
+
+        Raises NotReady with the end of the log.
         """
         record = self.record
         if nodes is None:
@@ -313,9 +314,7 @@ class ProcessCluster:
                 node.since = time.time()
 
     def stop(self, n: Node, seconds: float = STOP_S_MAX) -> bool:
-        """Send SIGTERM: the node transfers its leaderships and closes. Return False if it took longer than `seconds`
-        and was killed.
-        """
+        """Send SIGTERM: the node transfers its leaderships and ends. Return False if it was killed after `seconds`."""
         with self._changing(n, put_down="stopped") as process:
             process.signal(SIGCONT)
             process.signal(SIGTERM)
@@ -352,8 +351,7 @@ class ProcessCluster:
             fault_store.on_resume(self.folder, record, _find(record, n).id)
 
     def partition(self, *sides: Iterable[Node]) -> None:
-        """Partition the network: nodes only receive messages from their own side. Nodes that are not named form one
-        more side.
+        """Partition the network: nodes receive messages only from their side. Unnamed nodes form one more side.
 
             cluster.partition([1], [2, 3])
 
@@ -372,8 +370,7 @@ class ProcessCluster:
         self.change_faults(lambda conditions: conditions.set_repair_paused(is_paused))
 
     def inject(self, fault: "Fault") -> None:
-        """Inject any fault of `kvstore/faults`, as described in `kvstore/local/fault_injector.py`. Does not wait
-        for nodes to start or stop.
+        """Inject a fault as `fault_injector.py` describes. Does not wait for nodes to start or stop.
 
         Raises InvalidRequest for a fault that is not possible.
         """
@@ -401,9 +398,7 @@ class ProcessCluster:
             fault_store.on_disk_removed(self.folder, node.id)
 
     def down(self) -> None:
-        """End every node, also paused ones. Data that is not kept is removed; the nodes are then killed without an
-        orderly stop.
-        """
+        """End all nodes, also paused ones. Unless their data is kept, kill them at once and remove it."""
         self._shut_down(remove=False)
 
     def _shut_down(self, *, remove: bool) -> None:

@@ -124,9 +124,7 @@ class ClusterRecord(msgspec.Struct):
 
 
 def load(folder: Path) -> ClusterRecord:
-    """Load the state. Raises FileNotFoundError, ForeignData for another kind of file, VersionSkew for a newer
-    version's file.
-    """
+    """Load the state. Raises FileNotFoundError, ForeignData for another kind of file, VersionSkew for a newer one."""
     file = folder / STATE
     try:
         record = msgspec.json.decode(file.read_bytes(), type=ClusterRecord)
@@ -202,9 +200,7 @@ def locked(folder: Path) -> Iterator[None]:
 
 
 def runtime_folder() -> Path:
-    """Return the folder where running clusters are registered. Raises PermissionError if other users can write
-    there.
-    """
+    """Return the folder where running clusters are registered. Raises PermissionError if others can write to it."""
     return _check_private(registration_folder())
 
 
@@ -218,8 +214,9 @@ def state_folder() -> Path:
 
 
 def _check_private(folder: Path) -> Path:
-    """Check that only this user can write to the folder: a registration names processes to signal and folders to
-    remove.
+    """Check that only this user can write to the folder.
+
+    A registration names processes to signal and folders to remove.
     """
     with suppress(FileNotFoundError):
         info = folder.lstat()

@@ -93,9 +93,7 @@ def up(
 
 
 def kept_nodes(name: str | None = None, dir: str | Path | None = None) -> list[str]:
-    """Return the nodes of the existing cluster that `up` starts again for these arguments, whatever its `n` is; an
-    empty list if it creates a new cluster.
-    """
+    """Return the nodes that `up` would start again, whatever its `n` is; none if it would create a cluster."""
     topology = Topology.plain(1) if name is None else Topology.plain(1, name)
     folder = _kept_folder(topology.name, dir)
     nodes = ProcessCluster(folder).record.nodes if folder is not None else []
@@ -121,9 +119,7 @@ def zones_for(n: int, name: str | None, file: str | Path | None, dir: str | Path
 
 
 def _has_port_conflict(topology: Topology) -> bool:
-    """Return whether another cluster uses base ports of this one. A cluster that is down needs them when it starts
-    again.
-    """
+    """Return whether another cluster has base ports of this one. Even one that is down needs them to restart."""
     from kvstore.client.config import parse_url  # loads protobuf, which `local ls` does not need
 
     taken = {address for cluster in list_clusters() for address in parse_url(cluster.url).endpoints}
@@ -139,8 +135,9 @@ def _check_free(topology: Topology) -> None:
 
 
 def attach(name: str | None = None) -> ProcessCluster:
-    """Return the cluster of that name. Without a name, return the only one that is running, or else the only one whose
-    nodes have ended without `down`.
+    """Return the cluster of that name.
+
+    Without a name, return the only one that is running, or else the only one whose nodes ended without `down`.
 
     Raises NotConnected, or InvalidRequest if there are several.
     """
@@ -184,9 +181,7 @@ def list_clusters() -> list[ClusterInfo]:
 
 
 def _info(folder: Path) -> ClusterInfo | None:
-    """Return None if the folder or its cluster is gone. A registration may outlive both, for example when temporary
-    files are removed.
-    """
+    """Return None if the registration has outlived its folder or cluster, as when temporary files are removed."""
     try:
         record = cluster_files.load(folder)
     except (FileNotFoundError, KvError):

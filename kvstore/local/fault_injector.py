@@ -212,9 +212,7 @@ def _resume(cluster: "ProcessCluster", node: str) -> None:
 
 
 def _copy(cluster: "ProcessCluster", node: str) -> None:
-    """Copy a node's data. While the process is stopped, its files are as a power cut would leave them at this
-    moment.
-    """
+    """Copy a node's data. While the process is stopped, its files are as a power cut would leave them."""
     runs = cluster.state(node) == "up"
     if runs:
         cluster.pause(node)
@@ -245,8 +243,9 @@ def _start(cluster: "ProcessCluster", nodes: Iterable[str]) -> None:
 
 
 def _flip_bit(data: Path, tables: bytes, rng: Random) -> bytes | None:
-    """Flip a bit and return the row's key, or None if the tables are empty. Raises Unavailable if a node has the
-    data open.
+    """Flip a bit and return the row's key, or None if the tables are empty.
+
+    Raises Unavailable if a node has the data open.
     """
     if not (data / ENGINE_FOLDER).exists():
         raise InvalidRequest(f"there is no data in {data}")

@@ -79,9 +79,7 @@ def change_faults(
 
 
 def on_process_start(folder: Path, node: str) -> None:
-    """Update the faults before a node's process starts: its failpoints and pending disk errors are removed, all
-    others stay.
-    """
+    """Remove a node's failpoints and pending disk errors before its process starts. Its other faults stay."""
     _update(folder, lambda conditions: conditions.on_process_start(NodeId(node)))
 
 

@@ -50,9 +50,7 @@ def start(
 
 
 def start_watching(command: Sequence[str], log: Path, environment: Mapping[str, str]) -> tuple[Process, int]:
-    """Start a program whose stdin is closed when this process ends, however it ends. Return also this process's end
-    of the pipe.
-    """
+    """Start a program whose stdin closes however this process ends. Also return this process's end of the pipe."""
     child_end, own_end = os.pipe()
     try:
         return _spawn(command, child_end, log, environment), own_end
@@ -80,8 +78,9 @@ def _spawn(command: Sequence[str], stdin: int, log: Path, environment: Mapping[s
 
 
 class AwakeTimeout:
-    """A time limit for waiting that does not count the time for which this process was stopped or the machine
-    suspended, as the awaited processes were then stopped, too.
+    """A time limit that pauses while this process is stopped or the machine is suspended.
+
+    The awaited processes are then stopped, too.
     """
 
     def __init__(self, seconds: float, clock: Callable[[], float] = time.monotonic) -> None:

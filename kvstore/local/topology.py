@@ -48,8 +48,9 @@ class BasePorts(Section):
 
     @classmethod
     def from_first(cls, client: int, nodes: int) -> "BasePorts":
-        """Return the ports of a cluster whose first node listens for clients on this one: first those for clients, then
-        for HTTP, then for peers, without gaps. Redis clients get any free ports. Raises ConfigError.
+        """Return consecutive ports from this one on: first those for clients, then for HTTP, then for peers.
+
+        Redis clients get any free ports. Raises ConfigError.
         """
         last = 65_535 - 3 * MEMBERS_MAX
         if not 1 <= client <= last:

@@ -1,8 +1,8 @@
 """An asyncio event loop in virtual time: its clock is the simulator's, and waiting takes no real time.
 
-An idle event loop waits for files, at most until the next timer. This loop runs the simulation
-instead, event by event, until an event concerns the loop or the timer is due. So the nodes and the application share
-one clock, one thread and one order of events, all determined by the seed.
+An idle event loop waits for files, at most until the next timer. This loop runs the simulation instead, event by event,
+until an event concerns the loop or the timer is due. So the nodes and the application share one clock, one thread and
+one order of events, all determined by the seed.
 """
 
 import asyncio

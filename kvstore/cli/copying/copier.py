@@ -1,7 +1,7 @@
 """Finds the keys in which two keyspaces differ, a batch at a time.
 
-A *pass* scans both keyspaces side by side, so it also finds the keys that only the target has. A watch, which begins
-before the pass, names the keys that change. If it loses events, another watch and another pass begin. Neither supplies
+One pass over both keyspaces, side by side, also finds the keys that only the target has. A watch, which begins before
+the pass, names the keys that change. If it loses events, another watch and another pass begin. Neither supplies
 values: each batch is read anew, so an old page or a repeated event cannot undo a later write.
 """
 

@@ -83,9 +83,7 @@ class ReadOptions:
     """The value is the whole row or document as JSON."""
     key_format: str = "text"
     records: str | None = None
-    """The path of the list of documents in a JSON object; "." if each field of the object is a key. Of SQLite: the
-    table.
-    """
+    """In a JSON object, the path of the list of documents, or "." if each field is a key. In SQLite, the table."""
     no_expiry: bool = False
 
     @property

@@ -451,8 +451,9 @@ def print_greeting(shell: Shell) -> None:
 
 
 def prompt_text(shell: Shell) -> StyleAndTextTuples:
-    """Return the prompt: demo[leader]> , demo/carts[leader]> , (not connected)> , in a transaction demo[leader tx
-    2]*>
+    """Return the prompt: `demo[leader]>`, `demo/carts[leader]>` or `(not connected)>`.
+
+    In a transaction it is `demo[leader tx 2]*>`.
     """
     names = prompt_names(shell)
     begun = shell.transaction
@@ -474,9 +475,7 @@ def _continuation(width: int, line_number: int, wrap_count: int) -> StyleAndText
 
 
 def bindings(shell: Shell) -> KeyBindings:
-    """Return the key bindings. Enter runs complete commands, otherwise it adds a line. Pasted lines run at their
-    newline.
-    """
+    """Return the key bindings. Enter runs a complete command, or adds a line. Pasted lines run at their newline."""
     keys = KeyBindings()
 
     def is_open() -> bool:

@@ -21,9 +21,7 @@ UPDATES = {
     Type.REGISTER: ("assign",),
     Type.FLAG: ("enable", "disable"),
 }
-"""The updates of each type, named as the methods of its handle. subtract exists because -1 would be parsed as an
-option.
-"""
+"""The updates of each type, named as the methods of its handle. `subtract` exists because -1 looks like an option."""
 REGISTER_TYPES = {
     "newest": Type.REGISTER,
     "all": Type.MULTI_REGISTER,

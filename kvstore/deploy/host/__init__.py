@@ -1,5 +1,6 @@
-"""The steps that run on a host. They need only the standard library, so they work before kvstore is installed there,
-and with any installed version. Failures raise ConfigError or OSError.
+"""The steps that run on a host. Failures raise ConfigError or OSError.
+
+They need only the standard library, so they work before kvstore is installed, and with any installed version.
 
     installation.py   describes the host, checks new files, switches to them, and goes back
     builds.py         the virtual environments of kvstore, side by side

@@ -69,9 +69,7 @@ def _is_transient(failure: Failure) -> bool:
 
 
 def _as_unknown_outcome(failure: Failure, maybe_applied: bool) -> Failure:
-    """Return the failure to report: if an earlier attempt may have been applied, a definite failure of the last one
-    is not definite for the call.
-    """
+    """Return the failure to report. It is not definite if an earlier attempt may have been applied."""
     if not maybe_applied or not failure.definite:
         return failure
     reason = reason_of(failure.message)
@@ -79,8 +77,9 @@ def _as_unknown_outcome(failure: Failure, maybe_applied: bool) -> Failure:
 
 
 class WriteAttempts:
-    """Sends the attempts of one leaderless or multi-leader write, each with its expiry and age
-    (`replication/attempts.py`).
+    """Sends the attempts of one leaderless or multi-leader write.
+
+    Each has its expiry and age (`replication/attempts.py`).
     """
 
     def __init__(

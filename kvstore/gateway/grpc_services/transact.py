@@ -191,8 +191,9 @@ class _Transaction:
         return [*self.request.puts, *self.request.deletes, *self.request.compares]
 
     async def _find_mismatch(self, result: Result, first: PrepareRequest) -> pb.Otherwise:
-        """Return the key whose version differs. Raises TransactionConflict if it matches now: another client was
-        writing it.
+        """Return the key whose version differs.
+
+        Raises TransactionConflict if it matches now: another client was writing it.
         """
         key = result.context or (first.key_at(result.timestamp) if result.status == Status.CONFLICT else b"")
         try:

@@ -58,8 +58,9 @@ class KeyspaceVersions:
         return str(CausalVersion(self.timeline, partition_id, Timestamp(timestamp), key_hash(key), context))
 
     def written(self, key: bytes, result: Result) -> str:
-        """Return the token of the version that a command wrote, or "" if there was nothing to delete. Raises the
-        error of a refused one.
+        """Return the token of the version that a command wrote, or "" if there was nothing to delete.
+
+        Raises the error of a refused command.
         """
         match result.status:
             case Status.WRITTEN:

@@ -28,8 +28,9 @@ _BLIND_WRITES: Final = ("setex", "psetex", "mset")
 
 
 class KeyTurns:
-    """Lets the transactions of this node that write the same keys run one after the other, so that they rarely
-    conflict. Correctness does not depend on it.
+    """Runs this node's transactions one after the other if they write the same keys.
+
+    This makes conflicts rare. Correctness does not depend on it.
     """
 
     def __init__(self) -> None:

@@ -79,7 +79,7 @@ class _ShortPages(ScanCursor):
 
 
 class _UndividedReads(MultiGetCall):
-    """Reads that are answered from one state of a group, or not at all."""
+    """Reads that are answered from one state of a Raft group, or not at all."""
 
     __slots__ = ()
 

@@ -110,8 +110,9 @@ async def _run_together(session: Session, commands: Sequence[Pending], finish: F
 
 
 def _hides_no_denial(caller: Caller, keyspace: str, commands: Sequence[Pending]) -> bool:
-    """Return whether the caller has the rights that the node may not check in a transaction: that reads its own writes
-    without a request, and sends no write that changes nothing.
+    """Return whether the caller has the rights that the node may not check in a transaction.
+
+    A transaction reads its own writes without a request, and sends no write that changes nothing.
     """
     return caller.has_all_keys(keyspace) or all(
         (not each.command.writes or caller.allows(Right.WRITE, keyspace, key))

@@ -2,7 +2,7 @@
 
 The connections share two means against conflicts between their transactions. `KeyTurns` runs those that write the same
 keys one after the other, and `SharedCommits` lets scripts and MULTI blocks that wait for the same keys commit together.
-The node's *gate* (`server/access/gate.py`) calls its watchers when users, roles or tokens change, or a token expires.
+The server watches `server/access/gate.py` for changes of users, roles and tokens, and for expired tokens.
 """
 
 import asyncio
