@@ -205,9 +205,7 @@ class Effects(msgspec.Struct):
     send_after_fsync: list[tuple[NodeId, Message]] = []
 
     committed: list[Entry] = []
-    """Newly committed entries, in order, each exactly once; after an `install` again from its last included
-    entry on.
-    """
+    """Newly committed entries, in order, each exactly once; after an `install`, again those after the snapshot."""
     contradiction: Contradiction | None = None
     """Save what the lost entries have written before any message leaves, and close the state: a snapshot follows."""
     accepted: tuple[Term, Index] | None = None
