@@ -169,7 +169,7 @@ def expired_error(*, sent: bool, maybe_applied: bool, is_connected: bool, last: 
         return last
     if not is_connected:
         return NotConnected(f"no node could be reached before the deadline{why}; nothing was sent")
-    return DeadlineExceeded("not sent before the deadline: too many requests were queued")
+    return DeadlineExceeded("not sent before the deadline: too many requests were queued", unsent=True)
 
 
 class RetryBudget:
