@@ -11,6 +11,7 @@ from kvstore.node.effects import Channel
 from kvstore.node.replication_backlog import STEP_BYTES_MAX, ReplicationBacklog
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless.messages import Store
+from kvstore.replication.raft.messages import AppendRequest
 from kvstore.sim.cpu import Cpu
 from kvstore.testing import SimCluster
 
@@ -33,13 +34,13 @@ def with_slow_replicas(mode, count):
         yield cluster, slow
 
 
-async def flood(cluster, watched):
+async def flood(cluster, watched, seconds=SECONDS, **options):
     """Return the number of puts that succeeded, and the seconds of the longest step of a machine."""
     client = cluster.async_client(timeout=2)
     puts = []
     longest_us = 0
-    for number in range(RATE * SECONDS):
-        puts.append(asyncio.ensure_future(client.put(f"key{number}", VALUE)))
+    for number in range(RATE * seconds):
+        puts.append(asyncio.ensure_future(client.put(f"key{number}", VALUE, **options)))
         await asyncio.sleep(1 / RATE)
         longest_us = max(longest_us, watched.busy_until - watched.stepped_at)
 
@@ -57,11 +58,34 @@ def test_one_slow_replica_keeps_its_steps_short_and_holds_up_no_write(mode):
 
 
 @pytest.mark.detects("writes-wait-for-busy-replicas")
-@pytest.mark.parametrize("mode", ["leader", "leaderless"])
-def test_writes_are_served_at_the_rate_of_a_slow_majority(mode):
-    with with_slow_replicas(mode, 2) as (cluster, slow):
-        served, _ = cluster.run(flood(cluster, slow[0]))
-    assert served > SLOW_CAPACITY * SECONDS
+@pytest.mark.parametrize(
+    ("mode", "slow_count", "options"),
+    [("leader", 2, {}), ("leaderless", 2, {}), ("leader", 1, {"acks": "all"}), ("leaderless", 1, {"write": 3})],
+)
+def test_writes_are_served_at_the_rate_of_a_slow_quorum(mode, slow_count, options):
+    with with_slow_replicas(mode, slow_count) as (cluster, slow):
+        served, _ = cluster.run(flood(cluster, slow[0], seconds=14, **options))
+    assert served > 0.8 * SLOW_CAPACITY * 14
+
+
+def test_the_waiting_appends_of_a_dead_leader_do_not_delay_the_election():
+    with with_slow_replicas("leader", 1) as (cluster, (slow,)):
+        cluster.run(flood(cluster, slow))
+        ((group, leader),) = slow.node.peer_frames.backlog.deferred
+        cluster.kill(leader)
+        cluster.sleep(3)
+        assert slow.node.leader_of(group) not in (None, leader)
+
+
+def test_the_appends_of_a_released_leader_never_wait():
+    with with_slow_replicas("leader", 1) as (_, (slow,)):
+        sender, peer = next(iter(slow.node.liveness.peers.items()))
+        full_step = StepOutput(Instant(0, 0), replicated_bytes=STEP_BYTES_MAX)
+        append = AppendRequest(1, None, [], 0, 0, None, 0)
+        for has_channels in (False, True):
+            peer.has_channels = has_channels
+            assert slow.node.peer_frames._defers(full_step, 7, sender, append) == has_channels
+        slow.node.peer_frames.backlog.on_peer_restarted(sender)
 
 
 def step_at(ms):

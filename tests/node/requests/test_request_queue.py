@@ -27,7 +27,7 @@ class Stepped:
             self.gathering,
             int,
             TimeoutExtension(900),
-            SimpleNamespace(by_peer={}),
+            SimpleNamespace(is_active=False),
         )
         self.now = 0
         self.refusals = {}
@@ -123,3 +123,13 @@ def test_long_waits_are_reported_and_only_lasting_ones_are_an_overload():
         node.step(100)
     assert node.queue.overloaded_keyspaces(node.now) == [1]
     assert not node.queue.overloaded_keyspaces(node.now + 5_000)
+
+
+def test_quick_steps_with_large_values_do_not_raise_the_budget_for_small_ones():
+    node = Stepped()
+    for _ in range(10):
+        node.add(size=1 << 20)
+        node.step(25)
+    for _ in range(10):
+        node.add(size=WHOLE_BUDGET // 2)
+    assert len(node.step(25)) == 2
