@@ -3,7 +3,7 @@
 The ledger has the values that conflicts dropped, which users may still want to read. So the node reports `is_complete`
 to the metadata leader, and is not removed before. The node calls `on_heartbeat`, and the request router `on_request`.
 
-Entries go oldest first, one part at a time, and the receiver confirms a part when it is on its disk. The position is in
+Entries go oldest first, one part at a time, and the receiver confirms a part when it is on its disk. The progress is in
 memory only: after a restart the node sends all entries again, and the receiver skips those that it has.
 """
 
@@ -34,7 +34,7 @@ class Notify(Protocol):
 
 
 class LedgerTransfer:
-    """Both sides of the hand-over on one node."""
+    """Both sides of the transfer on one node."""
 
     def __init__(
         self,

@@ -35,7 +35,7 @@ class PreviousActor:
         self._record = None
 
     def pop_confirmed(self) -> ShutdownRecord | None:
-        """Return the record, once, if its actor may continue. Raises NotReady while it is pending."""
+        """Return the record, once, if its actor may continue. Raises NotReady while it awaits confirmation."""
         record = self._record
         if record is None:
             return None

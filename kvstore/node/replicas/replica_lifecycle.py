@@ -392,7 +392,7 @@ class ReplicaLifecycle:
         self._remove_partition(out, partition, WrongPartition.of_split())
 
     def _follow_replica_sets(self, out: StepOutput, ring: Ring) -> None:
-        """Pass changes of their sets to the replicas, and close those that have moved to other nodes."""
+        """Pass replica changes to the replicas, and close those that have moved to other nodes."""
         for replica in list(self._replicas.all()):
             replica_set = ring.replica_set(replica.id)
             if replica_set is None or replica_set == replica.replica_set:

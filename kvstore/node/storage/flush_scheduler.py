@@ -4,10 +4,10 @@ Replicas apply writes to memory. A *flush* writes these dirty rows to disk, afte
 calls `step` at the end of each of its steps. A replica with dirty rows is due for a flush after `flush_interval_ms`, or
 earlier if it has many or space is short. After the flush, its memory is freed a little in each step.
 
-A *slice* is the content of one commit: as many rows as a transaction can have without delaying the next one noticeably.
-It is built over several steps, because everything in a step waits for that work. For the same reason, a
-step with messages, replies or log writes leaves the work to the next step, which follows at once. There is one slice
-at a time, being built or on its way to the disk.
+A *slice* is the content of one commit: as many rows as an engine transaction can have without delaying the next one
+noticeably. It is built over several steps, because everything in a step waits for that work. For the same reason, a
+step with messages, replies or log writes leaves the work to the next step, which follows at once. There is one slice at
+a time, being built or on its way to the disk.
 
 A step may apply more writes than it flushes rows. So steps flush more rows while flushes are behind, which slows the
 writers down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait seconds for the end of the flush.

@@ -1,8 +1,8 @@
 """Sets aside committed writes that the cluster has lost, and reports them until an operator acknowledges the loss.
 
 This can happen after a node ran on an older copy of its disk. A replica then finds that its leader contradicts entries
-which it knows to be committed. The node passes this suffix of the log to `record`. Its `extent`
-says which keys could be saved: those that the suffix has written, all of the replica, or none.
+which it knows to be committed. The node passes this suffix of the log to `record`. Its `extent` says which keys could
+be saved: those that the suffix has written, all of the replica, or none.
 
 Each keyspace gets files of its own in the data directory. They are on disk before the replica asks for the snapshot
 that replaces its state, and stay until the operator deletes them. The reports are in one row:

@@ -3,7 +3,7 @@
 Heartbeats tell each peer's write sequence and the boot that wrote it (`storage/disk_history.py`). The node calls `save`
 with batches that it writes anyway, and at an orderly stop.
 
-The write sequences of the peers are in one row:
+All peers share one row:
 
     row pp := record(msgpack {peer: {incarnation: [boot, write_sequence]}})
 

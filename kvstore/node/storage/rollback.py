@@ -7,8 +7,8 @@ and votes that it had given, and does not show it. Only peers can detect it. The
 
 * Each batch adds one to the write sequence of the disk, and the disk records which boot of the node wrote it
   (`storage/disk_history.py`). Heartbeats have the write sequence that is on disk, and the list of starts that wrote it.
-* Each node keeps the latest such write sequence of each peer, and returns it with its own heartbeats. It also stores
-  these write sequences (`PeerDisks`), so that they are still known after a stop of all nodes.
+* Each node keeps the latest write sequence of each peer, and returns it with its own heartbeats. It also stores
+  it (`PeerDisks`), so that it is still known after a stop of all nodes.
 * A node whose disk does not have the write sequence that a peer knows, written by the same boot, is *behind*. The peer
   ignores its messages for replica sets. The node itself stops at once, takes a new incarnation in its manifest, and
   starts again. All its replicas then keep what they have but start as RECOVERING, as after the loss of a disk: they do
