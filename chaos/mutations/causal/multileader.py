@@ -341,7 +341,7 @@ RULES = (
         wrap_with(SyncBarrier, "__init__", _only_present_writes),
     ),
     _multileader_rule(
-        "overlapping-change-sets-apply",
+        "overlapping-commits-apply",
         "A change set is applied also if an overlapping one has brought some of its numbers.",
         replace_with(replica, "is_ready", _refuse_overlap),
     ),
