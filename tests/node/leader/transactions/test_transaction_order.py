@@ -184,7 +184,7 @@ class TransactionMachine(RuleBasedStateMachine):
         if not self.messages:
             return
         message = self.messages.pop(which % len(self.messages))
-        result = self.partitions[message.request.group].put(decode_logged(message.request.batch))
+        result = self.partitions[message.request.partition_id].put(decode_logged(message.request.batch))
         coordinator = message.coordinator
         if result is None or fault_drawn != "received":
             self.messages.append(message)
@@ -194,7 +194,7 @@ class TransactionMachine(RuleBasedStateMachine):
         elif fault_drawn == "given up" and coordinator.phase is message.phase:
             self._send(coordinator, coordinator.give_up(UNANSWERED))
         elif fault_drawn == "received" and result is not None and message.phase is not None:
-            self._send(coordinator, coordinator.on_answer(message.request.group, result, message.phase))
+            self._send(coordinator, coordinator.on_answer(message.request.partition_id, result, message.phase))
             self._look_at(coordinator)
 
     def _on_result(self, me: TransactionId, result: Result) -> None:
