@@ -37,6 +37,7 @@ FORMER_NAMES: Final = {
     "replica_lists": "rows",
     "replica_set_id": "group",
     "replicas": "groups",
+    "request_ids": "handles",
     "rollback_proof": "behind",
     "shared_group": "carrier",
     "shared_group_of": "carrier_of",
@@ -134,7 +135,13 @@ class Package:
                 known = {field.name for field in fields(self._class_of(value))}
             case _:
                 return value
-        return self._class_of(value)(**{name: self.convert(getattr(value, name)) for name in names if name in known})
+
+        arguments = {}
+        for name in names:
+            their_name = name if name in known else FORMER_NAMES.get(name, name)
+            if their_name in known:
+                arguments[their_name] = self.convert(getattr(value, name))
+        return self._class_of(value)(**arguments)
 
     def _class_of(self, value: object) -> Any:
         """Return the class of this package that corresponds to the value's class."""

@@ -10,7 +10,7 @@ import pytest
 from chaos.mixed_versions.nodes import mixed_nodes
 from chaos.mixed_versions.package import Package, Unknown
 from chaos.mixed_versions.revisions import RELEASES
-from kvstore.node.effects import Event
+from kvstore.node.effects import Event, RequestsAbandoned
 from kvstore.node.node import Node
 from kvstore.testing import SimCluster
 from tests.support.releases import released_tree
@@ -49,6 +49,12 @@ def test_every_event_of_the_release_is_found_by_its_present_name(package: Packag
             with suppress(Unknown):
                 found.add(package.find(f"{kind.__module__}.{kind.__name__}"))
     assert found == set(get_args(package.effects.Event))
+
+
+def test_a_renamed_field_reaches_the_release_under_its_former_name() -> None:
+    package = Package(released_tree("de8c71c3"))
+    with package.active():
+        assert package.convert(RequestsAbandoned((4, 7))).handles == (4, 7)
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
