@@ -21,7 +21,7 @@ operating systems in `kvstore.system`, which imports only `kvstore.core`.
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
     6  kvstore.cli · kvstore.testing                    command line and shell · test support for applications
     5  kvstore.local · kvstore.embedded                 real nodes on this machine · a node in the application
-       kvstore.gateway                                  Redis protocol, HTTP API, page
+       kvstore.gateway                                  Redis protocol, HTTP API, web console
        kvstore.deploy · kvstore.benchmark               installation on real hosts · load generator
     4  kvstore.server · kvstore.client · kvstore.sim    node process: asyncio, gRPC · client · simulated cluster
     3  kvstore.node · kvstore.wire                      a whole node without I/O · encoding of messages
@@ -200,8 +200,10 @@ def __dir__() -> list[str]:
 
 
 def _close_clients() -> None:
-    """Close all clients at exit. atexit runs functions in reverse order of registration, so functions that the
-    application registers later still find their clients open.
+    """Close all clients at exit.
+
+    atexit runs functions in reverse order of registration, so functions that the application registers later still find
+    their clients open.
     """
     if "kvstore.client.sync.loop_thread" in sys.modules:
         sys.modules["kvstore.client.sync.loop_thread"].stop_all()

@@ -1,6 +1,7 @@
-"""Changes of users, roles and tokens. They are commands in the log of group 0, so their tags never change.
+"""Changes of users, roles and tokens. `apply_action` applies one to the state (`state.py`).
 
-No action leaves an enabled cluster without an administrator.
+Actions are stored in the log of group 0, the Raft group of the metadata, so their msgspec tags must never change.
+While authentication is enabled, no action leaves the cluster without an administrator.
 """
 
 import re
@@ -173,6 +174,7 @@ def _check_role(state: Access, name: str) -> None:
 
 
 def _check_own_role(state: Access, name: str) -> None:
+    """Raise InvalidRequest unless the role exists and is not built in."""
     _check_role(state, name)
     if name == ROOT:
         raise InvalidRequest(f"the role {ROOT} is built in and cannot be changed or deleted")

@@ -7,7 +7,7 @@ import msgspec
 from kvstore.access.rights import Grant, Right, Rights
 
 ROOT: Final = "root"
-"""The built-in role with `admin` on the cluster, and the first user of a cluster that is founded locked."""
+"""The built-in role with `admin` on the cluster, and the first user of a cluster that starts with authentication."""
 ROOT_GRANTS: Final = (Grant(Right.ADMIN),)
 
 
@@ -76,6 +76,7 @@ class Access(msgspec.Struct, frozen=True):
     enabled: bool = False
     """Whether clients need credentials."""
     was_enabled: bool = False
+    """Whether authentication was ever enabled. If so, the initial password file of `root` no longer has an effect."""
     users: dict[str, User] = {}
     roles: dict[str, tuple[Grant, ...]] = msgspec.field(default_factory=lambda: {ROOT: ROOT_GRANTS})
     tokens: dict[str, Token] = {}
@@ -102,6 +103,6 @@ class Access(msgspec.Struct, frozen=True):
 
     @property
     def administrators(self) -> list[str]:
-        """The users with `admin` on the cluster and a password. Tokens and certificates expire."""
+        """The users with `admin` on the cluster and a password. Tokens and certificates do not count: they expire."""
         roles = {name for name, grants in self.roles.items() if ROOT_GRANTS[0] in grants}
         return sorted(name for name, user in self.users.items() if user.password and roles.intersection(user.roles))

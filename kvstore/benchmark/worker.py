@@ -1,4 +1,4 @@
-"""A worker: it has a synchronous client and makes one call at a time, like a process of a web application."""
+"""A worker of a benchmark (`pool.py`). It makes one synchronous call at a time, like a process of a web application."""
 
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -31,7 +31,7 @@ class StoreClient(Protocol):
 
 
 OpenClient = Callable[[], AbstractContextManager[StoreClient]]
-"""It is pickled, and called in each worker."""
+"""Opens a client. The function is pickled, and called in each worker."""
 
 
 class Worker:
@@ -48,7 +48,7 @@ class Worker:
         """Replace the client."""
         self._resources.close()
         self._client = self._resources.enter_context(open_client())
-        self._client.get(record_key(0))
+        self._client.get(record_key(0))  # a client may connect at its first call, which must not be measured
 
     def load(self, count: int, workers: int) -> None:
         """Write this worker's share of the records."""

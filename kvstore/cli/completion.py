@@ -1,7 +1,7 @@
 """Completion for the shell, and for the command line in bash, zsh and fish.
 
-The latter builds on click, with scripts of its own because keys may contain any character: in click's scripts bash ends
-a word at a colon, and fish cuts a key at a comma.
+The shell of kvstore calls `candidates`. The command line calls `print_completions`, which builds on click. It has its
+own scripts, because keys may contain any character: in click's, bash ends a word at a colon, and fish at a comma.
 """
 
 import os

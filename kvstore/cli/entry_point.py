@@ -1,4 +1,7 @@
-"""Entry point of the command line: from the arguments to the exit code, with the registry of all commands."""
+"""Entry point of the command line: from the arguments to the exit code, with the registry of all commands.
+
+Begin at `run_program`. It parses the words with `commandline.py`, and runs the command with `execute.py`.
+"""
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -71,7 +74,7 @@ COMMAND_MODULES = (
 )
 """The modules that define `COMMANDS`, in the order in which help lists them."""
 SHORT_VERBS = ("get", "put")
-"""Verbs of `verbs.data` that scripts call in loops, and whose time is mostly that of starting Python."""
+"""Verbs of `verbs.data` that scripts call in loops. To start quickly, they skip the other COMMAND_MODULES."""
 
 
 def is_short_command(words: Sequence[str]) -> bool:

@@ -91,7 +91,7 @@ def error_lines(error: KvError, command: CliCommand | None = None, keyspace: str
     """Return the lines to print, the first without its `error:`. `keyspace` is the one given by an option, if any."""
     message = describe_error(error)
     is_write = command is not None and command.writes
-    if error.facts.get("deleted"):
+    if error.facts.get("deleted"):  # a delete of many keys has stopped partway
         return [message, "  run the command again"]
     outcome = ""
     if is_write and error.maybe_applied:
@@ -101,7 +101,7 @@ def error_lines(error: KvError, command: CliCommand | None = None, keyspace: str
     end = "" if message.endswith((".", "?", "!")) else "."
     first = f"{message}{end}{outcome}" if outcome else message
     question = _outcome_command(error, keyspace) if is_write and error.maybe_applied else ""
-    # otherwise the message itself says what to do
+    # A message that names a command already says what to do.
     remedy = "" if "`kvstore " in message else remedy_for(error, command)
     return [first, *(f"  {line}" for line in (question, remedy) if line)]
 

@@ -22,7 +22,7 @@ TIMED = ("data", "inspection and repair", "keyspaces")
 def execute(context: Context, command: CliCommand, parsed: Parsed, given: Mapping[str, Any]) -> int:
     """Run the command and return its exit code. `given` are the global options on its line.
 
-    Raises OSError, unless that concerns only the output.
+    An OSError of the command itself is raised. One that occurs while its result is printed is handled here.
     """
     began = time.perf_counter()
     result = None

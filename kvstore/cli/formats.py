@@ -60,7 +60,7 @@ def json_base64(data: bytes) -> dict[str, str]:
 
 
 def csv_bytes(data: bytes) -> str:
-    """Return the same for a CSV cell, which has no type."""
+    """Return a CSV cell: the text itself, or {"b64":…} if it is not UTF-8 or could be mistaken for that form."""
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -73,9 +73,7 @@ def csv_base64(data: bytes) -> str:
 
 
 def csv_row(cells: Iterable[str]) -> bytes:
-    r"""Return one line of CSV (RFC 4180, but ended by \n). Python's own writer leaves a lone \r unquoted before
-    3.13.
-    """
+    r"""Return one line of CSV (RFC 4180, but ended by \n). Before 3.13, Python's writer leaves a lone \r unquoted."""
     return (",".join(map(_csv_cell, cells)) + "\n").encode("utf-8", "backslashreplace")
 
 

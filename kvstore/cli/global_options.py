@@ -85,7 +85,7 @@ class GlobalOptions:
     verbose: bool = False
     yes: bool = False
     asks_password: bool = False
-    """Set by `\\login`: configured passwords are those of another user."""
+    """Whether to prompt despite a configured password. After `\\login`, that password belongs to another user."""
     has_keyspace_option: bool = False
     """Whether the keyspace is that of -k, although KVSTORE_KEYSPACE may name the same one."""
 
@@ -98,7 +98,7 @@ class GlobalOptions:
 
     @property
     def tls_files(self) -> dict[str, Any]:
-        """Return the files that options name, as arguments of the client. It reads the variables itself."""
+        """Return the TLS files as arguments of the client; None for that of a variable, which the client reads."""
         given = {"tls_ca": self.tls_ca, "tls_cert": self.tls_cert, "tls_key": self.tls_key}
         return {
             name: None if path == os.environ.get(f"KVSTORE_{name.upper()}") else path for name, path in given.items()

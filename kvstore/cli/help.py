@@ -123,6 +123,7 @@ The shell (kvstore, or kvstore shell)
 # ── help ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 Paint = Callable[[str, str], str]
+"""Returns a text in the colour of a style, as `Terminal.paint` does."""
 SECTIONS = ("data", "inspection and repair", "keyspaces", "users and rights", "deployment", "nodes", "shell", "general")
 FIRST_STEPS = (
     ("kvstore local up", "start three nodes on this machine; kvstore local down stops them"),

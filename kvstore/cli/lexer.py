@@ -52,7 +52,7 @@ class Word(str):
 class IncompleteInput(Exception):
     """The line needs a continuation line to close a quote, bracket or block. `missing` describes what closes it.
 
-    `openers` are the marks that are still open, the outermost first.
+    `openers` are the quotes, brackets or `<<END` that are still open, the outermost first.
     """
 
     def __init__(self, waiting_for: str, openers: list[str]) -> None:
@@ -165,14 +165,14 @@ def split(text: str) -> Line:
 
 
 class Continuation:
-    """Finds the last line of a command. Only the open marks of earlier lines are kept, so each line is read once."""
+    """Finds the last line of a command. It keeps only what earlier lines left open, so each line is read once."""
 
     def __init__(self) -> None:
         self._openers: list[str] = []
 
     def ends_with(self, line: str) -> bool:
         """Add a line, and return whether the command is complete. The next line then begins another one."""
-        reach = len(line) + 1  # more marks than the line can close
+        reach = len(line) + 1  # more openers than the line can close
         try:
             split("".join(self._openers[-reach:]) + "\n" + line)
         except IncompleteInput as incomplete:

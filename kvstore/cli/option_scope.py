@@ -57,7 +57,7 @@ SCOPES = {name: scope for scope, names in _COMMANDS for name in names}
 """The options that have an effect, by command or group of commands. A command without an entry uses no cluster."""
 
 _OWN_DURABILITY = ("begin", "txn", "commit", "lock", "cluster restore")
-"""Commands that write keys, but not with the levels of a put."""
+"""Commands that write keys, but not with every --acks or --write that a put accepts."""
 
 
 def scope_of(command: CliCommand) -> Scope:

@@ -1,4 +1,8 @@
-"""Displays the plan of a cluster: its members, its moves, and their progress."""
+"""Displays the plan of a cluster: its members, its moves, and their progress.
+
+The plan (`planning/cluster_plan.py`) has the changes that an operator has staged or committed, and the moves of
+replicas that they need. It also counts hand-overs, in which a partition changes its Raft group without a copy.
+"""
 
 import textwrap
 import time
@@ -245,6 +249,7 @@ class Progress(NamedTuple):
     milestone: object
     """Without a terminal, a line is printed when this changes."""
     stalls: Sequence[str]
+    """What the work waits for."""
     parts: Sequence[Bar] = ()
 
 

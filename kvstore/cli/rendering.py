@@ -32,6 +32,7 @@ TABLE_ROWS_MAX = 1_000
 Row = tuple[Any, ...]
 Cell = Callable[[Column, Any, str], Any]
 Footer = Callable[[], str]
+"""Returns the timing that follows a result. The default, `str`, returns an empty text."""
 
 
 class Renderer:

@@ -49,6 +49,7 @@ class Column:
     shape: Shape = Shape.TEXT
     title: str = ""
     format_for_display: bool = True
+    """Whether the table for people has this column. The formats for programs always have it."""
     align_right: bool = False
     is_optional: bool = False
     """Omitted if the terminal is too narrow for the table, beginning with the last one."""
@@ -111,6 +112,7 @@ class TableResult(CliResult):
     rows: Iterable[tuple[Any, ...]]
     empty: str = "nothing"
     one: str = "row"
+    """The noun in the count below the table; `many` is its plural."""
     many: str = "rows"
 
 

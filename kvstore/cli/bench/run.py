@@ -72,6 +72,7 @@ def _open_keyspace(new_client: Callable[..., Client], settings: GlobalOptions) -
 
 @contextmanager
 def _stop_as_interrupt() -> Iterator[None]:
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that the temporary keyspace is still dropped."""
     with ExitStack() as handlers:
         for number in STOP_SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
@@ -87,6 +88,7 @@ class TemporaryKeyspace:
         self._mode = mode
         self.name = f"bench-{secrets.token_hex(6)}"
         self.is_left = False
+        """Whether the drop has failed, so that the keyspace may still exist."""
 
     def __enter__(self) -> None:
         self._context.note(f"creating the temporary keyspace {self.name}")

@@ -1,4 +1,7 @@
-"""The command `keyspace copy`: its checks, its progress and its result."""
+"""The command `keyspace copy`: its checks, its progress and its result.
+
+`copier.py` finds the keys that differ, and `writer.py` writes them.
+"""
 
 import signal
 import threading
@@ -98,13 +101,17 @@ def _check_target(context: Context, there: Connection, source: "Space[bytes]", t
 
 
 def _identity(connection: Connection) -> tuple[str, int]:
+    """Return the cluster's name and its timeline: the id of its history, which tells clusters of one name apart."""
     (report,) = connection.client.status(whole_cluster=False).nodes
     return report["cluster"], report["timeline"]
 
 
 @contextmanager
 def _deferred_interrupt(copier: "Copier") -> Iterator[threading.Event]:
-    """Let Ctrl-C only set the event if the copy has caught up. An exception could drop a change of the watch."""
+    """Once the copy has caught up, let Ctrl-C set the event instead of raising KeyboardInterrupt.
+
+    An exception could drop a change that the watch has just delivered.
+    """
     interrupt = threading.Event()
 
     def on_interrupt(*_: object) -> None:

@@ -103,13 +103,17 @@ class Copier:
             raise
 
     def _check_keyspaces(self) -> None:
-        """The client follows a name to a new keyspace, for which the keys compared so far prove nothing."""
+        """Raise CommandRefused if the source or the target was replaced by a new keyspace of the same name.
+
+        The client would continue in the new keyspace, about which the keys compared so far prove nothing.
+        """
         for space, keyspace_id in zip((self._source, self._target), self._keyspace_ids, strict=True):
             info = space.info()
             if info.id != keyspace_id:
                 raise CommandRefused(f"keyspace {info.name} was replaced", "check its keys, then run the copy again")
 
     def _current_source(self) -> Space[bytes]:
+        """Return the source. A multileader one gets a session, so that reads are no older than the watch."""
         return self._source if self._position is None else self._source.session(self._position.token)
 
     def _copy_batch(self) -> None:
@@ -126,7 +130,10 @@ class Copier:
         self.has_caught_up = False
 
     def _confirm_quiet(self) -> None:
-        """A source that does not answer is quiet, too. So each partition is read, and then the watch once more."""
+        """Decide whether the copy has caught up, after a time without events.
+
+        A source that does not answer sends no events either. So each partition is read, and then the watch once more.
+        """
         for space in (self._source, self._target):
             list(space.scan(limit=1, keys_only=True))
         self._quiet_since = self._clocks.monotonic()

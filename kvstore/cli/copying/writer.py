@@ -1,4 +1,4 @@
-"""Gives keys of the target the state that they have in the source. Each call can be repeated."""
+"""The writes of `keyspace copy`: gives keys of the target their state in the source. Each call can be repeated."""
 
 from datetime import datetime
 from itertools import zip_longest
@@ -18,7 +18,7 @@ from kvstore.data_model.typed_values import to_plain_value, type_of
 
 
 class CopyWriter:
-    """The target has the codec `stored`. `resolver` is `lww`, the name of a merge function, or None."""
+    """Writes to a target with `codecs.stored`. `resolver` is `lww`, the name of a merge function, or None."""
 
     def __init__(self, target: Space[bytes], resolver: str | None) -> None:
         self._target = target
@@ -38,13 +38,13 @@ class CopyWriter:
         )
 
     def _comparable(self, value: bytes) -> object:
-        """A keyspace of CRDTs stores an imported one under other dots."""
+        """Return a value in a form to compare. A copied CRDT may differ in the ids of its writes (dots)."""
         if self._info.merges and type_of(value) == "crdt":
             return (*crdt.decode(value).types, to_plain_value(value))
         return value
 
     def copy(self, sources: dict[bytes, Record[bytes]]) -> None:
-        """Raises KvError, or CommandRefused if the target cannot hold a value."""
+        """Write the keys that differ. Raises KvError, or CommandRefused if the target cannot hold a value."""
         targets = self._target.read_many(sources)
         changed = {key: self._pairs_of(each) for key, each in sources.items() if not self.is_equal(each, targets[key])}
         gone = [key for key, pairs in changed.items() if not pairs]
@@ -54,6 +54,7 @@ class CopyWriter:
             self._write_crdts([pairs[0] for pairs in changed.values() if pairs], targets)
         else:
             contexts = targets if self._info.is_leaderless else {}
+            # A batch has one value for each key: the first siblings of all keys, then the second ones, and so on.
             for layer in zip_longest(*changed.values()):
                 put_pairs(self._target, filter(None, layer), contexts)
                 contexts = {}  # further siblings replace nothing
@@ -97,7 +98,7 @@ class CopyWriter:
         raise CommandRefused(f"{quoted(pair.key)} {what}", remedy)
 
     def _write_crdts(self, pairs: list[Pair], targets: dict[bytes, Record[bytes]]) -> None:
-        """A put would be merged with the present value. So that value is updated, or else deleted first."""
+        """Update each present CRDT to its new value, or else delete it and put. A put alone would merge the two."""
         replaced = [pair for pair in pairs if not self._update_crdt(pair, targets[pair.key].content)]
         self._delete([pair.key for pair in replaced if targets[pair.key].exists])
         put_pairs(self._target, replaced, {})
@@ -112,7 +113,10 @@ class CopyWriter:
                 self._target.expire(pair.key, at=pair.expires)
 
     def _update_crdt(self, pair: Pair, present: bytes | None) -> bool:
-        """Update a counter, set or register, because each put of a whole CRDT may add an actor to its context."""
+        """Send the difference of a counter, set or register. Return False if that is not possible.
+
+        Updates are preferred, because each put of a whole CRDT may add an entry to the key's vector clock.
+        """
         before = crdt.EMPTY_STATE if present is None else crdt.decode(present)
         after = crdt.decode(pair.value)
         old = crdt.value_of(before)

@@ -18,6 +18,8 @@ Redis       {"db": 0, "key": "foo", "ttl": -1, "type": "string", "value": "bar",
 MongoDB     {"_id": {"$oid": "65…"}, "name": "Ada"}: the key is the _id, the value the whole document
 CouchDB     {"id": "a", "key": "a", "value": {"rev": "1-…"}, "doc": {"_id": "a", …}}: the doc, as for MongoDB
 DynamoDB    {"Item": {"key": {"S": "foo"}, "value": {"N": "1"}}}, or the object in Item alone
+
+Begin at `read_json`: `documents` splits the text, and `_DocumentReader` converts each document.
 """
 
 import base64
@@ -58,7 +60,7 @@ from kvstore.cli.formats import bytes_from, format_count, iso_time
 # ── splitting text into documents ─────────────────────────────────────────────────────────────────────────────────────
 
 FIRST_LINE_BYTES_MAX = 2 << 20
-"""So far the reader looks ahead, to tell one object with a field per key from the first of many lines."""
+"""How far the reader looks ahead, to tell one object with a field per key from the first of many lines."""
 
 _NOT_A_NUMBER = re.compile(rb"[\s:,\[]-?(?:NaN|Infinity)\b")
 _NEXT_LINE = re.compile(rb"(?:\s|(?:%b)[^\n]*\n)*+\{" % b"|".join(map(re.escape, REMARKS)))
@@ -182,7 +184,7 @@ def _elements(scanner: Scanner, decoder: _Decoder) -> Generator[JsonDocument | B
 
 
 class _Answers:
-    """Yields the elements of the list at one path, in objects that follow each other."""
+    """Reads saved responses of another store: consecutive objects, each with a list of documents at `path`."""
 
     def __init__(self, scanner: Scanner, decoder: _Decoder, path: str) -> None:
         self._scanner = scanner
@@ -491,7 +493,7 @@ class _DocumentReader:
         return self._pair(line, fields, given)
 
     def _known(self, fields: dict[str, Any]) -> dict[str, Any]:
-        """Return the known fields with the names of our own, and count the others."""
+        """Return the known fields under the names that an export of kvstore uses, and count the others."""
         options = self._options
         known = dict[str, Any]()
         for name, value in fields.items():

@@ -9,7 +9,7 @@ from kvstore.cli.file_formats.streams import CHUNK_BYTES
 DOCUMENT_BYTES_MAX = 64 << 20
 """Maximum length of a document in bytes. A longer one means that the file has another format."""
 TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+("?)|([\[{])|[\]}]', re.DOTALL)
-"""A string, with its closing quotation mark unless the text ends inside it; or a bracket."""
+"""A string or a bracket. Group 1 is the closing quotation mark, if the text has it. Group 2 is an opening bracket."""
 _FLAT_OBJECT = re.compile(rb'\{(?:[^"{}\[\]]++|"(?:[^"\\]++|\\.)*+")*+\}', re.DOTALL)
 """An object without others inside: the usual case, found in one step."""
 _SCALAR = re.compile(rb'[^\s,:\[\]{}"]+')
@@ -80,7 +80,7 @@ class Scanner:
         while True:
             for token in TOKEN.finditer(self._text, self._at + length):
                 if token[0][:1] == b'"':
-                    if not token[1]:
+                    if not token[1]:  # the string continues in the next chunk
                         break
                 else:
                     depth += 1 if token[2] else -1
@@ -108,6 +108,7 @@ class Scanner:
         self._at = at
 
     def _more(self) -> bool:
+        """Drop the consumed text and read another chunk. Return False at the end of the stream."""
         chunk = self._stream.read(max(CHUNK_BYTES, len(self._text) - self._at))
         self._text = self._text[self._at :] + chunk
         self._at = 0

@@ -40,7 +40,7 @@ class Outline:
     length: int
     names: set[str] = field(default_factory=set)
     lists: dict[str, int] = field(default_factory=dict)
-    """The length of each list of objects, by a path such as hits.hits."""
+    """The length in bytes of each list of objects, by a path such as hits.hits."""
 
 
 def outline_of(head: bytes) -> Outline:
@@ -64,7 +64,7 @@ def outline_of(head: bytes) -> Outline:
                     outline.names.add(name)
             continue
 
-        if token[2]:
+        if token[2]:  # an opening bracket
             opened.append((name, token.start()))
         else:
             close(token.end())

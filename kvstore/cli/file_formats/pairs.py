@@ -197,6 +197,7 @@ def _number_from(given: Any) -> float | None:
 
 
 def _after(name: str, given: Any, number: float | None) -> datetime | None:
+    """Return the end of a time to live that begins now; None if the key does not expire. Raises ValueError."""
     if number == -1:  # Redis: the key does not expire
         return None
     if isinstance(given, str) and _GROUPED.fullmatch(given.strip()):

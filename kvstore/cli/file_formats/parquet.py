@@ -61,7 +61,7 @@ def write_parquet(
                 writer.write_table(pa.Table.from_pylist(group, schema))
                 yield sink.getvalue()
                 group = []
-                size = sink.seek(sink.truncate(0))
+                size = sink.seek(sink.truncate(0))  # empties the buffer, and returns 0
         writer.write_table(pa.Table.from_pylist(group, schema))
     yield sink.getvalue()
 

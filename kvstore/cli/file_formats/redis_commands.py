@@ -5,6 +5,8 @@ a line    SET a "hello\n"
 
 The values that commands and dumps (`redis_dump.py`) leave become pairs. Strings, hashes and sets keep their type. A
 list is stored as a JSON array, a sorted set as {member: score}.
+
+Begin at `read_commands` and `read_dump`. Both pass the whole file through `Replay` before they yield a pair.
 """
 
 import re
@@ -49,7 +51,7 @@ _LINE_BYTES_MAX = 64 << 20
 
 _WITHOUT_EFFECT = ("MULTI", "EXEC", "PING", "AUTH", "HELLO", "PUBLISH", "CLIENT", "CONFIG", "SCRIPT", "FUNCTION")
 _MOVES = ("SMOVE", "RPOPLPUSH", "LMOVE", "BRPOPLPUSH", "BLMOVE", "BITOP")
-"""Commands that are not read and change their second argument, too."""
+"""Unsupported commands that change their second argument, too."""
 _SCRIPT_LINE = re.compile(
     rb"(?:SELECT|M?SET|P?SETEX|SETNX|APPEND|(?:INCR|DECR)(?:BY)?|DEL|UNLINK|RENAME|P?EXPIRE(?:AT)?|PERSIST|HM?SET|HDEL|"
     rb"HINCRBY|[RL](?:PUSH|POP)|LTRIM|[SZ](?:ADD|REM)|XADD|CONFIG|AUTH) +\S|(?:FLUSHALL|FLUSHDB|MULTI|EXEC)\b",
@@ -133,9 +135,9 @@ class Replay:
         """By database and key. None: the key is deleted."""
         self._size = 0
         self._unreadable: set[tuple[int, bytes]] = set()
-        """Keys that were changed by a command that is not read."""
+        """Keys that were changed by an unsupported command. Their values are unknown, so they are left out."""
         self.skipped: Counter[str] = Counter()
-        """What is not read, with its number."""
+        """Counts what is left out, by kind."""
         self._streams: set[tuple[int, bytes]] = set()
 
     @cached_property

@@ -32,6 +32,7 @@ MAGICS = (b"REDIS0", b"VALKEY")
 STRING_BYTES_MAX = 512 << 20
 """Maximum length of a string in Redis."""
 
+# The type codes of RDB. A type has one code for each of its encodings.
 _LISTS = (1, 10, 14, 18)
 _SETS = (2, 11, 20)
 _SORTED_SETS = (3, 5, 12, 17)
@@ -57,7 +58,7 @@ class DumpReader:
         self._stream = stream
         self._checksum = Checksum()
         self.skipped: Counter[str] = Counter()
-        """What is not read, with its number."""
+        """Counts what is left out, by kind."""
         self.has_commands = False
         """Whether commands may follow the dump: it is the beginning of an append-only file."""
 
@@ -208,6 +209,7 @@ class DumpReader:
         return field
 
     def _skip_stream(self, kind: int) -> None:
+        """Read past a stream, including its consumer groups. Later type codes have more fields."""
         for _ in range(self._length()):
             self._string(), self._string()
         self._lengths(3 if kind == 15 else 8)
@@ -282,7 +284,7 @@ class DumpReader:
         length, is_encoding = self._length_or_encoding()
         if not is_encoding:
             return self._bytes(length)
-        if length < 3:
+        if length < 3:  # the encodings 0 to 2 are integers of 1, 2 and 4 bytes, and 3 is LZF
             return b"%d" % _number(self._bytes(1 << length))
         if length > 3:
             raise DamagedDump(f"there is no encoding {length}")
@@ -292,7 +294,7 @@ class DumpReader:
 
 
 def checked_database(number: int) -> int:
-    """Raises ValueError."""
+    """Return the number of a Redis database. Raises ValueError if it is out of range."""
     if not 0 <= number < _DATABASES_MAX:
         raise ValueError("the number of the database is out of range")
     return number
@@ -365,7 +367,7 @@ def _listpack(data: bytes) -> Iterator[bytes]:
 
 
 def _ziplist(data: bytes) -> Iterator[bytes]:
-    at = 10
+    at = 10  # after the total size, the offset of the last entry and the number of entries
     while data[at] != 255:
         at += 1 if data[at] < 254 else 5  # the length of the entry before
         first = data[at]

@@ -1,7 +1,7 @@
 """The interactive prompt: history, completion and bottom line. The only module that uses prompt_toolkit.
 
 The prompt names cluster and keyspace. The bottom line has the syntax of the command being typed, and the health of the
-cluster, which is polled in the background and never during a command.
+cluster, which is polled in the background and never during a command. Begin at `run_prompt`.
 """
 
 import os

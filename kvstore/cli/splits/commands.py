@@ -1,5 +1,8 @@
 """Shows the plan of a split, asks, starts it, and waits until its partitions are spread; or cancels it.
 
+A split gives a leaderless or multileader keyspace more partitions (`partitioning/split.py`). The nodes divide their
+rows, the metadata switches to the new partitions, and these are then spread over the nodes.
+
 The cluster continues without the command. Run again, the command follows the split from where it is.
 """
 
@@ -24,6 +27,7 @@ if TYPE_CHECKING:
 
 
 def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -> CliResult:
+    """Run `keyspace alter --partitions`. With `hash_tags` None, that setting stays as it is."""
     partitions = parsed.number("partitions") or 0
     force = parsed.flag("force")
     waits = not parsed.flag("no_wait")
@@ -92,7 +96,7 @@ def _follow_spreading(context: Context, name: str) -> None:
 
 
 def _outcome(context: Context, name: str, seconds: float) -> DoneResult:
-    context.client.list_keyspaces(latest=True)
+    context.client.list_keyspaces(latest=True)  # refreshes the client's routing
     info = context.client.describe_keyspace(name)
     nodes = {node for partition in context.client.keyspace(name).partitions() for node in partition.replicas}
     layout = f"{format_count(info.partitions, 'partition')} on {format_count(len(nodes), 'node')}"
@@ -110,7 +114,7 @@ def refuse_during_split(context: Context, name: str) -> None:
 def cancel(context: Context, parsed: Parsed) -> CliResult:
     name = str(parsed.word("name"))
     is_cancelled = context.client.splits.cancel(name)
-    context.client.list_keyspaces(latest=True)
+    context.client.list_keyspaces(latest=True)  # refreshes the client's routing
     info = context.client.describe_keyspace(name)
     partitions = format_count(info.partitions, "partition")
     if not is_cancelled:

@@ -1,4 +1,8 @@
-"""kvstore cluster apply: upgrades a cluster on real hosts, or changes its settings, while it serves."""
+"""kvstore cluster apply: upgrades a cluster on real hosts, or changes its settings, while it serves.
+
+`deploy/rollout.py` changes the hosts one by one. An upgrade holds the format level (`core/format_levels.py`): the nodes
+go on writing the formats that the former version reads, so that --rollback remains possible.
+"""
 
 from collections.abc import Sequence
 from contextlib import ExitStack, closing

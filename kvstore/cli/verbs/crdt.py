@@ -84,6 +84,7 @@ def _update(context: Context, kind: Type, key: bytes, handle: Any, does: str, wo
     if does == "subtract":
         does = "add"
         arguments = [-number for number in arguments]
+    # A removal returns whether it found anything. Other updates return a version.
     done = getattr(handle, does)(*arguments)
     if done is False:
         raise NotFound(f"{context.key_text(key)} contains none of these elements; nothing was written", key=key)

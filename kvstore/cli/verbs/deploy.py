@@ -1,4 +1,8 @@
-"""Verbs that write the folder of a cluster on real hosts, and that install and uninstall its nodes over SSH."""
+"""Verbs that write the folder of a cluster on real hosts, and that install and uninstall its nodes over SSH.
+
+The folder (`deploy/cluster_folder.py`) is on the operator's machine. It has the CA, and a subfolder with the
+configuration and certificates of each host.
+"""
 
 import os
 import shlex
@@ -49,6 +53,7 @@ def _deploying() -> Iterator[None]:
 
 
 def deployment_commands(*commands: CliCommand) -> tuple[CliCommand, ...]:
+    """Return the commands for the command line only, each wrapped in `_deploying`."""
     return tuple(
         replace(
             command,
@@ -83,11 +88,14 @@ class Visit(NamedTuple):
 
     folders: list["HostFolder"]
     is_cluster_up: bool
-    """If the cluster has not named its members, all folders count."""
+    """Whether the cluster has listed its members. If not, `folders` may include hosts that it has removed."""
 
 
 def choose_hosts(context: Context, cluster: "ClusterFolder", names: Sequence[str] = ()) -> Visit:
-    """Return the named hosts, or all, without those that the cluster has retired. `cluster` leaves these out, too."""
+    """Return the named hosts, or all, without those whose nodes the cluster has removed.
+
+    It also sets `cluster.retired`, so that later uses of `cluster` leave the removed hosts out.
+    """
     from kvstore.deploy.live_cluster import LiveCluster
 
     named = cluster.hosts(names)
@@ -197,7 +205,7 @@ def _start_hosts(context: Context, parsed: Parsed, cluster: "ClusterFolder", nam
     folders, is_cluster_up = choose_hosts(context, cluster, names)
     _install_over_ssh(context, parsed, cluster, folders, starts=True)
 
-    # A new cluster becomes ready only when all its founders run.
+    # A new cluster becomes ready only when all its founders run, which are the nodes that bootstrap it.
     nodes = [folder.member.id for folder in folders]
     has_all_founders = all(peer.id in nodes for folder in folders for peer in folder.config.peers)
     wait_s = parsed.seconds("wait")
@@ -214,6 +222,7 @@ def _start_hosts(context: Context, parsed: Parsed, cluster: "ClusterFolder", nam
 def end_lone_founding(
     context: Context, parsed: Parsed, cluster: "ClusterFolder", ready: Sequence["HostFolder"]
 ) -> None:
+    """Give a node that has bootstrapped the cluster alone the setting `cluster.join`, once others have joined."""
     joined = [folder.member.client for folder in ready if not folder.is_founder]
     if joined and (founder := cluster.lone_founder()):  # any earlier, it might not have bootstrapped yet
         context.note(f"{founder.member.id} gets cluster.join, so that it forms no second cluster if it loses its disk")
@@ -301,6 +310,7 @@ def _wait_until_ready(cluster: "ClusterFolder", folders: Sequence["HostFolder"],
 
 
 def adopt(context: Context, parsed: Parsed) -> CliResult:
+    """Write the lost folder of a cluster again from the files on its hosts, with a new CA."""
     from kvstore.deploy.change import naming_host
     from kvstore.deploy.host.layout import CA_FILE, CERTIFICATE_FILE, CONFIG_FILE
     from kvstore.deploy.wheel import pack_wheel

@@ -1,6 +1,7 @@
 """Maintenance of a cluster on demand: repair, scrub, hints, tombstones, the format level, and offline leaders.
 
 An offline leader is an embedded database outside the cluster that is a leader of a multileader keyspace.
+The format level says which formats the nodes may write, and so which versions can run (`core/format_levels.py`).
 """
 
 from collections.abc import Iterator, Mapping
@@ -16,6 +17,7 @@ from kvstore.client.cluster_view import ClusterView, OfflineLeaderView, natural_
 if TYPE_CHECKING:
     from kvstore.client.results import RepairResult, ScrubResult
 
+# Exit codes: a check has found something; the command did not complete on all nodes.
 DIFFERENT = 1
 NOT_ALL = 5
 
@@ -175,6 +177,7 @@ HINT_COLUMNS = (
 
 
 def hints(context: Context, parsed: Parsed) -> CliResult:
+    # The report of a node that did not answer is a stub without "groups".
     answered = [report for report in context.client.status().nodes if "groups" in report]
     reports = sorted(answered, key=lambda report: natural_order(report["node"]))
     rows = [row for report in reports for row in _hint_rows(report)]
@@ -296,6 +299,7 @@ def level(context: Context, parsed: Parsed) -> CliResult:
         rising = "the level rises by itself within seconds: `kvstore cluster level` shows it"
         blocks += [StyledLine(), StyledLine(rising)]
 
+    # At level 1 each partition has its own Raft group. Later, hand-overs move the partitions into shared groups.
     single_groups = max((each.get("single_groups", 0) for each in known), default=0)
     hand_over = next((each["hand_over"] for each in known if each.get("hand_over")), "")
     if single_groups:

@@ -1,7 +1,7 @@
 """Verbs that change the members of a cluster and move its replicas.
 
 A verb that changes the placement stages its change, shows the plan, asks, commits and waits. With --stage it ends after
-the first step, so that several changes move their data once.
+the first step, so that several changes move their data once. `apply_change` has these steps.
 """
 
 import time
@@ -29,7 +29,7 @@ STOP_CHECK_PAUSE_S = 0.5
 SECTION = "inspection and repair"
 FOLLOW = "kvstore cluster plan --wait shows the progress"
 Outcome = Callable[["ClusterPlan"], str]
-"""Returns the message for the settled cluster. Raises CommandRefused if the change was cancelled meanwhile."""
+"""Returns the message for a change that has ended. Raises CommandRefused if the change was cancelled meanwhile."""
 
 
 def _done(message: str, plan: "ClusterPlan") -> DoneResult:
@@ -94,7 +94,7 @@ def apply_change(
         plan = _review_and_commit(context, parsed, own[-1])
     except (CommandRefused, InvalidRequest, KeyboardInterrupt) as error:
         may_have_staged = isinstance(error, KeyboardInterrupt) and len(own) < len(stages)
-        # With another version, another client has staged changes.
+        # If the plan has a newer version, another client has staged changes too, which must not be discarded.
         if may_have_staged or (own and context.client.cluster.plan().version == own[-1].version):
             context.client.cluster.clear()
         raise
@@ -327,7 +327,7 @@ def move(context: Context, parsed: Parsed) -> CliResult:
         return DoneResult(message=f"OK  {name} moves to {' '.join(after)}; {FOLLOW}", facts=facts)
 
     plan = follow_plan(context, lambda p: all((m.move.source, m.move.target) != (source, target) for m in p.running))
-    context.client.describe_keyspace(keyspace.name)
+    context.client.describe_keyspace(keyspace.name)  # refreshes the client's routing
     if target not in context.db.partitions()[partition.number].replicas:
         raise cancelled(f"{name} is still on {source}")
     if plan.is_balancing:

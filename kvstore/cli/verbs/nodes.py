@@ -168,6 +168,7 @@ def verify(context: Context, parsed: Parsed) -> CliResult:
 
 
 def accept_older(context: Context, parsed: Parsed) -> CliResult:
+    """Let a stopped node vote and serve again although its data directory is an older copy."""
     from kvstore.server.storage.data_directory import accept_older_data
 
     folder = str(parsed.word("dir"))

@@ -1,4 +1,8 @@
-"""The verbs after a disaster: `cluster recover` continues with what is left; `cluster acknowledge-loss`."""
+"""The verbs after a disaster: `cluster recover` continues with what is left; `cluster acknowledge-loss`.
+
+A recovery may give the cluster a new timeline, which is the id of its history. Clients, versions and cursors of the old
+timeline are then refused, because they may refer to lost writes.
+"""
 
 from typing import TYPE_CHECKING
 

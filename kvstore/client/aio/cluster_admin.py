@@ -177,6 +177,8 @@ class AsyncClusterAdmin:
         """
         await self._runtime.ready(self._deadline(timeout))
         known = self._runtime.cluster_map
+        # A recovery may change the timeline, the id of the cluster's history. The client would refuse such a cluster,
+        # but must stay connected for the reply.
         timeline = known.timeline
         known.expects_new_timeline = True
         plan = RecoveryPlan()

@@ -1,4 +1,11 @@
-"""AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/guides/documents.md` has the rules."""
+"""AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/guides/documents.md` has the rules.
+
+The client maintains these keys with transactions (`client/document_format.py`):
+
+    doc/KEY             a document
+    indexes             the catalog, which lists all indexes
+    index/ID TERM KEY   an entry, with KEY as its value. TERM is the hash of a field's value; a unique one has no KEY
+"""
 
 from asyncio import Lock, gather
 from collections.abc import AsyncIterator, Awaitable, Callable
