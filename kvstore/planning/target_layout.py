@@ -1,23 +1,24 @@
 """The layout that a cluster should have: which nodes hold each partition, and which one leads it (pure).
 
 The planner works on *placement units*: partitions that are in one group now, and get the same nodes. A leaderless or
-multileader partition is a unit of its own. A unit of a shared group can be split, because a hand-over to another
-group on the same nodes copies nothing.
+multileader partition is a unit of its own. A unit of a shared group can be split, because a partition can change to
+another Raft group on the same nodes without a copy (a hand-over, `partitioning/hand_over.py`).
 
-Units of one kind and one number of replicas form a *pool*, in which each node has a fair share
-(`failure_domains.py`). Replicas only move from nodes above their share directly to nodes below it, so hardly more is
-copied than the latter gain. A partition costs the mean size of its keyspace's partitions, plus `PARTITION_BYTES`. Moves
-take from all keyspaces alike: keys are hashed, so a node that has its share of each keyspace has its share of the load.
-`target_load.py` corrects the layout where that is not so.
+Units of one kind (in a shared group or not) and one number of replicas form a *pool*, in which each node has a fair
+share (`failure_domains.py`). Replicas only move from nodes above their share directly to nodes below it, so hardly more
+is copied than the latter gain. A partition costs the mean size of its keyspace's partitions, plus `PARTITION_BYTES`.
+Moves take from all keyspaces alike: keys are hashed, so a node that has its share of each keyspace has its share of the
+load. `target_load.py` corrects the layout where that is not so.
 
 A keyspace that an operator has given more partitions is a pool of its own, if it has enough of them for all nodes.
 Otherwise it would stay on the nodes of its former partition as long as other keyspaces fill the rest. For the same
 reason, so is a keyspace in one group that an operator wants divided.
 
-A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has it
-all the same. Such a plan cannot be committed, and such a move does not begin.
+A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout
+assigns it to a node all the same. Such a plan cannot be committed, and such a move does not begin.
 
-`failure_domains.py` rates the overlap of a unit's nodes in machines and zones.
+`present_units` builds the units from the ring, and `plan_layout` changes them into the target. It prefers nodes with
+little overlap, that is, with few machines and zones in common (`failure_domains.py`).
 """
 
 from collections import Counter
@@ -196,6 +197,7 @@ def pool_of(ring: Ring, goal: Goal, unit: PlacementUnit, replicas: int) -> PoolI
 
 
 def _fills_nodes_after_split(ring: Ring, goal: Goal, keyspace: Keyspace, replicas: int) -> bool:
+    """Return whether the keyspace was given more partitions, and has enough of them to be a pool of its own."""
     if not keyspace.ancestors:
         return False
     return len(keyspace.partitions) * replicas >= OWN_POOL_REPLICAS_MIN * len(goal.receivers(ring))
@@ -313,6 +315,7 @@ class _Pool:
             self._held[unit.items[0].keyspace, node] += sign
 
     def _move(self, unit: PlacementUnit, leaving: NodeId | None, arriving: NodeId | None) -> None:
+        """Replace a node of a unit. Without `leaving`, a replica is added; without `arriving`, one is removed."""
         place = len(unit.after) if leaving is None else unit.after.index(leaving)
         unit.after[place : place + 1] = [] if arriving is None else [arriving]
         for node, sign in ((leaving, -1), (arriving, 1)):
@@ -414,6 +417,7 @@ class _Pool:
                 self._move(unit, leaving, arriving)
 
     def _safest_swaps(self, unit: PlacementUnit) -> list[tuple[NodeId, NodeId]]:
+        """Return the pairs (leaving, arriving) that reduce the overlap of a unit the most; none if no pair does."""
         replicas = set(unit.after)
         takers = [node for node in self._nodes if node not in replicas and unit.copied_to(node) < self._room.left(node)]
         overlaps = {
@@ -442,6 +446,7 @@ class _Pool:
             if pair is None and moves == moves_before:
                 return moves > 0
             if pair is None:
+                # The moves of this pass may have made a shift possible for a pair that had failed.
                 failed = set()
                 moves_before = moves
             elif self._shift(*pair):
@@ -491,7 +496,7 @@ class _Pool:
         return False
 
     def _may_swap(self, unit: PlacementUnit, giver: NodeId, taker: NodeId) -> bool:
-        """A node that receives copies keeps its own, and the reverse. Otherwise more is copied than it gains."""
+        """Keep a node from both receiving copies and giving up old replicas, which would copy more than it gains."""
         replicas = unit.after
         before = unit.before
         if giver not in replicas or taker in replicas:

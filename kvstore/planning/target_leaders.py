@@ -1,10 +1,12 @@
 """The preferred leaders of the shared groups in a target layout (pure).
 
-Groups on the same nodes have different leaders, because a hand-over names its target by the leader. If there are more
-such groups than nodes, the surplus ones are merged into others. Leaders are balanced by the operations of their
-partitions, and between equal nodes by those of their machines.
+Groups on the same nodes have different leaders, because a partition that changes between them names its new group by
+the leader (`partitioning/hand_over.py`). If there are more such groups than nodes, the surplus ones are merged into
+others. Leaders are balanced by the operations of their partitions, and between equal nodes by those of their machines.
 
-Nodes are compared by the operations per second that they lead, divided by their weight (`_level`).
+`LeaderChoice.choose` is the entry point. It works on placement units, which are partitions that move together
+(`target_layout.py`), and puts the leader first in `unit.after`. Nodes are compared by the operations per second that
+they lead, divided by their weight (`_level`).
 """
 
 from collections import Counter
@@ -36,6 +38,7 @@ class LeaderChoice:
         for node in ring.nodes.values():
             if node.is_member:
                 self._machines.setdefault(machine_of(node), []).append(node.id)
+        # The units that have a leader already, by their set of nodes.
         self._siblings: dict[frozenset[NodeId], list[PlacementUnit]] = {}
         self.merged: dict[PlacementUnit, PlacementUnit] = {}
         """Units that join the group of another one in the end."""
@@ -93,6 +96,7 @@ class LeaderChoice:
         return node in self._nodes and self._level(node, load) < (1 - self._goal.tolerance) * self._level(leader)
 
     def _move_one(self) -> bool:
+        """Give one unit to a clearly less loaded leader. Return False if there is no such move."""
         for unit in sorted(self._load, key=lambda each: (-self._level(each.after[0]), -self._load[each])):
             leader = unit.after[0]
             load = self._load[unit]
@@ -133,7 +137,7 @@ class LeaderChoice:
         return False
 
     def _may_split(self, unit: PlacementUnit) -> bool:
-        """The check for automatic balancing has a wider tolerance. For that, only a busy group is a reason to begin."""
+        """The check that starts automatic balancing, which has a wider tolerance, splits only busy groups."""
         measured = self._load[unit] - IDLE_OPERATIONS * sum(item.partitions for item in unit.items)
         return self._goal.tolerance <= TOLERANCE or measured >= BUSY_OPERATIONS
 

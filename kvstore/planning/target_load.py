@@ -5,8 +5,9 @@ one, and takes idle ones in return if the bytes require that. So the bytes stay 
 the load ends. In a plan that copies anyway, as after a join, the exchanges choose which partitions the new nodes get,
 and add no copy to another node.
 
-The `cost` of a placement unit (`target_layout.py`) stands for its bytes, and is balanced within its pool. Nodes are
-compared by their load, divided by their fair share of it (`_level`).
+`balance_load` is the entry point. It exchanges placement units, which are partitions that move together
+(`target_layout.py`). The `cost` of a unit stands for its bytes, and is balanced within its pool. Nodes are compared by
+their load, divided by their fair share of it (`_level`).
 """
 
 from collections import defaultdict
@@ -181,6 +182,7 @@ class _Exchanges:
         return item.partitions * self._rates.get(item.keyspace, 0.0)
 
     def _can_split(self, pool: _Pool, unit: PlacementUnit) -> bool:
+        # An exchange may split two units: the busy one, and the one that is given in return.
         return len(unit.items) > 1 and len(pool.units) + 2 <= GROUPS_PER_NODE_MAX * len(self._nodes)
 
     def _busy_part(self, pool: _Pool, unit: PlacementUnit, amount: float) -> _Part:

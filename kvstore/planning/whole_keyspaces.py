@@ -4,7 +4,8 @@ A commit across groups costs several times as much as one within a group, and a 
 So a keyspace stays *whole* if an operator has pinned it, or if it is whole now and most of its calls span partitions.
 
 The planner sees a whole keyspace as one large partition, which it can move but not divide. The partitions of a pinned
-keyspace that are in other groups are *strays*: they move to the nodes of that partition, and are then handed over.
+keyspace that are in other groups are *strays*: they move to the nodes of that large partition, and then change to its
+group (a hand-over, `partitioning/hand_over.py`).
 
 `fuse` puts that large partition into one placement unit (`target_layout.py`), the keyspace's *home*.
 """
@@ -86,7 +87,7 @@ class WholeKeyspaces:
                     parts.setdefault(item.keyspace, {}).setdefault(unit, []).append(item)
 
         for found in parts.values():
-            # A hand-over needs all replicas. So the keyspace is gathered only after its dead ones are replaced.
+            # A hand-over needs all replicas. So the keyspace is gathered only after its dead nodes are replaced.
             has_dead_node = not all(self._ring.nodes[node].is_member for unit in found for node in unit.before)
             for together in [{unit: items} for unit, items in found.items()] if has_dead_node else [found]:
                 self._fuse_keyspace(together)

@@ -1,8 +1,8 @@
 """The home zone of a cluster, and what the loss of each zone would stop (pure).
 
 With fewer zones than replicas, one zone has a *surplus* replica of a partition, and quorums fail without that zone. If
-partitions had it in different zones, the cluster would need all of them. So the planner puts the surplus replicas of
-all partitions, and the surplus voter of the metadata, into one *home zone*.
+partitions had their surplus replicas in different zones, the loss of any of these zones would stop some partitions. So
+the planner puts the surplus replicas of all partitions, and the surplus voter of the metadata, into one *home zone*.
 
 The *leader zone* is the one that the setting `raft.leader_zone` prefers for leaders. In a cluster of two zones, the
 default is the home zone.

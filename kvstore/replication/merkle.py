@@ -169,14 +169,13 @@ def _little_endian(hashes: "array[int]") -> "array[int]":
 
 
 def _fold_level(level: _Level, depth: int) -> _Level:
-    """Return the level above: nodes whose last `depth` bits are equal are at the same offset of pieces of that
-    length.
-    """
+    """Return the level at `depth`, by the XOR of the nodes whose numbers end in the same `depth` bits."""
     if isinstance(level, dict):
         above: defaultdict[int, int] = defaultdict(int)
         for node, digest in level.items():
             above[node % (1 << depth)] ^= digest
         return above
+    # In pieces of 2**depth hashes, such nodes have the same offset. So whole pieces are XORed as large integers.
     packed = memoryview(level).cast("B")
     size = _HASH_BYTES << depth
     pieces = (int.from_bytes(packed[start : start + size], "little") for start in range(0, len(packed), size))

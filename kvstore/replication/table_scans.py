@@ -169,7 +169,7 @@ class Tombstones:
             self._put(due, key)
 
     def retry_at(self, keys: Iterable[bytes], at: Millis) -> None:
-        """Retry these, which could not be collected yet, at that time."""
+        """Retry these keys, which could not be collected yet, at that time."""
         for key in keys:
             self._put(at, key)
 
@@ -212,6 +212,7 @@ class Tombstones:
             self._scans_again = False
 
     def _first_due_keys(self, wall: Millis, count: int) -> list[bytes]:
+        """Return up to `count` keys that are due, and leave them in the heap."""
         first: list[tuple[Millis, bytes]] = []
         while self._due and self._due[0][0] <= wall and len(first) < count:
             first.append(heappop(self._due))

@@ -2,13 +2,13 @@
 
 * A context may name only writes that can exist.
 * A retry of a remembered operation writes nothing, and gets the result of the first attempt. A write that has
-  the id of that operation and another fingerprint is refused.
+  the id of that operation and another fingerprint (a hash of its content) is refused.
 * A write may not increase the number or the size of a key's siblings beyond their limits.
 * An atomic batch is written completely or not at all. Its writes have one timestamp and consecutive dots, so two
   batches have the same order (`causality.write_order`) at all their keys.
 
-The modes differ in how a write changes the versions of its key (`Resolver`). Their `writes.py` apply and replicate the
-decisions.
+`decide_batch` is the entry point. The modes differ in how a write changes the versions of its key (`Resolver`). Their
+`writes.py` apply and replicate the decisions.
 """
 
 from collections.abc import Callable, Sequence
@@ -132,6 +132,7 @@ def client_context(writer: Writer, key: bytes, encoded: bytes) -> Context:
         context = decode_context(encoded)
     except Corruption as error:
         raise InvalidRequest(f"{error}; read the key again", key=key) from error
+    # A negative actor names a single write, without the earlier ones of that actor (`clocks/causality.py`).
     ours = max(context.get(writer.actor, 0), context.get(-writer.actor, 0))
     if ours > writer.counter or not all(0 < counter <= INTEGER_MAX for counter in context.values()):
         raise InvalidRequest("the context contains writes that never happened; read the key again", key=key)
@@ -172,13 +173,15 @@ def decide_batch(
     resolve: Resolver,
     timestamp_min: int = 0,
 ) -> list[Decision]:
-    """Decide each command, given the result of those before it. Only the clock changes. No write is backdated to
-    before `timestamp_min`. Raise InvalidRequest or Corruption.
+    """Decide each command, given the result of those before it. Only the clock changes.
+
+    No write is backdated to before `timestamp_min`. Raise InvalidRequest or Corruption.
 
     If a part of an atomic batch is remembered, another replica has accepted all of it, so the limits do not apply.
     Where the last writer wins, that part is written again: with dots of two actors, the batch could win a tie of
     timestamps at one key and lose it at another.
     """
+    # For each command: (status, timestamp) of an earlier attempt, or None.
     outcomes = [writer.table.outcome(request.client, each.command.sequence) for each in proposals]
     was_accepted = request.atomic and any(outcomes)
     timestamps = _timestamps(writer, now, request, proposals, timestamp_min)

@@ -2,6 +2,9 @@
 
 The replica applies its command to `CrdtWrite.content`, which has neither metadata nor expired updates. `with_metadata`
 then adds the expiry (`expiry.py`) and what keeps removed counters from returning (`crdt/counter_resets.py`).
+
+An actor's part of a counter is the sum of its additions. A reset stores the parts that a removal has seen, and readers
+subtract them. The history of a part names the addition with which its sum began.
 """
 
 from kvstore.clocks.causality import Context, joined
@@ -44,6 +47,7 @@ class CrdtWrite:
         if isinstance(self._edit, edits.Increment):
             addition = Update(Type.COUNTER, Verb.ADD, (self._edit.amount,))
             return apply_update(self.content, updates.encode(addition), self._dot, self._timestamp)
+        # The other edit is `Expire`. It leaves the content as it is, and `with_metadata` sets the expiry.
         return State(joined(self.content.seen, dict([self._dot])), self.content.fields)
 
     def with_metadata(self, after: State, level: int) -> Fields:
@@ -103,6 +107,7 @@ class CrdtWrite:
         return content, seen_parts
 
     def _removed_paths(self) -> list[Path]:
+        """Return the paths of the map fields that the command removes. The empty path is the whole value."""
         if self._command.kind != Kind.UPDATE:
             return [()] if self._command.kind == Kind.DELETE else []
         update = updates.decode(self._command.value)
@@ -140,6 +145,7 @@ class CrdtWrite:
         ttl_ms = self._command.ttl_ms
         newest = self._times.newest
         exists = not self.content.is_empty
+        # The expiry that is in force; None if there is none to keep.
         present = newest if exists and newest and newest.expires == self._times.next_after(wall) else None
 
         if isinstance(self._edit, edits.Expire):

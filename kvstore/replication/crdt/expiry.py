@@ -9,7 +9,8 @@ An expiry ends only the updates that it has seen, and those that have seen it. S
 An update outside all scopes does not expire, because it may have been made after the expiry. The scope also has the
 parts of counters that the write has seen, which count as removed after the expiry (`crdt/counter_resets.py`).
 
-An entry from before format level 6 has no scope, and applies to all updates (`older_expiry.py`).
+The register maps the dot of each write to an `Expiry`, and the scopes map the same dot to (context, parts). An entry in
+the format of releases before 0.6 has no scope, and applies to all updates (`older_expiry.py`).
 """
 
 from functools import reduce
@@ -71,6 +72,7 @@ class ExpiryTimes:
         assert self.newest is not None, "the register has this entry"
         expires: int = self._entries[dot][1]
         if expires <= self.newest.created:
+            # It had expired before the key was created again. `EMPTY_EXPIRES` is a time long ago.
             return EMPTY_EXPIRES
         # A newer expiry can prolong the updates that it has not seen, but it cannot end them earlier.
         return max(expires, self.newest.expires)
@@ -129,6 +131,7 @@ class ExpiryTimes:
 
         # The assignment itself stays if it has parts. To repeat those would make each delta as large as the map.
         for other, (scope, parts) in self._scopes.items():
+            # `[:2]` compares `timestamp` and `expires`. The merged entry may have another `created`.
             if parts and self._entries.get(other, ())[:2] == self.newest[:2]:
                 after[Type.EXPIRY][other] = self._entries[other]
                 after[Type.EXPIRY_SCOPE][other] = (scope, parts)

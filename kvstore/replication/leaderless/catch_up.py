@@ -1,5 +1,8 @@
 """Catch-up: brings a replica everything that the old replicas of its partition had when the copying step began.
 
+That is a step of a replica change (`configuration.py`). Besides the records, a new replica needs the ids of recent
+operations, by which it recognises retries. `CatchUp.advance` drives the phases:
+
     bound        a new replica asks one old replica, its *source*, up to where it will copy the operations
     records      it reads all records of the source, page by page
     compare      it compares Merkle trees with every old replica that is not dead, and pulls the records that differ
@@ -11,9 +14,9 @@ once, and the copy may continue after a restart from a position that is out of d
 If the number of replicas falls, those that stay compare too: the only copies of a write may be on those that leave.
 For the same reason the remaining replicas compare with the leaving ones in the last step, if one of them is dead.
 
-Watches continue at a new replica from the feed of its source (`node/feeds/feed_copy.py`). So each of its records must
-be in the source's log, or in its own log after the comparison with the source began. Records that the comparison finds
-only here are logged again for that.
+Watches continue at a new replica from the change feed of its source (`node/feeds/feed_copy.py`). So each record of the
+new replica must be in the source's log, or in its own log after the comparison with the source began. Records that the
+comparison finds only on the new replica are therefore logged again.
 """
 
 from enum import Enum

@@ -47,7 +47,7 @@ class Configuration(NamedTuple):
     after: tuple[NodeId, ...] = ()
     step: ReplicaChangeStep = ReplicaChangeStep.NONE
     gc_floor: int = 0
-    """From the joint step on: the last GC round that an old replica has completed (`tombstone_gc.py`)."""
+    """From the joint step on: the last round of tombstone collection that an old replica has completed."""
     dead: frozenset[NodeId] = frozenset()
     """Replicas that the operator has declared lost. They count as down for ever."""
     is_current: bool = True
@@ -119,6 +119,6 @@ def pending_quorum(configuration: Configuration, requested: int) -> int:
 
 
 def copies_in_both(configuration: Configuration, copies: int, holders: Collection[NodeId]) -> int:
-    """Return the number of copies for a receipt, which holds whether the change ends or is cancelled."""
+    """Return the number of copies to report to the client. It holds whether the change ends or is cancelled."""
     pending = count_among(holders, configuration.pending_replicas)
     return copies if pending == len(configuration.pending_replicas) else min(copies, pending)

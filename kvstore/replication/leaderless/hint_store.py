@@ -13,8 +13,9 @@ merging them changes nothing.
 
 Hints for a node that is dead, or no replica any more, become hints for all other replicas.
 
-`tombstone_gc.py` explains the GC epoch of records. An owner drops records whose GC epoch is too old, so hints that are
-merged or sent together get the smallest of their GC epochs.
+Each hint has a GC epoch, the last round of tombstone collection in which its coordinator had voted (`tombstone_gc.py`).
+An owner drops records whose GC epoch is too old, because they could undo a delete. So hints that are merged or sent
+together get the smallest of their GC epochs.
 """
 
 from collections import Counter

@@ -2,8 +2,9 @@
 
 Records travel as (key, versions). `versions` are the bytes of `kvstore.clocks.causality.encode`, encoded once by the
 replica that merged them; empty if the sender has no record of the key. Every request has an `id` that its sender never
-uses twice in one incarnation; the response repeats it. Messages with records carry a `gc_epoch`, which shows how new
-the records are (`tombstone_gc.py`).
+uses twice in one incarnation; the response repeats it. Messages with records carry a `gc_epoch`, the last round of
+tombstone collection in which their sender had voted. By it the receiver recognises records that may be older than a
+removed tombstone (`tombstone_gc.py`).
 """
 
 import msgspec
@@ -119,8 +120,9 @@ class FetchOperations(msgspec.Struct, frozen=True, gc=False):
 
 
 class OperationsFetched(msgspec.Struct, frozen=True, gc=False):
-    """Operations, and where the next request starts (empty: there are no more). `timestamp` is the largest that the
-    sender has recorded; its `actor` changes when it restarts.
+    """Operations, and where the next request starts (empty: there are no more).
+
+    `timestamp` is the largest that the sender has recorded; its `actor` changes when it restarts.
     """
 
     id: int

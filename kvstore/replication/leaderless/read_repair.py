@@ -5,8 +5,8 @@ the client gets its answer only when the repaired replicas have the merged recor
 no later read can miss them, so reads never go back in time.
 
 A read repairs only the replicas that it has queried. Hints and anti-entropy repair the others. While the replicas
-change, a quorum of the pending replicas may have to store the result as well, even if all responses were equal
-(`configuration.py`).
+change, a quorum of the pending replicas (which get writes but no reads) may have to store the result as well, even if
+all responses were equal (`configuration.py`).
 
 `tests/scripts/leaderless/read_repair.txt` shows a repair message by message.
 """

@@ -41,7 +41,7 @@ class ReplicaRebuild:
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Begin or resume the copies that are needed, and repeat lost requests."""
         if replica.gc_epochs.needs_floor:
-            return  # records could be older than tombstones that this replica voted for
+            return  # copied records could undo deletes whose tombstones were removed (`tombstone_gc.py`)
 
         settings = replica.settings
         for peer in self._needed(replica):
@@ -63,6 +63,7 @@ class ReplicaRebuild:
         copy.fetch_id = copy.fetch_id or replica.next_number()
         copy.sent_at = now.monotonic
         limits = replica.settings.page_limits(copy.page_factor)
+        # The last argument is `is_repair`: the source skips a damaged row instead of leaving the request unanswered.
         out.send.append((peer, FetchPage(copy.fetch_id, copy.cursor, b"", *limits, True)))
 
     def awaits(self, reply: PageFetched) -> bool:

@@ -1,7 +1,7 @@
 """Moves a replica from one configuration to the next, and decides when it has done the work of a step.
 
-`configuration.py` describes the steps. The replica changes in place: it keeps its actor, so the cursors of watches stay
-valid, and its open requests continue with the quorums of the new step.
+`configuration.py` describes the steps. The replica changes in place: it keeps its actor (its id in vector clocks), so
+the cursors of watches stay valid, and its open requests continue with the quorums of the new step.
 """
 
 from typing import TYPE_CHECKING
@@ -84,6 +84,7 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
 
 
 def _catch_up_of(replica: "LeaderlessReplica") -> CatchUp | None:
+    """Return the catch-up that this replica needs in the copying step; None if it needs none."""
     configuration = replica.configuration
     me = replica.me
     is_new = me not in configuration.before

@@ -2,7 +2,7 @@
 
 Under a bulk load, a leader may write faster than its peer applies or fetches. The peer then falls behind the log, and
 each state transfer is outdated when it ends. Two rules prevent that. For both, the peer reports its progress beside its
-version vector: the bytes of applied change sets and fetched records.
+version vector: the bytes of the writes that it has applied, and of the records that it has fetched.
 
 * While a peer is far behind and makes progress, the log may grow by only half of that progress. Beyond that, the node
   delays its answers to large writes (`node/multileader/delayed_answers.py`).
@@ -65,6 +65,7 @@ class _Lag:
             self.excess_bytes = max(0, self.excess_bytes) - gained // PROGRESS_DIVISOR
 
     def follow_round(self, replica: "MultileaderReplica", applied: Context) -> None:
+        """Update `is_far`, and begin the next round if the peer has applied the vector of this one."""
         is_long_round = self.position - self.round_position > replica.settings.log_bytes_max // FAR_LOG_DIVISOR
         if not descends(applied, self.round_vector):
             self.is_far |= is_long_round
@@ -82,7 +83,7 @@ class _Lag:
 
 
 class LaggingPeers:
-    """The lags of the other leaders of the cluster that are up. Offline leaders do not count."""
+    """The lags of the other leaders of the cluster that are up. Embedded databases that sync do not count."""
 
     def __init__(self) -> None:
         self._lags: dict[NodeId, _Lag] = {}

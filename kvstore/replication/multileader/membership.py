@@ -1,5 +1,7 @@
 """Membership: the nodes that lead a partition, while leaders arrive and leave (`partitioning/replica_change.py`).
 
+A replica change has these steps. The functions `*_waits_for` say why a leader cannot confirm a step yet.
+
     admitting   every leader links to the arriving ones, and stops collecting tombstones
     copying     an arriving leader fetches the state, and then follows the logs. It serves no client
     joint       a write to all leaders waits for the old and the new ones. An old leader confirms when the arriving
@@ -43,7 +45,7 @@ class Membership(NamedTuple):
     """The leaders of a partition on nodes of its cluster. As an event, it replaces the former membership."""
 
     serving: tuple[NodeId, ...]
-    """Those that the ring names, dead ones included."""
+    """The leaders that the ring names, dead ones included."""
     arriving: tuple[NodeId, ...] = ()
     leaving: tuple[NodeId, ...] = ()
     dead: frozenset[NodeId] = frozenset()

@@ -1,6 +1,8 @@
 """Messages between the leaders of a partition, and the conditions for sending them.
 
-A vector (`change_sets.py`) is encoded by `clocks.causality.encode_context`.
+A change set has the writes of one leader in one step, and a vector counts the applied writes of each actor
+(`change_sets.py`). Vectors are encoded by `clocks.causality.encode_context`. The peer may be an offline leader, which
+is an embedded database that synchronizes a keyspace (`log_shipping.py`).
 """
 
 from typing import Final
@@ -18,7 +20,7 @@ odd, so the receiver keeps its tombstones as for an offline leader that it does 
 class Commits(msgspec.Struct, frozen=True, gc=False):
     """Change sets to apply. All of them are on the sender's disk. `id` counts up during an incarnation of the sender.
 
-    `proof`: that of the sender's present or former actor that wrote them (`actors.py`); 0: it has none.
+    `proof`: the secret which shows that the actor of these writes belongs to the sender (`actors.py`); 0: it has none.
     """
 
     id: int
@@ -57,8 +59,9 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 
 
 class Truncated(msgspec.Struct, frozen=True, gc=False):
-    """The sender's log does not reach back far enough for the receiver. A leader that has not applied this vector
-    must fetch the state.
+    """The sender's log does not reach back far enough for the receiver.
+
+    A leader that has not applied this vector must fetch the state.
     """
 
     vector: bytes

@@ -1,9 +1,9 @@
 """Repair of damaged rows, each with the record of another leader.
 
-That leader must have applied every change that this one has applied to the key. The record may contain writes that
-this leader has not applied yet; the key is served again when it has. The source may lack the latest writes to other
-keys: under load it always does. Until then the key counts as damaged for copies, and it is repaired again if no leader
-that is up has those writes.
+That leader must have applied every change that this one has applied to the key. The record may contain writes that this
+leader has not applied yet; the key is served again when it has. Until then the key counts as damaged for copies, and it
+is repaired again if no leader that is up has those writes. The source may lack the latest writes to other keys: under
+load it always does.
 
 A leader that copies the state of one with a damaged row may lack writes to that key, and treats its own row as damaged,
 too. If that has happened at all leaders, those writes are gone. The leader with the smallest name then merges the rows
@@ -46,7 +46,7 @@ class RowRepair:
         self._also_damaged_at: dict[bytes, dict[NodeId, tuple[bytes, Context]]] = {}
         """By key and leader: its record if that is readable, and its vector."""
         self.missing_keys: set[bytes] = set()
-        """Those that were damaged at the source of a state transfer, or whose new record is ahead of the vector. No row
+        """Keys that were damaged at the source of a state transfer, or whose new record is ahead of the vector. No row
         shows that, so the caller stores them.
         """
         self._stuck_since: dict[bytes, Millis] = {}
@@ -105,8 +105,9 @@ class RowRepair:
         return key in self._required_vectors and _sources(replica).issubset(self._also_damaged_at.get(key, ()))
 
     def _readable_records(self, replica: "MultileaderReplica", key: bytes) -> list[Versions]:
-        """Return the rows of all leaders, without the writes that no leader has applied: no vector could show that
-        these were replaced.
+        """Return the rows of all leaders, without the writes that no leader has applied.
+
+        No vector could show that such writes were replaced.
         """
         records = [record for record, _ in self._also_damaged_at.get(key, {}).values()]
         with suppress(Corruption):
@@ -136,8 +137,9 @@ class RowRepair:
         self.restore(replica, key, encode_record(merged), self._applied_anywhere(replica, key))
 
     def damaged_keys(self, start: bytes, end: bytes) -> list[bytes]:
-        """Return the keys from `start` to before `end` (b"": no end) that must not be copied: their rows are damaged,
-        or their new records are ahead of the vector.
+        """Return the keys from `start` to before `end` (b"": no end) that must not be copied.
+
+        Their rows are damaged, or their new records are ahead of the vector.
         """
         return [key for key in self._keys if is_within(key, start, end)]
 

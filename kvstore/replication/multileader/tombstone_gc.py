@@ -6,10 +6,13 @@ it, and this leader has applied everything that they had applied by then, no suc
 is removed (causal stability: Baquero, Almeida and Shoker 2014). Each leader decides this on its own; in the end none
 has the row. While a leader is away for long, the tombstones of that time are kept, and `why-not-gc` names it.
 
-An expired value also waits until no renewal of it can be in transit (`vector_rounds.py`), and becomes a tombstone if
-that takes long (`expired_values.py`). With siblings, deletes leave nothing to collect. If the newest sibling expires,
-it stays as a tombstone while an older one lives, because a reader that takes the newest would otherwise get the older
-value. CRDTs are deleted by `expired_crdts.py`.
+An expired value also waits until no renewal (a change of its expiry) can be in transit (`vector_rounds.py`), and
+becomes a tombstone if that takes long (`expired_values.py`). With siblings, deletes leave nothing to collect. If the
+newest sibling expires, it stays as a tombstone while an older one lives, because a reader that takes the newest would
+otherwise get the older value. CRDTs are deleted by `expired_crdts.py`.
+
+Offline leaders, which are embedded databases that synchronize a keyspace (`log_shipping.py`), must confirm a delete,
+too. `TombstoneCollector.tick` is the entry point.
 """
 
 from collections.abc import Sequence
@@ -198,6 +201,7 @@ class TombstoneCollector:
 
     def stable_vector(self, replica: "MultileaderReplica") -> Context:
         """Return the vector of writes that no older write can follow any more."""
+        # The log of an older disk may still bring writes that a tombstone must beat (`kept_log.py`).
         if replica.has_kept_log:
             return self._stable
 
@@ -208,6 +212,7 @@ class TombstoneCollector:
         ]
         if homes:  # an offline leader does not know the other offline leaders; the cluster does
             for link in homes:
+                # `link.stable` is the cluster's stable vector, and what this leader must have applied to rely on it.
                 if link.stable is not None and descends(replica.vector, link.stable[1]):
                     self._stable = joined(self._stable, link.stable[0])
         elif replica.membership.is_settled and all(
@@ -231,8 +236,10 @@ class TombstoneCollector:
             link.require_new_vector(replica)
 
     def on_writer_ended(self, replica: "MultileaderReplica", ended: "Link") -> None:
-        """Handle that a leader was removed, or may have lost its disk. Writes that it announced may never arrive.
-        Others may have reached a leader after that one's last vector; those of an offline leader only reach the nodes.
+        """Handle that a leader was removed, or may have lost its disk.
+
+        Writes that it announced may never arrive. Its other writes may have reached a peer after that peer sent its
+        last vector, so new vectors are needed. The writes of an offline leader reach only the nodes.
         """
         self._candidate_requires = None
         self.rounds.forget_answers()

@@ -1,8 +1,8 @@
-"""A follower whose committed entries the leader's log contradicts.
+"""Detects that the leader's log lacks or contradicts entries that a follower has committed.
 
 Raft rules this out as long as disks keep what they have acknowledged. But a node on an older copy of its disk and one
 that was down can elect a leader that lacks committed entries. The logs then diverge. The leader's log continues, and a
-follower with the other one
+follower with the diverged log
 
 1. reports the contradiction to its node, which sets the lost writes aside;
 2. acknowledges nothing, and does not campaign. It still votes, for logs that reach as far as the leader's did: the
@@ -14,9 +14,9 @@ Before that write its log stays on disk, so after a restart the follower finds t
 Both logs may have used the same terms, and then log matching (§5.3) takes different entries for equal. So followers
 also compare payloads, and a probe has a checksum of the entry before it.
 
-Of compacted entries, a snapshot has only the landmarks (`log.py`). A contradiction goes unnoticed if the leader has
-compacted all that the follower has, and has restarted since; or if both have compacted the beginning of a term that
-both have used, and their logs do not overlap.
+Of compacted entries, a snapshot has only the landmarks, which are the positions and checksums of the first entries of
+each term (`log.py`). A contradiction goes unnoticed if the leader has compacted all that the follower has, and has
+restarted since; or if both have compacted the beginning of a term that both have used, and their logs do not overlap.
 """
 
 from contextlib import suppress
@@ -90,6 +90,7 @@ def _contradicts(replica: "RaftReplica", landmark: Landmark) -> bool:
 
 def _excludes(one: LogPosition, other: LogPosition) -> bool:
     """Return whether no log can have both entries, because its terms never fall."""
+    # Positions are ordered by term first, so `min` is the entry of the earlier term.
     return one.term != other.term and min(one, other).index >= max(one, other).index
 
 
@@ -108,6 +109,7 @@ def _first_lost(replica: "RaftReplica", entries: tuple[Entry, ...]) -> Index | N
 
 
 def _begin(replica: "RaftReplica", first: Index | None, leader_end: LogPosition, commit: Index, out: Effects) -> None:
+    """Record a contradiction, and report it to the node. `first` is the first lost entry; None: unknown."""
     if replica.contradiction is not None:
         return
     state = replica.follower_state

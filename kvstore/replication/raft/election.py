@@ -149,7 +149,8 @@ def on_vote_request(replica: "RaftReplica", now: Millis, sender: NodeId, request
 
 def may_vote_for(replica: "RaftReplica", request: VoteRequest) -> bool:
     """§5.4.1: "the voter denies its vote if its own log is more up-to-date than that of the candidate"."""
-    # A log that the leader has contradicted will be replaced by the leader's, so the end of that one counts.
+    # If the leader lacks entries that this replica has committed, the leader's log will replace this one
+    # (`contradiction.py`). So the end of the leader's log counts.
     own_end = replica.log.last if replica.contradiction is None else replica.contradiction.leader_end
     return replica.voter_status is VoterStatus.VOTER and request.log_end >= own_end
 

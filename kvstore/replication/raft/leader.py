@@ -123,7 +123,7 @@ class LeaderState:
 
 
 class Deferred(NamedTuple):
-    """The entries that the spare followers are not sent yet (`deferral.py`)."""
+    """Followers outside the last quorum get the entries after `after` by the time `until` (`deferral.py`)."""
 
     after: Index
     until: Millis

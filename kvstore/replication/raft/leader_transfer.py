@@ -31,7 +31,7 @@ def on_transfer_leadership(replica: "RaftReplica", now: Millis, event: TransferL
 
 
 def on_preference_changed(replica: "RaftReplica", now: Millis, event: PreferenceChanged, out: Effects) -> None:
-    """Take over which nodes are to lead. The leader acts on it from its next tick on."""
+    """Record the preferred leader and the drained nodes. A leader acts on them from its next tick on."""
     replica.preferred_leader = event.leader
     replica.drained = event.drained
     if replica.is_leader:
@@ -115,9 +115,9 @@ def is_pending(replica: "RaftReplica", leadership: LeaderState) -> bool:
 def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
     """Transfer to the preferred leader when it has kept up for a while.
 
-    It keeps up if it has each entry on disk within about a round trip and a tick: under load it never has the
-    whole log. So a distant replica takes over, and one with a slow disk does not. It waits for the end of
-    a snapshot, which the next leader would begin again.
+    It keeps up if it has each entry on disk within about a round trip and a tick: under load it never has the whole
+    log. So a distant replica takes over, and one with a slow disk does not. The transfer waits for the end of a
+    snapshot, which the next leader would begin again.
 
     Tried once a term: if it does not take over, there is a reason.
     """

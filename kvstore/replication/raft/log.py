@@ -75,7 +75,7 @@ class Log:
         self._evicted: list[tuple[Term, int]] = []
         """Term and payload size of the entries between `start` and `evicted`."""
         self.entries: list[Entry] = []
-        """Those after `evicted`."""
+        """The entries after `evicted`."""
         self.damaged_upto = Index(0)
         """Evicted entries up to this one could not be read. The node has to compact the log that far."""
         self.landmarks: deque[Landmark] = deque(maxlen=LANDMARKS_MAX)
@@ -264,7 +264,10 @@ class Log:
         self.evicted = Index(self.evicted + count)
 
     def _is_readable_upto(self, place: int) -> bool:
-        """Try the newest entries first: they were just written, while reading an old one may wait for the disk."""
+        """Return whether the disk shows the entries up to `entries[place]`.
+
+        The newest entries are tried first: they were just written, while reading an old one may wait for the disk.
+        """
         distance = 1
         while (later := len(self.entries) - distance) > place:
             if not self._is_unreadable(self.entries[later]):
@@ -273,8 +276,10 @@ class Log:
         return not self._is_unreadable(self.entries[place])
 
     def _is_unreadable(self, entry: Entry) -> bool:
-        """Return whether the disk does not show this entry. If it does, it shows all earlier ones, too: writes become
-        readable in their order, but some time after they are persisted.
+        """Return whether the disk does not show this entry.
+
+        If the disk shows an entry, it shows all earlier ones, too: writes become readable in their order, but some time
+        after they are persisted.
         """
         try:
             return self._read is None or self._read(Index(entry.index - 1), 1) != [entry]

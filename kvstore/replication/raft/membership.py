@@ -185,7 +185,8 @@ def track_members(replica: "RaftReplica", now: Millis, leadership: LeaderState, 
 def may_campaign(replica: "RaftReplica") -> bool:
     """Return whether this replica is a voter, or was one before a change that is not known to be committed.
 
-    In that case its log may be the only one that can win an election (§4.2.2). A contradicted log must not win.
+    In that case its log may be the only one that can win an election (§4.2.2). A log whose committed entries differ
+    from the leader's must not win (`contradiction.py`).
     """
     if replica.contradiction is not None:
         return False

@@ -55,7 +55,7 @@ class AppendRequest(msgspec.Struct, frozen=True, gc=False):
     sent_at: Millis
     echo: Millis | None = None
     checksum: int = 0
-    """In a probe: that of the last payload up to `previous` (`contradiction.py`); 0: none."""
+    """In a probe: the checksum of the last payload up to `previous` (`contradiction.py`); 0: none."""
 
 
 class AppendReply(msgspec.Struct, frozen=True, gc=False):
@@ -78,11 +78,12 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False):
 
 
 class Heartbeat(msgspec.Struct, frozen=True, gc=False):
-    """The leader of `term` is alive. `sent`: the last entry sent to this follower. `context`: the latest read round to
-    confirm.
+    """The leader of `term` is alive.
 
-    `quiesce`: the group is idle and all logs are equal; a follower that agrees stops its clock until there is a new
-    event.
+    `sent`: the last entry sent to this follower. `context`: the latest read round to confirm.
+
+    `quiesce`: the group is idle and all logs are equal; a follower that agrees stops its election timer until there is
+    a new event.
     """
 
     term: Term
@@ -98,7 +99,7 @@ class HeartbeatReply(msgspec.Struct, frozen=True, gc=False):
     """When this was sent, the follower had not voted in any term above `term`.
 
     Its log equals the leader's up to `received`, of which `persisted` is on disk; `missing`: `received` falls short of
-    what the leader had sent. `quiesced`: the follower stopped its clock. Others as in AppendReply.
+    what the leader had sent. `quiesced`: the follower stopped its election timer. Others as in AppendReply.
     """
 
     term: Term

@@ -1,4 +1,8 @@
-"""The rights that the calls of the service Admin need. A call without a rule is refused, also without users."""
+"""The rights that the calls of the service Admin need. A call without a rule is refused, also without users.
+
+`check_admin_call` finds the rule in `RULES`, at the end of this file. A right without a keyspace is one for the whole
+cluster.
+"""
 
 from collections.abc import Callable
 from typing import Any, Final
@@ -30,7 +34,7 @@ WITHOUT_METADATA_LEADER: Final = frozenset(
     {"recover", "acknowledge_loss", "hold_level", "repair", "scrub", "compact"}
     | {"backup_mark", "backup_marks", "backup_page", "backup_log", "backup_logs", "backup_access"}
 )
-"""Calls that an operator needs while group 0 has no leader. They are checked with the known rights then."""
+"""Calls that an operator needs while the metadata has no leader. This node's copy of the rights decides then."""
 
 
 def check_admin_call(caller: Caller, node: Node, request: Message) -> None:
@@ -57,10 +61,12 @@ def _status(caller: Caller, node: Node, request: pb.StatusRequest) -> None:
 
 def _create_keyspace(caller: Caller, node: Node, request: pb.CreateKeyspaceRequest) -> None:
     keyspaces = node.replicas.metadata.keyspaces
+    # A restore fills a hidden keyspace, which later replaces the one with the final name (`core/staged_names.py`).
     if is_staged(request.name):
         _require_drop(caller, node, final_name(request.name))
     if request.if_absent and keyspaces.get(request.name) is not None and caller.sees(request.name):
         return
+    # A user with any right in a keyspace may create the keyspace in which consumer groups keep their state.
     if request != CREATE_WATCH_GROUPS or not any(caller.sees(keyspace.name) for keyspace in keyspaces):
         caller.require(ADMIN, request.name)
 
@@ -129,7 +135,7 @@ def _restore_page(caller: Caller, node: Node, request: pb.RestorePageRequest) ->
 
 
 def _backup_mark(caller: Caller, node: Node, request: pb.BackupMarkRequest) -> None:
-    """For group 0 the call returns only the time, which every backup needs."""
+    """For the metadata group the call returns only the time, which every backup needs."""
     keyspaces = node.replicas.metadata.keyspaces
     if request.group != METADATA_GROUP or caller.allows(ADMIN):
         _partition_admin(caller, node, request)

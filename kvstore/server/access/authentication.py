@@ -94,6 +94,7 @@ class Authenticator:
     def access(self) -> Access | None:
         """The users and roles to enforce. None: the node admits no client now."""
         access = self.freshness.access
+        # A node with a root password must not admit anonymous clients before logins are first enabled.
         if access is not None and self._runtime.config.auth.root_password_file and not access.was_enabled:
             return None
         return access

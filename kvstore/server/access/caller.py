@@ -17,7 +17,7 @@ NO_LIMITS: Final = UserLimits()
 
 
 class Caller:
-    """A handle of a login. Its rights are those in the present metadata. A gate has one handle for each login."""
+    """A login, with the rights that the present metadata gives it. `gate.py` keeps one `Caller` for each login."""
 
     def __init__(
         self, login: Login | None, authenticator: Authenticator, wall_ms: Callable[[], Millis], denials: Counter
@@ -33,9 +33,9 @@ class Caller:
         self._rights = NO_RIGHTS
         self._expires_ms = 0
         self.open_partitions: set[int] = set()
-        """Partitions in which the user may read and write all keys, as far as looked up. Valid after `rights`."""
+        """Partitions in which the user may read and write all keys, as far as looked up. Read `rights` first."""
         self.operations_per_s = 0
-        """That of `limits`. Valid after `rights`."""
+        """A copy of `limits.operations_per_s`, which is updated when `rights` is read."""
 
     @property
     def rights(self) -> Rights:

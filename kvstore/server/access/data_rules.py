@@ -1,8 +1,10 @@
 """The rights that requests for data need.
 
+`DataRules.check` is the entry point, and the tables after that class give the rule for each type of request.
+
 The keyspace is always that of the partition which the request names, in this node's ring. Partition ids are never
 reused, and the node refuses keys of other partitions. A request for a partition that the ring lacks is refused here:
-the ring may have it by the next step.
+the ring may have it by the next step, and the node would then execute the request unchecked.
 
 Whatever makes an answer depend on a stored value or version needs `read`, also in a write. A range must be allowed as a
 whole: nothing is silently left out.
@@ -166,6 +168,7 @@ class DataRules:
         self._keys(READ, keyspace, batch.checked_keys)
 
     def branch(self, keyspace: str, branch: PrepareRequest) -> None:
+        """Check the reads and writes of a transaction in one partition."""
         self.commands(keyspace, branch)
         # With a snapshot, the result shows whether a written key has changed since then.
         self._keys(READ, keyspace, branch.keys if branch.snapshot else [check.key for check in branch.checks])

@@ -1,8 +1,8 @@
 """Limits how much a connection may add to the node's queue, so that one client cannot fill it for the others.
 
-A connection may add a *quantum* of work to each step. While the queue is over half full, it may have only a *window* of
-work unanswered. Beyond that its calls wait, and it is not read; they are not refused. The busy connections of one user,
-or of one host without a user, divide one quantum and one window among them.
+A connection may add a *quantum* of work to each step of the node. While the queue is over half full, it may have only a
+*window* of work unanswered. Beyond that its calls wait, and it is not read; they are not refused. The busy connections
+of one user, or of one host without a user, divide one quantum and one window among them.
 
 The queue itself divides the node's time, and defines the units of work (`node/requests/request_queue.py`).
 """
@@ -30,13 +30,13 @@ QUANTUM: Final = 2_048
 WINDOW: Final = 8 * QUANTUM
 ALONE_FACTOR: Final = 16
 ALONE_AFTER_S: Final = 5.0
-"""A connection gets that many times as much if no other one has sent a call for this time."""
+"""A connection gets `ALONE_FACTOR` times as much if no other one has sent a call for `ALONE_AFTER_S`."""
 OWNER_POLLS_MAX: Final = FEEDS_MAX * 3 // 4
 """Polls of watches that one owner may have waiting. They outlive their connection."""
 
 
 class Scheduler:
-    """What the shares of a node have in common."""
+    """The state that all connections of a node have in common. Each connection has a `Share`."""
 
     def __init__(self, runtime: "NodeRuntime") -> None:
         self.runtime = runtime

@@ -75,7 +75,7 @@ def operations_of(request: DataRequest) -> int:
 
 
 def _writes_in(batch: object) -> int:
-    """Releasing locks is free: other users may wait for them."""
+    """Return the number of writes in a batch. Releasing locks is free: other users may wait for them."""
     if isinstance(batch, CommitRequest):
         branches = (decode_any(data) for _, data in batch.branches)
         return sum(len(branch) for branch in branches if isinstance(branch, PrepareRequest))
@@ -100,6 +100,7 @@ class Strangers:
     def add(self, protocol: str, address: str, abort: Callable[[], None]) -> None:
         """Count a new socket. At the limit, close the oldest one of its host, or raise Overloaded if that is new."""
         host = host_of(address)
+        # The anonymous caller is refused if the cluster requires a login. Only then does this limit apply.
         if len(self.by_host.get(host, ())) >= self._limit and self._anonymous.is_refused:
             self._refusals.host_connections.inc()
             oldest, (since, abort_oldest) = next(iter(self.by_host[host].items()))
@@ -250,6 +251,7 @@ class Connection:
             self._connections.without_login.pop(self, None)
             self._connections.strangers.remove(self._protocol, self._address)
             self._connections.remove_from_host(host_of(self._address))
+            # An empty protocol marks the connection as closed.
             self._protocol = ""
 
 

@@ -1,8 +1,9 @@
 """The rights that offline leaders need: `read` and `write` on their prefix.
 
-The replica sends an offline leader only keys with its prefix (`replication/multileader/log_shipping.py`). This module
-checks the other direction. Whatever the rights are, no record may stop a replica. The clock of an offline leader may be
-ahead, so its writes wait until the clock of a node has reached them (`timestamps.py`).
+An offline leader is an embedded database that synchronizes a multi-leader keyspace, or the keys with a prefix. The
+replica sends it only keys with its prefix (`replication/multileader/log_shipping.py`). This module checks the other
+direction. Whatever the rights are, malformed records are refused, because they could stop a replica. The clock of an
+offline leader may be ahead, so its writes wait until the clock of a node has reached them (`timestamps.py`).
 """
 
 import asyncio
@@ -106,7 +107,11 @@ def _check_change_set(caller: Caller, keyspace: str, change_set: ChangeSet) -> N
 
 
 def _check_actor(caller: Caller, keyspace: str, change_set: ChangeSet, proof: int) -> None:
-    """Check that all dots of a change set belong to the actor of the proof."""
+    """Check that all dots of a change set belong to the actor of the proof.
+
+    The proof is the sender's secret, and its actor is a hash of it (`replication/multileader/actors.py`). Writes under
+    the name of another actor would take the place of that actor's own writes.
+    """
     if change_set.origin != actor_of(proof):
         raise caller.denied(
             f"read and write on all keys of keyspace {quoted(keyspace)} to send writes without the proof of their "

@@ -51,6 +51,7 @@ def restrict_ring(caller: Caller, ring: ring_pb2.Ring) -> None:
     """Remove the keyspaces in which the caller has no right."""
     if caller.sees_all:
         return
+    # Staged keyspaces are those that a restore is still filling.
     for field in ("keyspaces", "staged"):
         visible = [each for each in getattr(ring, field) if each.name == WATCH_GROUPS or caller.sees(each.name)]
         ring.ClearField(field)
@@ -92,6 +93,7 @@ def status_for(caller: Caller, report: bytes) -> bytes:
         "cancelled_split": None,
         "groups": [each for each in whole["groups"] if not each["keyspace"] or caller.sees(each["keyspace"])],
         "quotas": {name: usage for name, usage in whole.get("quotas", {}).items() if caller.sees(name)},
+        # The embedded databases that synchronize a keyspace.
         "outside": [each for each in whole.get("outside", ()) if caller.allows(Right.READ, each["keyspace"])],
     }
     return msgspec.json.encode(shown)

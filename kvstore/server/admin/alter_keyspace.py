@@ -67,6 +67,7 @@ class KeyspaceAlteration:
             check_overlap(before, after)
             if quorums_overlap(after) and (after.r < before.r or after.w < before.w):
                 # A quorum shrinks only after all nodes use the larger of the old and new ones, which overlap both.
+                # Only a check: it raises before anything is changed if a member is down.
                 await self._reports()
                 keyspace = await self._set(keyspace, with_larger_quorums(before, after))
                 await self._wait_until_stored(keyspace)
@@ -76,7 +77,10 @@ class KeyspaceAlteration:
         return await self._set(keyspace, after)
 
     async def accept(self, request: pb.AcceptKeyspaceRequest) -> None:
-        """Remove the flag of a restore, even if this node lacks it: a snapshot from an older node has no flags."""
+        """Remove the flag `is_incomplete`, which a restore has set.
+
+        The change is logged even if this node lacks the flag: a snapshot from an older node has no flags.
+        """
         keyspace = self._find(request)
         settings = replace(keyspace.settings, is_incomplete=False)
         await self._commit(AlterKeyspaceRequest(keyspace.id, keyspace.revision, settings), self._left_ms)
@@ -137,6 +141,7 @@ class KeyspaceAlteration:
                 await asyncio.sleep(REPAIR_PAUSE_S if attempt else 0)
                 pairs = (await repair(self._host, self._ring, request, self._left_ms)).pairs
                 reason = next((p.failed or "keys were being written" for p in pairs if p.failed or p.skipped), "")
+                # Another pass needs at least the time of two pauses.
                 if not reason or self._left_ms < 2000 * REPAIR_PAUSE_S:
                     break
 

@@ -2,6 +2,9 @@
 
 `AdminApi` executes them on a node. `InProcessAdmin` has the administration calls of a client's transport, for nodes in
 the same process. The gRPC service Admin passes its calls to `AdminApi`.
+
+`AdminApi.call` is the entry point. Group 0 is the Raft group of the metadata. Many calls need a format level, which is
+the version of the stored formats that all nodes can read (`core/format_levels.py`).
 """
 
 import asyncio
@@ -151,13 +154,14 @@ class AdminApi(AccessApi, BackupApi):
         return encode(ring, self._host.node.leader_of, visible_keyspaces(self._caller))
 
     async def _wait_for_latest_ring(self, deadline_ms: int) -> None:
+        """Wait until this node has applied the metadata that the leader of group 0 has now. Raises NoLeader."""
         leader = self._host.node.leader_of(METADATA_GROUP)
         if leader is None:
             raise NoLeader("the metadata group has no leader right now, so the list of keyspaces may be outdated")
         await self._commit(RingRequest(leader, LEADERS_EPOCH), deadline_ms)
 
     def _settled_level(self) -> int:
-        """Return the format level. Raises NotReady during the founding, in which it rises."""
+        """Return the format level. Raises NotReady while the cluster bootstraps, because the level rises then."""
         check_founded(self._host.node.replicas.metadata)
         return self._ring().level
 
@@ -170,7 +174,7 @@ class AdminApi(AccessApi, BackupApi):
         check_founded(self._host.node.replicas.metadata)
         self._check_hash_tags(request)
         settings = _decode_settings(request, tuple(self._ring().nodes.values()), self._host.node.config.limits)
-        # At level 1 the flag could not be removed.
+        # The flag marks an unfinished restore. At format level 1 settings cannot change, so it would stay for ever.
         if request.is_incomplete and Feature.ALTERING_KEYSPACES.is_at(self._ring().level):
             settings = msgspec.structs.replace(settings, is_incomplete=True)
         await self._submit(CreateKeyspaceRequest(settings, request.if_absent), deadline_ms)
@@ -239,7 +243,8 @@ class AdminApi(AccessApi, BackupApi):
         keyspace = self._ring().keyspace(request.name)
         drop = DropKeyspaceRequest(request.name, id=request.id if request.HasField("id") else keyspace.id)
 
-        # The keyspace whose logs decide its transactions must deliver its decisions first.
+        # Two-phase commits that this keyspace has decided must reach their participants first (`drop_keyspace.py`). For
+        # a leaderless keyspace, a hidden one in leader mode decides them.
         decider = self._ring().keyspaces.decider_of(keyspace)
         if decider.settings.mode == "leader" and keyspace.has_had_id(drop.id or 0):
             preparation = DropPreparation(self._host, decider, self._commit, ends_at)
@@ -262,7 +267,7 @@ class AdminApi(AccessApi, BackupApi):
             await self._submit(TransferRequest(PartitionId(request.group), request.to), deadline_ms)
 
     async def _hand_over(self, partition: PartitionId, to: str, deadline_ms: int) -> None:
-        """Hand a partition over and wait for the end. Raises Unavailable if it was cancelled."""
+        """Move a partition to the Raft group on the same nodes that `to` leads. Raises Unavailable if cancelled."""
         if not Feature.SHARED_GROUPS.is_at(self._settled_level()):
             raise InvalidRequest("a hand-over needs format level 2: `kvstore cluster level` shows what it waits for")
         epoch = int(await self._submit(HandOverRequest(partition, to), deadline_ms))

@@ -1,8 +1,8 @@
 """Prepares the drop of a keyspace in leader mode, so that it undoes no transaction in another keyspace.
 
-The primary partition's log is the only record that a two-phase commit has happened. Without it, a participant in
-another keyspace would abort its branch (`node/leader/transactions/transaction_coordinator.py`). So a drop has three
-steps:
+One partition decides a two-phase commit, and its log is the only record of the decision. Without that log, a
+participant in another keyspace would abort its part of the transaction
+(`node/leader/transactions/transaction_coordinator.py`). So a drop has three steps:
 
 1. The keyspace is marked as dropping, in a new revision. Its partitions then decide no transactions of other keyspaces
    (`node/leader/transactions/drop_fence.py`). Format level 1 has no revisions, and lacks this step.
@@ -57,8 +57,10 @@ class DropPreparation:
         return max(1, int((self._ends_at - now()) * 1000))
 
     async def run(self, level: int, *, force: bool) -> int | None:
-        """Return the revision at which the keyspace may be dropped; None: any. A forced drop waits, too, but accepts
-        every result. Raises ChangeIncomplete, or an error after which the drop can be repeated.
+        """Return the revision at which the keyspace may be dropped; None: any.
+
+        A forced drop waits, too, but accepts every result. Raises ChangeIncomplete, or an error after which the drop
+        can be repeated.
         """
         if Feature.SHARED_GROUPS.is_at(level) and not force:
             await self.set_flag()
@@ -71,12 +73,12 @@ class DropPreparation:
         return self._keyspace.revision
 
     async def set_flag(self) -> int:
-        """Return the marked revision."""
+        """Mark the keyspace as dropping, and return the new revision of its settings."""
         await self._store_flag(is_dropping=True)
         return self._keyspace.revision
 
     async def clear_flag(self) -> None:
-        """Does not raise, because the flag also expires."""
+        """Remove the flag. It does not raise, because the flag also expires."""
         with suppress(KvError):
             await self._store_flag(is_dropping=False)
 
@@ -101,6 +103,7 @@ class DropPreparation:
         partitions = iter(keyspace.partitions)
         found: set[bool | None] = set()
 
+        # The workers share one iterator, and all stop at the first result of `_has_delivered` that is not True.
         async def ask_each() -> None:
             while all(found) and (partition := next(partitions, None)) is not None:
                 until = min(ends_at, now() + each_s)
@@ -122,6 +125,7 @@ class DropPreparation:
 
 async def _has_delivered(host: NodeHandle, partition: PartitionId, revision: int, ends_at: float) -> bool | None:
     """Return whether the partition has delivered its earlier decisions by this time; None if it never answered."""
+    # Without transactions this write changes nothing. Its result shows the oldest decision that is left, if any.
     query = WriteRequest(partition, encode(DecisionForgotten([], revision)), Acks.MAJORITY)
     began = 0  # a timestamp after those of all earlier decisions
     pause_s = PAUSE_S_FIRST

@@ -1,7 +1,8 @@
 """Administration requests that query several nodes and combine their answers.
 
-These are repair, scrub, queries about tombstones, holds of the format level, and the values that a keyspace lost in
-conflicts. Most lost values are in the conflict ledgers of several nodes; each is reported once.
+These are repair, scrub, queries about tombstones, holding back the upgrade of stored formats (`core/format_levels.py`),
+and the values that a keyspace lost in conflicts. A node records such values in its conflict ledger. Most are in the
+ledgers of several nodes, but each is reported once.
 """
 
 import asyncio
@@ -129,8 +130,10 @@ def _repair_jobs(ring: Ring, request: pb.RepairRequest) -> Iterator[RepairJob]:
 
 
 async def _compare(handle: NodeHandle, work: RepairJob, check: bool, ends_at: float) -> list[pb.ComparedPair]:
-    """Compare each pair of replicas once. The replica with the smaller name starts the comparison. One replica after
-    the other is asked, so that no peer is busy with another comparison.
+    """Compare each pair of replicas once.
+
+    The replica with the smaller name starts the comparison. One replica after the other is asked, so that no peer is
+    busy with another comparison.
     """
     names: list[str] = sorted(work.partition.replicas)
     pairs: list[pb.ComparedPair] = []
@@ -172,10 +175,10 @@ def _decode_comparisons(node: str, peers: Sequence[str], answer: Answer) -> list
 
 
 async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest, deadline_ms: int) -> pb.WhyNotGcReply:
-    """Ask the node that collects the key's tombstone why it is still there. Raises UnknownKeyspace, WrongMode, or the
-    error of that node.
+    """Ask the node that collects the key's tombstone why it is still there.
 
-    In a multileader keyspace each leader collects its own tombstones; the first one that is up is asked.
+    In a multileader keyspace each leader collects its own tombstones; the first one that is up is asked. Raises
+    UnknownKeyspace, WrongMode, or the error of that node.
     """
     keyspace = ring.keyspace(request.keyspace)
     if keyspace.settings.mode == "leader":
@@ -333,6 +336,7 @@ async def count_conflicts(
     reasons: dict[OperationId, Reason] = {}
 
     async def is_read(name: str) -> bool:
+        """Add the whole ledger of a node to `reasons`. Return False if the node did not answer."""
         before = 0
         while True:
             page_request = ConflictsRequest(name, partition_ids, request.prefix, before, brief=True)

@@ -1,4 +1,8 @@
-"""Runs the recovery from a disaster: sends the requests of `node/members/disaster_recovery.py` to the nodes."""
+"""Runs the recovery from a disaster: sends the requests of `node/members/disaster_recovery.py` to the nodes.
+
+A recovery lets partitions continue that have lost their quorum for good. Each node lists its replicas and their logs in
+an inventory, and the replicas that continue are chosen from these lists.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -46,9 +50,11 @@ class Recovery:
         if plan.refusals:
             raise InvalidRequest("; ".join(plan.refusals) + "; nothing was changed")
         try:
+            # The recovery is logged in the metadata, so that group needs a leader first.
             if plan.groups and plan.groups[0].group == METADATA_GROUP:
                 await self._force(plan.groups[0], 0)
             plan = await self._run_round()
+            # Some replicas must wait for another round, until a partition has finished changing its Raft group.
             while plan.is_partial:
                 rest = await self._run_round()
                 plan = msgspec.structs.replace(
@@ -84,6 +90,7 @@ class Recovery:
         return _PLANS.decode(await self._submit(RecoverRequest(self._lost, self._inventories), REQUEST_MS_MAX))
 
     async def _force(self, recovery: GroupRecovery, change: int) -> None:
+        """Make the chosen replica the only voter of its group. `change` numbers the recovery; 0: not logged yet."""
         (node,) = recovery.after
         group = RaftGroupId(recovery.group)
         states = {name: each.replicas[group] for name, each in self._inventories.items() if group in each.replicas}

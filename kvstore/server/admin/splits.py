@@ -1,4 +1,7 @@
-"""Passes the calls about splits to the leader of the metadata group, with each node's objections to a new split."""
+"""Passes the calls about splits to the leader of the metadata group, with each node's objections to a new split.
+
+A split gives a keyspace more partitions while clients use it (`partitioning/split.py`).
+"""
 
 import asyncio
 from collections import Counter
@@ -66,7 +69,11 @@ class SplitCall:
         return await self._ask_leader(CancelSplitRequest(number))
 
     async def _checks(self, force: bool) -> dict[NodeId, NodeCheck]:
-        """Ask every member. The leader knows which are down, and the obstacle of a late one cancels the split."""
+        """Ask the members that are up for their objections.
+
+        Answers may be missing: the leader knows which members are down, and a late member with an obstacle cancels the
+        split.
+        """
         node = self._host.node
         members = [node.me, *(name for name, peer in node.liveness.peers.items() if peer.up)]
         timeout_ms = min(CHECK_MS_MAX, self._deadline_ms // 2)
@@ -86,6 +93,7 @@ class SplitCall:
             return plan
 
         count, is_counted = await self._count(keyspace.partitions[0], list(checks))
+        # For each node, the number of present partitions whose rows it would copy.
         parents = Counter(node for replicas in keyspace.replica_lists() for node in replicas)
         disks = []
         for node in sorted(parents.keys() & checks.keys()):

@@ -92,7 +92,7 @@ class AccessChange:
         """
         ends_at = self._runtime.now().monotonic + deadline_ms
         check_founded(self._runtime.node.replicas.metadata)
-        # The leader may be a version that drops it.
+        # Until all nodes support users, the metadata leader may be an older release that drops the request.
         require_level(Feature.USERS, self._runtime.node.replicas.metadata.level)
         token = format_token(secrets.token_bytes(RANDOM_BYTES)) if request.HasField("create_token") else ""
         action = await self._action_of(request, token)

@@ -1,4 +1,4 @@
-"""Connects the anti-entropy of a replica to its steps.
+"""Runs anti-entropy in a leaderless replica: passes its events to `scheduler.py`, and delivers the results.
 
 The Merkle tree is rebuilt after a crash. Until it covers all records, the replica begins no exchange, and responds
 to other replicas that it is busy.

@@ -6,9 +6,9 @@
     list        fetch keys and digests in these leaves page by page, and compare them with the local ones
     pull, push  fetch the records that the peer has newer, then send those that are newer here
 
-The exchange is a coroutine that yields requests and is resumed with the responses. `scheduler.py` handles message ids,
-timeouts and retries. The passive side has no state, so an aborted exchange leaves nothing behind: the next one starts
-from the beginning, and what was repaired stays repaired.
+The exchange (`Comparison.run`) is a coroutine that yields requests and is resumed with the responses. `scheduler.py`
+handles message ids, timeouts and retries. The passive side has no state, so an aborted exchange leaves nothing behind:
+the next one starts from the beginning, and what was repaired stays repaired.
 
 Replicas differ for some milliseconds most of the time, because of writes in progress, and repairing those would be a
 waste. So a leaf is listed only if it differs both times and none of its hashes changed in between (a `thorough`
@@ -45,10 +45,9 @@ from kvstore.replication.merkle import FIRST_BITS, Tree, children
 
 
 class DigestPage(NamedTuple):
-    """Keys in order, with their digests (`partitioning.hashing.record_digest`). They are complete up to `upto` (b"":
-    the end).
+    """Keys in order, with their digests (`partitioning.hashing.record_digest`).
 
-    `inspected`: the number of keys that were inspected to find them.
+    They are complete up to `upto` (b"": the end). `inspected`: the number of keys that were inspected to find them.
     """
 
     entries: list[tuple[bytes, int]]
@@ -73,7 +72,7 @@ class ReplicaView(Protocol):
 
     @property
     def gc_epoch(self) -> int:
-        """The GC epoch of the records, sent with them (`kvstore/replication/leaderless/tombstone_gc.py`)."""
+        """The last round of tombstone collection voted in. It is sent with records (`leaderless/tombstone_gc.py`)."""
 
     def accepts(self, gc_epoch: int) -> bool:
         """Return whether records with this GC epoch may be merged."""
@@ -339,6 +338,7 @@ class Comparison:
         return peer_lacks
 
     def _merge(self, records: list[Record]) -> list[bytes]:
+        """Merge pulled records. Return the keys whose merged record differs from the peer's."""
         before = [self._ours.record(key) for key, _ in records]
         self._ours.merge(records)
         self.cost += len(records)

@@ -1,6 +1,7 @@
 """Passive side of anti-entropy: responds to the requests of an exchange, and repairs damaged rows from other replicas.
 
-It keeps no state between the requests of an exchange.
+`respond_to` answers the requests of `merkle_exchange.py`, and keeps no state between them. `RowRepair` tracks the keys
+whose rows this replica cannot read, and fetches their records with `QuorumReads.repair_row`.
 """
 
 from collections.abc import Iterable

@@ -106,7 +106,7 @@ class RequestedExchange(NamedTuple):
 
 
 class _ActiveExchange:
-    """The exchange that this replica began: its coroutine, and the request or pause that ends at the time `at`."""
+    """The exchange that this replica began: its coroutine, and the request or pause that ends at `wake_at`."""
 
     __slots__ = ("comparison", "outcome", "request", "requested", "sent_at", "steps", "tries", "wake_at")
 
@@ -128,8 +128,9 @@ class _ServedExchange(NamedTuple):
 
 
 class ExchangeScheduler:
-    """Schedules the exchanges of one replica. Time and randomness are passed in; `wake_at` is when to call
-    `on_time_passed`.
+    """Schedules the exchanges of one replica.
+
+    Time and randomness are passed in; `wake_at` is when to call `on_time_passed`.
     """
 
     def __init__(
@@ -373,7 +374,8 @@ class ExchangeScheduler:
 
     def _send_request(self, now: Instant, exchange: _ActiveExchange, request: Question, out: Exchanged) -> None:
         if isinstance(request, Repair) and request.gc_epoch != self._ours.gc_epoch:
-            # A round of tombstone collection has passed during the wait, so the peer would refuse the old GC epoch.
+            # A round of tombstone collection has passed during the wait, so the peer would refuse records that were
+            # read before it (`leaderless/tombstone_gc.py`). Only those that are unchanged may be sent as new.
             records = [(key, record) for key, record in request.records if self._ours.record(key) == record]
             exchange.outcome.skipped += len(request.records) - len(records)
             exchange.request = request = Repair(request.id, records, self._ours.gc_epoch)
