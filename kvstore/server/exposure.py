@@ -1,7 +1,7 @@
 """Refuses to start a node that anyone on the network could use: one that listens beyond loopback without TLS and users.
 
 The rule holds for new data directories, which get a marker file. A directory of an earlier version has none: its node
-starts with a warning, and the directory gets the marker file when the node starts with both.
+starts with a warning, and the directory gets the marker file when the node starts with TLS and users.
 """
 
 import logging
@@ -58,7 +58,7 @@ class Exposure:
             log.warning("insecure = true: %s may be used without TLS or users", self._address)
 
     def warnings(self) -> Iterator[str]:
-        """Yield what is missing."""
+        """Yield a warning for protection that is missing."""
         if self._config.tls.transitional:
             yield "tls.transitional is set: the node also accepts connections without TLS"
         access = self._runtime.gate.authenticator.access  # None: no client is admitted yet

@@ -1,6 +1,7 @@
 """Finds merge functions on this machine, tries each in separate processes, and admits those that pass.
 
-They are named by entry points of installed packages, or by the node's configuration:
+A merge function combines the siblings of a key into one value. A starting node calls `admit`. Functions are named by
+entry points of installed packages, or by the node's configuration:
 
     [project.entry-points."kvstore.merge_functions"]        [merge]
     cart = "shop.merging:cart"                              functions = ["shop.merging:cart"]

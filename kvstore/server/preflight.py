@@ -1,6 +1,7 @@
 """Finds what would keep a node from starting, without changing anything: `kvstore node check-config`.
 
-The node may be running, and the file may be meant for another machine. What depends on that is only a warning.
+The node may be running, and the configuration may be meant for another machine. So a problem that either could explain,
+such as a port in use, is only a warning.
 """
 
 import errno
@@ -87,6 +88,7 @@ def check_certificates(config: NodeConfig) -> list[str]:
 
 
 def _check_against_data(config: NodeConfig, manifest: Manifest) -> None:
+    """Check that the configuration fits the existing data directory: its owner, first members and protection."""
     check_owner(manifest, ClusterId(config.cluster.id), NodeId(config.node.id), config.node.data)
     if manifest.is_founded and manifest.member_list is UNSET:
         knows_all = manifest.members.get(manifest.node) == manifest.incarnation  # not after a lost disk

@@ -123,7 +123,7 @@ class Simulator:
         self.observer = observer or NullObserver()
         self.machines = {name: self._machine(number, name) for number, name in enumerate(self.names)}
         self.offline_leaders: dict[NodeId, OfflineMachine] = {}
-        """Offline leaders by name."""
+        """The embedded databases that synchronize a keyspace with the cluster, by name."""
         self._request_ids = 0
 
     def _machine(self, number: int, name: NodeId, config: NodeConfig | None = None) -> Machine:
@@ -159,6 +159,7 @@ class Simulator:
         line = replace(alone.cluster.nodes[0], zone=zone or f"z{number % 3}", machine=machine)
         cluster = replace(alone.cluster, nodes=(line,), join=tuple(f"{each}:1" for each in self.names))
         added = self._machine(number, node, replace(alone, node=replace(alone.node, zone=line.zone), cluster=cluster))
+        # If a test has replaced `make_node` on the first machine, the new one uses that, too.
         if "make_node" in vars(first := self.machines[self.names[0]]):
             added.make_node = first.make_node
         self.names.append(node)
@@ -339,7 +340,7 @@ class Simulator:
 
     def _split(self, fault: SplitKeyspace | CancelSplit) -> None:
         if self.ring is None or not Feature.SPLITS.is_at(self.ring.level):
-            return  # nodes of a release do not know these requests
+            return  # nodes of an older release do not know these requests
         if isinstance(fault, CancelSplit):
             cancel_split(self, fault.keyspace)
         else:

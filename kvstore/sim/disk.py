@@ -71,8 +71,9 @@ class Disk:
         self._order = 0
         self._busy: set[int] = set()
         self._lacking: set[int] = set()
-        """Lanes whose writes wait for room."""
+        """The files (JOURNAL, DATA) whose writes wait for room."""
         self._generation = 0
+        """Rises whenever the queues are dropped, so that fsyncs that were scheduled earlier are ignored."""
 
     def open(self) -> DataFile:
         """Return the data file for a new process, with the rows that it recovers from the journal."""
@@ -159,6 +160,7 @@ class Disk:
             self._fail(generation, "an fsync reported an error")
             return
 
+        # As on a real disk, the node cannot read the journal's rows until a batch takes them to the data file.
         if file == JOURNAL:
             self._data_file.hide(self.engine.unsynced_keys(JOURNAL))
         elif then == self._batches_synced:

@@ -4,8 +4,8 @@
     row ps := record(msgpack [incarnation, [[boot, first], …]])     the latest starts, oldest first
 
 Each batch of log entries and hard states adds one to the *write sequence*, in the same transaction, so it costs no
-fsync. Each boot (`node/members/identity.py`) wrote all batches from its `first` on, up to that of the next boot. The
-row of starts is written with the first batch after a start.
+fsync. A boot is the random id of one start of the node. Each boot wrote all batches from its `first` on, up to that of
+the next boot. The row of starts is written with the first batch after a start.
 
 Two disks with the same history up to a write sequence hold the same up to there. So a peer that remembers "boot 7 had
 batch 150 on its disk" proves that a disk is older than it was if that disk ends before batch 150, or if another start
@@ -70,6 +70,7 @@ class DiskHistory:
         self.persisted = self._assigned = self.opened_at
         """The write sequence up to which everything is on disk."""
         self._is_marked = False
+        """Whether the row of starts was written since this start."""
 
     @property
     def previous_boot(self) -> int | None:

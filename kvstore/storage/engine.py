@@ -1,7 +1,7 @@
 """Engine: the interface of an ordered map of bytes with atomic batches.
 
-All writes of a tick, for all replica sets, are one `DiskBatch` and become one transaction with one fsync. A batch is
-applied as a whole or not at all; batches become durable in the order in which they were committed. Readers see
+All writes of a node's step, for all replica sets, are one `DiskBatch` and become one transaction with one fsync. A
+batch is applied as a whole or not at all; batches become durable in the order in which they were committed. Readers see
 committed batches only; the node keeps uncommitted writes in memory itself.
 
 The size limit is soft: a batch is refused with StorageFull if the data would be over the limit and larger than before,
@@ -33,9 +33,9 @@ def check_row_key(key: bytes) -> None:
 class DiskBatch:
     """An ordered list of writes. Later ones win.
 
-    A write is of one of two types. *Log writes* are those that messages wait for: log entries, hard states, dropped
-    values and the write sequence. A batch with nothing else may go to the journal (`journal.py`), so the engine shows
-    them only some time after they are durable. All others are *row writes*.
+    A write is of one of two types. *Log writes* are those that messages wait for: log entries, hard states, values
+    dropped in conflicts, and the counter of batches (`disk_history.py`). A batch with nothing else may go to the
+    journal (`journal.py`), so the engine shows them only some time after they are durable. All others are *row writes*.
     """
 
     __slots__ = ("log_writes", "operations", "size_bytes", "urgent")

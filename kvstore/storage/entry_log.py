@@ -2,7 +2,8 @@
 
     row l(replica_set, index) := record(term:8 payload)
 
-The index is the key, so a row can be missing or damaged, but never in the wrong place. `load` detects both.
+`record` adds a checksum (`checksummed.py`), and sizes are in bytes. The index is the key, so a row can be missing or
+damaged, but never in the wrong place. `load` detects both.
 
 The hard state of a replica, its term and vote, is one row:
 
@@ -85,11 +86,11 @@ def load(
 
 
 class _PeerReader:
-    """Stands for one peer at the prefetcher."""
+    """The key under which the prefetcher remembers the load for one peer."""
 
 
 def load_check(engine: Engine, replica_set_id: ReplicaSetId) -> AreEntriesLoaded:
-    """Return the function by which a log asks the prefetcher before it reads old entries for a peer."""
+    """Return the function by which a log asks whether old entries for a peer are in memory (`prefetch.py`)."""
     readers: defaultdict[NodeId, _PeerReader] = defaultdict(_PeerReader)
 
     def are_loaded(peer: NodeId, after: int, count: int, bytes_max: int) -> bool:

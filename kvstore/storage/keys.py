@@ -10,7 +10,7 @@
     m storage e                  the latest expiry of a value whose row was removed, at format level 2
     m storage f                  present if the change feed is retained (see `node/leader/group/log_retention.py`)
     m storage r                  the log rounds of a leaderless state (see `node/leaderless/state.py`)
-    m storage s                  the seal of a partition that is being handed over (see `replica_metadata.py`)
+    m storage s                  the end of a partition's writes in a Raft group that it leaves (`replica_metadata.py`)
     v storage key                the current version of a key; leaderless: all its siblings and their context
     h storage timestamp          a version that the write with this timestamp replaced
     e storage instant key        empty: the current version of the key expires then (milliseconds since 1970)
@@ -34,8 +34,10 @@
 No table begins with byte 0: the engine keeps the pieces of large rows there (see `lmdb_engine/split_rows.py`).
 
 `storage` is the storage id, a 32-bit number that a node assigns to one copy of a replica's state. A snapshot is
-received under a new storage id; pointing the replica at it is one small write, and the old copy is deleted in slices
+received under a new storage id; pointing the replica at it is one small write, and the old copy is deleted gradually
 afterwards.
+
+A format level is a version of the cluster's data format (`core/format_levels.py`).
 """
 
 from collections.abc import Iterable

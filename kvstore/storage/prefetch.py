@@ -20,7 +20,7 @@ UNLIMITED: Final = 1 << 60
 
 
 class Keys(NamedTuple):
-    """Single rows. `to_rows` translates any selection of the `keys`, so that a sample costs little."""
+    """Single rows. `to_rows` turns any selection of the `keys` into row keys, so that a sample costs little."""
 
     keys: Sequence[bytes]
     to_rows: Callable[[Sequence[bytes]], Iterable["bytes | Span"]]
@@ -84,7 +84,7 @@ class Prefetcher:
         return True
 
     def is_loaded(self, reader: object, rows: Rows, *, is_background: bool = True) -> bool:
-        """Return whether a reader may read its next slice now. If not, it has to ask again later for the same rows."""
+        """Return whether a reader may read these rows now. If not, it has to ask again later for the same rows."""
         load = self._loads.get(reader) or self.load(rows, is_background=is_background)
         if load is None:
             return True
@@ -95,6 +95,6 @@ class Prefetcher:
         return False
 
     def forget(self, reader: object) -> None:
-        """Handle that a reader will ask for other rows than it did last."""
+        """Cancel the load of a reader that will ask for other rows than it did last."""
         if (load := self._loads.pop(reader, None)) is not None:
             load.is_cancelled = True

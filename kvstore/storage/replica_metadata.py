@@ -4,20 +4,22 @@
                                           joined, configuration, missing_keys, collected_timestamp, shutdown_record,
                                           retained_log, confirmed_writes, is_watched])
 
-A snapshot is received under a new storage id (`staging`, 0: none). When it is complete, one small write points the
-replica at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete
-snapshot continues at its cursor. Only the snapshots of moves have a cursor; others are dropped.
+The storage id is the number in the keys of all rows of a state (`keys.py`). A snapshot is received under a new storage
+id (`staging`, 0: none). When it is complete, one small write points the replica at it; the former state is marked in
+the `d` table and deleted gradually. After a restart, an incomplete snapshot continues at its cursor. Only the snapshots
+of moves have a cursor; others are dropped.
 
-Each partition of a shared group has a row of its own, and so has its seal (`partitioning/hand_over.py`):
+In a hand-over a partition changes to another Raft group: the old group seals it, which ends its writes there, and the
+new one adopts its rows (`partitioning/hand_over.py`). Each partition of a shared group has a row, and so has its seal:
 
     row s(group, partition) := record(msgpack [group, storage_id, settings, dropped_at, adopted_at, offset, hand_over])
-    row m(storage_id) s        := record(msgpack Seal)
+    row m(storage_id) s     := record(msgpack Seal)
 
 A group with a single partition has no row `s`: its metadata names the partition's data. A row is written when the entry
 that opens or adopts the partition is applied. It is deleted with the data, once the group's rows on disk include the
 entry that dropped the partition. Around a hand-over, two groups have a row for the same partition.
 
-The seal is part of the partition's state. The last slice of a flush writes it, so it proves that the rows are complete.
+The seal is part of the partition's state. The last commit of a flush writes it, so it proves the rows complete.
 """
 
 from collections.abc import Iterable, Iterator
@@ -121,6 +123,7 @@ def load_seal(reader: Reader, storage_id: int) -> Seal | None:
 
 
 def put_retained_feed(batch: DiskBatch, storage_id: int) -> None:
+    """Record that the partition's change feed is retained (`node/leader/group/log_retention.py`)."""
     batch.put(retained_feed_key(storage_id), with_checksum(b""))
 
 
@@ -135,7 +138,7 @@ KEPT_BIT = 1 << 31
 
 
 class ShutdownRecord(NamedTuple):
-    """The actor of a replica at an orderly stop (`node/storage/orderly_stops.py`)."""
+    """A replica's actor in vector clocks, and its counter, at an orderly stop (`node/storage/orderly_stops.py`)."""
 
     boot: int
     disk: str
@@ -181,7 +184,7 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     retained_log: tuple[LogSegment, ...] = ()
     """Leaderless mode: the entries that are kept for watches. They may begin before `log_start`."""
     confirmed_writes: dict[int, int] = {}
-    """In an offline leader: by its actors, how many writes the cluster had confirmed at the last flush or close."""
+    """In an embedded database: by actor, how many writes its cluster had confirmed at the last flush or close."""
     is_watched: bool = False
     """Multileader mode: whether the partition has had a watch, so that it keeps a longer log."""
 
@@ -247,7 +250,7 @@ _DECODER = msgspec.msgpack.Decoder(ReplicaMetadata)
 
 
 def kept_number(replica_set_id: ReplicaSetId) -> ReplicaSetId:
-    """Return the id under which the older rows of a replica are kept."""
+    """Return the id under which a replica's rows are put aside while it recovers (`node/storage/older_disk.py`)."""
     return ReplicaSetId(replica_set_id | KEPT_BIT)
 
 

@@ -1,7 +1,8 @@
 """Looks up host names, so that a slow or absent name server keeps neither clients nor nodes from connecting.
 
-A lookup outlasts the attempt to dial: it takes 5 s if the first of two name servers is down. It has a thread of its
-own. One of asyncio's executor would delay the exit, and those of uvloop make forked children crash at theirs.
+A lookup continues after the attempt to dial has timed out: it takes 5 s if the first of two name servers is down. It
+has a thread of its own. A thread of asyncio's executor would delay the exit of the process, and uvloop's threads make
+forked children crash when they exit.
 """
 
 import _socket
@@ -91,7 +92,7 @@ async def connect(create_protocol: Callable[[], P], host: str, port: int, tls: S
 
     A protocol keeps its transport in the attribute `transport`, so that a cancelled call can abort it.
 
-    uvloop has no `happy_eyeballs_delay`, and starts its threads for the `sock_connect` that libraries for this use.
+    uvloop has no `happy_eyeballs_delay`. Libraries that offer it call `sock_connect`, which starts uvloop's threads.
     """
     untried = list(await resolve(host))
     attempts: list[asyncio.Task[tuple[asyncio.Transport, P]]] = []

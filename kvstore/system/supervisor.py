@@ -50,6 +50,7 @@ class Supervisor:
         self.control = control
         self.words = words
         self.until = self.end_at = inf
+        """When the command must be gone, and the earlier time at which it gets SIGTERM."""
         self.code = -signal.SIGKILL
         self.has_ended = False
         self.was_signalled = False

@@ -56,6 +56,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._timeout_at = inf
         self._until: Callable[[], bool] | None = None
         self._has_come = self._is_frozen = False
+        """Whether the condition of `advance` has held, and whether `abandon` has stopped the time."""
         self._spawned: set[asyncio.Task[None]] = set()
         self._failure: BaseException | None = None
         self._run_lock = RLock()

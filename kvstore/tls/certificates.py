@@ -122,7 +122,7 @@ class Certificates:
         context.check_hostname = host is not None
         client = context.wrap_bio(to_client, to_server, server_hostname=host)
         server = self.server_context(needs_certificate=True).wrap_bio(to_server, to_client, server_side=True)
-        for side in (client, server) * 4:
+        for side in (client, server) * 4:  # enough turns for a whole handshake
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
         return server.getpeercert() or {}

@@ -1,7 +1,8 @@
-"""Coordinator of one transaction over several partitions. Pure: it handles responses and returns the next requests.
+"""Two-phase commit of one transaction over several partitions. Pure: it takes responses and returns requests.
 
-The log of the primary partition decides; the other partitions are the participants. A *fingerprint* is a hash of a
-transaction's content, which tells a retry from another transaction with the same id.
+Each partition validates its branch: the transaction's reads and writes there. The log of the primary partition decides;
+the other partitions are the participants. A *fingerprint* is a hash of a transaction's content, which tells a retry
+from another transaction with the same id.
 
     PREPARING ──all prepared──► DECIDING ──the primary's entry──► NOTIFYING ──all notified──► DONE
         │                          │
@@ -9,8 +10,9 @@ transaction's content, which tells a retry from another transaction with the sam
         └── given up ──► ABORTING: the primary is requested to abort it ──► NOTIFYING: what the primary decided
 
 An abort may be reported only once it is recorded in a log that every coordinator of this transaction has to query: the
-client may retry elsewhere with the same operation id while this coordinator is still at work. A participant's refusal
-is such a record, and so is the primary's answer to a decision query. A missing answer proves nothing.
+client may retry elsewhere with the same operation id while this coordinator is still at work, and that retry could
+otherwise commit. A participant's refusal is such a record, and so is the primary's answer to a decision query. A
+missing answer proves nothing.
 """
 
 from collections.abc import Iterable
@@ -78,7 +80,7 @@ class Coordinator:
 
     @classmethod
     def of(cls, primary: PartitionId, commit: CommitRequest) -> "Coordinator":
-        """Raises MalformedFrame or InvalidRequest."""
+        """Return the coordinator for a client's commit request. Raises MalformedFrame or InvalidRequest."""
         transaction = TransactionId(commit.client, commit.sequence)
         check_size(len(commit.branches))
 
@@ -183,6 +185,7 @@ class Coordinator:
         branch = self._branches.get(partition_id)
         if branch is None or result.status == _ABORTED:
             return Result(_ABORTED, 0, result.decided)
+        # In a refusal, `timestamp` is the index of the read or write that failed.
         return replace(result, context=branch.key_at(result.timestamp))
 
     def give_up(self, error: KvError) -> list[LogRequest]:
@@ -196,7 +199,7 @@ class Coordinator:
         return [LogRequest(self.primary, encode(DecisionQuery(*self.id, self.fingerprint)))]
 
     def notify(self, committed: int) -> list[LogRequest]:
-        """Record the decision and return the requests that notify all participants."""
+        """Record the commit's timestamp, or 0 for an abort. Return the requests that notify all participants."""
         self.phase = Phase.NOTIFYING
         self.committed = committed
         if committed:

@@ -131,8 +131,8 @@ class PreparedLocks:
     def expired_leaderless_reads(self, timestamp: int) -> set[bytes]:
         """Return the keys read by those prepared transactions that depend on an expired leaderless value.
 
-        A primary partition with a slower clock may still commit them. So a reader must not find that value missing
-        before then.
+        A primary partition with a slower clock may still commit these transactions. So a reader must not find that
+        value missing until they are decided.
         """
         expired = (each for each in self._expiring.values() if each.valid_until <= timestamp >> COUNTER_BITS)
         return {key for each in expired for key in each.reads}
@@ -213,7 +213,7 @@ class LockTable:
             requested = [key for key in (*self._holders, *self._reserved) if key in request.range]
 
         if self._reserved:
-            # they differ after a cancelled first read
+            # The request and the locks that its transaction holds differ in age if the first read was cancelled.
             age = min(request.started, self.age_of(request) or TIMESTAMP_MAX)
             if any(self._reserved.get(key, TIMESTAMP_MAX) < age for key in requested):
                 return LockResult.WAIT
@@ -293,7 +293,7 @@ class LockTable:
         """Return the transactions whose locks conflict with such a lock on the key, unless it is their own."""
         owners = self._holders.get(key, _NO_OWNERS)
         if owners and not exclusive and (len(owners) > 1 or not self.owners[next(iter(owners))].keys[key]):
-            owners = _NO_OWNERS  # they share it
+            owners = _NO_OWNERS  # their locks are shared ones, like the requested lock
         ranges = self._conflicting_ranges(exclusive=exclusive)
         return {*owners, *ranges.owners_of(key)} if ranges else owners
 

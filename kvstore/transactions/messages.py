@@ -24,6 +24,9 @@ partitions, all but the first are *prepared*: validated, with locks on what they
 *primary partition*, is validated, and this decides the whole transaction (Gray & Lamport, "Consensus on Transaction
 Commit", 2006, §2: two-phase commit; here each party is a replicated log, and the primary's entry is the decision, as in
 Percolator, OSDI 2010).
+
+A write to a leaderless keyspace is committed as an intent: a row in a hidden keyspace in leader mode, which is
+published to the leaderless replicas afterwards (`intents.py`). Format levels are versions of the cluster's data format.
 """
 
 from collections.abc import Iterable
@@ -109,6 +112,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     prepared_at: int = 0
     """The latest timestamp at which a participant was prepared; the decision gets a later one."""
 
+    # Constants, which are not encoded. Subclasses and other batches have attributes with these names.
     atomic = True
     fingerprint = 0
     valid_until = 0
@@ -187,7 +191,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 class FingerprintedBranch(PrepareRequest, frozen=True, tag=10):
     """A branch that is refused if its operation id was used for other content.
 
-    It has the fingerprint of the whole transaction, and so have the decisions and the queries for them.
+    It has a fingerprint, which is a hash of the whole transaction, and so have the decisions and the queries for them.
     """
 
     fingerprint: Fingerprint = 0
@@ -196,7 +200,7 @@ class FingerprintedBranch(PrepareRequest, frozen=True, tag=10):
 class ExpiringBranch(FingerprintedBranch, frozen=True, tag=11):
     """A branch of a transaction that has read a leaderless value with a ttl.
 
-    No log has that value, so each compares its own timestamp with the earliest expiry.
+    No log has that value, so each partition compares its own timestamp with the earliest expiry.
     """
 
     valid_until: Annotated[int, msgspec.Meta(ge=0, le=TIMESTAMP_MAX)] = 0
@@ -440,14 +444,14 @@ class LockRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     lease_ms: int
     """The locks expire after this time."""
     range: KeyRange | None = None
-    """The range to lock, in a read without keys. Not in a batch of locks. The release ignores this field."""
+    """The range to lock, in a read without keys. Not in a batch of locks. Nodes of 2c0d979 ignore this field."""
 
 
 class LockGrant(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The result for one key of a read with a batch of locks, if it got its lock (`leader/serving/spanning.py`)."""
 
     started: int
-    """That of the request, or the timestamp that the leader has chosen in place of 0."""
+    """`LockRequest.started`, or the timestamp that the leader has chosen in place of 0."""
     row: StoredValue | None
 
 

@@ -5,7 +5,8 @@ what it has read (serializable), `snapshot` requires that its keys were not writ
 isolation). Locks taken while it ran only make it likely that these hold (Kung & Robinson, "On Optimistic Methods for
 Concurrency Control", 1981: validate, then write).
 
-Versions are compared by their timestamps: each version of a key has its own.
+Each partition validates its own branch of the transaction with `find_conflict`, and then gets the writes from
+`writes_of`. Versions are compared by their timestamps: each version of a key has its own.
 """
 
 from collections.abc import Iterable

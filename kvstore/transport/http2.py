@@ -1,4 +1,4 @@
-"""The client's side of an HTTP/2 connection on asyncio: streams, flow control and pings. h2 has the protocol."""
+"""The client's side of an HTTP/2 connection on asyncio: streams, flow control and pings. It uses the library h2."""
 
 import asyncio
 from collections.abc import Iterable
@@ -177,6 +177,7 @@ class Http2Connection(asyncio.Protocol):
         self._ping_later()
 
     def data_received(self, data: bytes) -> None:
+        # A server's first frame must be SETTINGS. The fourth byte of a frame is its type.
         if not self._received_bytes and data[3:4] not in (b"", _SETTINGS_FRAME):
             self.close(_NOT_HTTP2)
             return

@@ -2,7 +2,7 @@
 
 grpcio's core has threads and one setting for forks, which hold for the whole process. With its fork handlers, an
 asyncio channel makes children crash. Without them, the gRPC calls of other libraries hang in children. The core also
-blocks green threads, and bases deadlines on the date. So code in a user's process does not start it.
+blocks green threads, and bases deadlines on the date. So code in a user's process does not start that core.
 """
 
 import asyncio
@@ -237,6 +237,7 @@ class Call:
             raise _error_without_status(stream)
         code = _CODES.get(headers["grpc-status"], StatusCode.UNKNOWN)
         if code is not StatusCode.OK:
+            # Binary metadata may come without the padding of Base64. Python ignores padding that is not needed.
             trailers = [(name, b64decode(value + "==")) for name, value in headers.items() if name.endswith("-bin")]
             raise _error(code, unquote(headers.get("grpc-message", "")), *trailers)
 

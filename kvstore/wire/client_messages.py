@@ -1,4 +1,4 @@
-"""Data requests and their responses (`Call` and `Reply` of kv.proto)."""
+"""Converts data requests and responses (`node/requests/messages.py`) to and from `Call` and `Reply` of kv.proto."""
 
 from typing import Final
 

@@ -1,5 +1,7 @@
 """Frames between nodes: length, checksum, and a `Frame` of peer.proto with the messages of a step.
 
+    frame := length:4 crc32:4 body          the numbers are big-endian, and cover only the body
+
 A frame that fails its checksum, is too long, or does not decode raises MalformedFrame. The connection must then be
 closed, because the start of the next frame is unknown.
 """
@@ -184,7 +186,7 @@ class FrameReader:
             size = _decode_varint(self._buffer, tag[1])
             if kind != BYTES_FIELD or size is None:  # a field that only newer nodes know
                 return
-            self._field_at = size[1] + size[0] - body_at
+            self._field_at = size[1] + size[0] - body_at  # where the field's content begins, plus its length
 
 
 def _decode_varint(data: bytearray, at: int) -> tuple[int, int] | None:

@@ -1,7 +1,8 @@
 """The ring as sent to clients: `Ring` of ring.proto, with the current leaders as hints.
 
-The full form has the nodes and the leader of each partition. The compact form has them once for each Raft group, so
-the bytes of its keyspaces can be reused, and a session needs only those that have changed (`RingFeed`).
+The ring is the table of keyspaces, partitions and nodes. The full form has the nodes and the leader of each partition.
+The compact form has them once for each Raft group, so the bytes of its keyspaces can be reused, and a session needs
+only those that have changed (`RingFeed`).
 """
 
 from collections.abc import Callable, Collection, Iterable
@@ -19,6 +20,7 @@ from kvstore.v1 import ring_pb2 as pb
 LeaderOf = Callable[[ReplicaSetId], NodeId | None]
 """Returns the leader of a partition or of a Raft group, as far as the sender knows."""
 _COMPACT_PAGES: WeakKeyDictionary[KeyspacePage, bytes] = WeakKeyDictionary()
+"""The compact form of each page of the keyspace table, cached for all sessions."""
 
 
 class RingFeed:
@@ -41,7 +43,7 @@ class RingFeed:
 
 
 def _named(ring: Ring, names: Collection[str]) -> list[Keyspace]:
-    """Return the keyspaces that have these names and their hidden ones, in the order of their ids."""
+    """Return the keyspaces that have these names and their hidden ones (`core/staged_names.py`), sorted by id."""
     staged = [each for each in ring.keyspaces.marked if is_staged(each.name) and final_name(each.name) in names]
     named = filter(None, map(ring.keyspaces.get, {*names, *map(intents_name, names)}))
     return sorted([*named, *staged], key=lambda keyspace: keyspace.id)
@@ -108,6 +110,7 @@ def _encode_delta(base: Ring, ring: Ring, leader_of: LeaderOf) -> pb.Ring:
 def _encode_groups(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
     """Encode the compact form without its keyspaces."""
     groups = [(group.id, group.replicas) for group in ring.groups]
+    # In the oldest data format, each partition in leader mode is a Raft group of its own.
     groups += [(level1_group(each.id), each.replicas) for _, each in single_partitions(ring.keyspaces)]
     encoded = _encode_nodes(ring)
     encoded.next_keyspace = ring.next_keyspace

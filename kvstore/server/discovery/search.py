@@ -1,7 +1,9 @@
-"""Asks the peers of a node with an empty disk until it may bootstrap or join.
+"""Lets a node with an empty disk ask its peers whether they have a cluster, until it may bootstrap or join one.
 
-Nothing is written before that. The node opens only two ports meanwhile: the peer port, to answer the same question and
-to notice members that dial it, and the HTTP port, so that an orchestrator finds it alive but not ready.
+The entry point is `find_cluster`; `node/members/discovery.py` makes the decision. Nothing is written before that.
+
+The node opens only two ports meanwhile: the peer port, to answer the same question and to notice members that dial it,
+and the HTTP port, so that an orchestrator finds it alive but not ready.
 """
 
 import asyncio
@@ -67,7 +69,7 @@ class ClusterSearch:
         names = frozenset(parse_peers(config.cluster.peers))
         self._own = NodeState(cluster=config.cluster.id, line=config.own_line, peers=names)
         self._addresses = {line.id: line.peer for line in config.peers}
-        """Whom to ask: the listed nodes, and those that have dialled this one."""
+        """The nodes to ask: the listed ones, and those that have dialled this one."""
         self._tls = NodeTls(config, Metrics())
         self._reason = "starting"
         self._remind_at = 0.0
@@ -105,7 +107,7 @@ class ClusterSearch:
             decision = decide(self._own, answers, listened_ms=listened_ms, may_bootstrap=self._may_bootstrap)
             if isinstance(decision, Wait):
                 await self._wait(decision.reason)
-            elif asked == self._addresses:
+            elif asked == self._addresses:  # otherwise a new peer has dialled meanwhile, and must be asked first
                 return decision
 
     async def _wait(self, reason: str) -> None:
@@ -116,6 +118,7 @@ class ClusterSearch:
         await asyncio.sleep(ROUND_PAUSE_S)
 
     def _answer_peer(self, frame: pb.Frame) -> bytes:
+        """Answer the question of a peer. A greeting gets no answer, but its sender is asked in the next round."""
         if frame.is_inquiry:
             return encode_node_state(self._own)
         greeting = frame.greeting

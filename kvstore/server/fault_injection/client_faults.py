@@ -1,7 +1,7 @@
 """Loses, delays, repeats or reorders the traffic of clients: messages of sessions, and gRPC calls.
 
-Messages that open or move a session, or contain the ring, always arrive: without them there would be no session. Of the
-gRPC services only Kv is affected, so that faults can still be changed.
+Messages always arrive if they open a session, switch it from gRPC to framed TCP, or contain the ring: without them
+there would be no session. Of the gRPC services only Kv is affected, so that faults can still be changed.
 """
 
 import asyncio
@@ -144,6 +144,7 @@ class ClientFaultInterceptor(grpc.aio.ServerInterceptor):
         handler: Any = await continuation(handler_call_details)
         if handler is None or not handler_call_details.method.startswith(_KV):
             return handler  # type: ignore[no-any-return]
+        # Sessions get their faults from `FaultySession`. Empty conditions mean that there are no faults.
         if handler.stream_stream is not None or not self._conditions.ByteSize():
             return handler  # type: ignore[no-any-return]
         if handler.unary_unary is not None:

@@ -1,4 +1,6 @@
-"""Fault injector: applies exactly the configured faults to this node.
+"""Injects faults of the network, the disk and the clocks into a real node that has the setting `testing.faults`.
+
+A test sends the complete set of faults through the gRPC service Testing, and `NodeFaultInjector.set` applies it.
 
 A wrong clock (`_FaultyClock`) has an offset of the wall clock, and a monotonic clock that runs too fast or too slow.
 """
@@ -31,9 +33,7 @@ from kvstore.v1 import testing_pb2_grpc
 log = logging.getLogger("kvstore.server.testing")
 
 FILE = "faults"
-"""Optional file in the folder of the node's data directory: a `Faults` message with the faults from the first step
-on.
-"""
+"""Optional file beside the data directory. It has a `Faults` message, which applies from the node's first step on."""
 
 
 class NodeFaultInjector(Collector):

@@ -41,7 +41,9 @@ class MessageFaultModel:
         self.conditions = pb.Weather()
         self._rng = rng
         self._latest_us = 0
+        """When the last message arrives that later ones must not overtake."""
         self._free_at_us = 0
+        """When a link with limited bandwidth has sent all its queued messages."""
 
     def is_idle(self, now_us: int) -> bool:
         """Return whether there are no faults and no delayed message that the next one could overtake."""

@@ -65,6 +65,7 @@ class AdmittedCall(NamedTuple):
     caller: Caller
     address: str
     share: Share
+    """How much work the connection may add to the node's queue (`server/access/fairness.py`)."""
     is_node: bool
     """Whether the certificate of a node allows this call. The caller is anonymous then."""
 
@@ -124,6 +125,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
             origin = self._tls.origin_of_call(context)
             is_node = origin.is_node and needs is Needs.NODE_OR_LOGIN
             caller = self._gate.anonymous if is_node else await self._authenticate(context, origin, needs)
+            # The connection no longer counts towards the limit for those without a login.
             self._gate.connections.strangers.remove("grpc", origin.address)
             key, channel = self._channel_of(origin.address, caller, is_session)
         channel.calls += 1

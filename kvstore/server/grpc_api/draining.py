@@ -2,7 +2,7 @@
 
 New calls are refused with UNAVAILABLE, and watches, which never end by themselves, are ended with it. Generic clients
 retry these calls at another node. They would not retry calls that gRPC cancelled. The sessions of Python clients end
-later, with a dismissal (`sessions/session.py`).
+later, with a message that names their last accepted call (`sessions/session.py`).
 
 For the same reason the port and its connections are closed before the gRPC server is shut down. At shutdown gRPC ends
 calls that were received but not started with CANCELLED. A closed connection is UNAVAILABLE for clients in every
@@ -90,6 +90,7 @@ class RunningCalls(grpc.aio.ServerInterceptor):
 
     @asynccontextmanager
     async def _track(self, context: Context, method: str, ended: Exception) -> AsyncIterator[None]:
+        """Count a call as running during the block. If `drain` cancels it, its client gets the error `ended`."""
         task = asyncio.current_task()
         assert task is not None, "gRPC runs each call in a task"
         if self._is_draining:

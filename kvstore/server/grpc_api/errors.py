@@ -207,6 +207,8 @@ def _wrap(handler: Any) -> Handler:
 
 
 def _tolerant_parser(parse: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
+    """Return a parser that returns `_MALFORMED` instead of raising, so that the handler can choose the status."""
+
     def parsed(data: bytes) -> Any:
         try:
             return parse(data)

@@ -1,7 +1,8 @@
 """Access to the HTTP port: credentials in headers, and the rules that keep foreign web pages out.
 
-A browser lets any page send requests to 127.0.0.1, where a cluster may have no users. A request from another origin
-names that origin. A page whose own name was made to point to the node (DNS rebinding) names that host.
+A browser lets any page send requests to 127.0.0.1, where a cluster may have no users. `check_origin` refuses the
+requests of pages from other origins. A page whose own name was made to point to the node (DNS rebinding) passes that
+check, but its requests have that name in the header Host, so `check_host` refuses them.
 """
 
 import socket

@@ -81,7 +81,7 @@ class Bodies:
         self._count(max(0, len(body) - self._reserved_bytes) + min(len(body), CHUNK_BYTES))
         async with asyncio.timeout(WAIT_S_MAX):
             await response.prepare(self._request)
-            if self._request.method != "HEAD" and not isinstance(response, web.Response):  # that has its body
+            if self._request.method != "HEAD" and not isinstance(response, web.Response):  # that class sends its body
                 for start in range(0, len(body), CHUNK_BYTES):
                     await response.write(body[start : start + CHUNK_BYTES])
                     await self._request.writer.drain()

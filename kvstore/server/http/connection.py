@@ -68,7 +68,7 @@ class HttpConnection(web.RequestHandler):
         self._first_head: bytes | None = b""
         """What has arrived of the first head; None once aiohttp has it."""
         self._body: StreamReader | None = None
-        """That of the latest request."""
+        """The body of the latest request."""
         self._waiting_bytes = 0
         """Bytes that have arrived for later requests."""
         self._has_input_ended = False
@@ -101,6 +101,7 @@ class HttpConnection(web.RequestHandler):
                 self._check_input_soon()
 
         # The first head is collected until it is complete or too large, and is passed on as a whole.
+        # That allows `probes.py` to add what hand-written health probes leave out.
         if self._first_head is not None:
             self._first_head += data
             completed = with_complete_head(self._first_head)
@@ -127,6 +128,7 @@ class HttpConnection(web.RequestHandler):
         self._leave_if_ended()
 
     def _leave_if_ended(self) -> None:
+        """Stop counting the connection, once its socket is closed and its last request has ended."""
         if self.transport is None and not self._is_serving and isinstance(self._slot, Connection):
             self._slot.close()
 

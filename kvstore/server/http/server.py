@@ -1,5 +1,5 @@
 """The HTTP port. It serves `/healthz`, `/readyz`, `/may-stop`, `/metrics` and `/api/v1/status`, and passes other
-requests to the gateway, which has the API and the page.
+requests to the gateway, which has the HTTP API and the web console (the "page").
 """
 
 import asyncio

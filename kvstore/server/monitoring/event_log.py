@@ -121,6 +121,7 @@ class ClusterEventLog:
             self._log(INFO, "keyspace restored: %s", format_names(restored))
 
     def _log_splits(self, metadata: Metadata) -> None:
+        """Log the progress of a split, which gives a keyspace more partitions (`partitioning/split.py`)."""
         last = metadata.last_split
         if last is not None and last != self._last_split:
             if last.has_switched:
@@ -144,7 +145,7 @@ class ClusterEventLog:
             self._log(WARNING, "%s", problem or "the pause of the split has ended")
 
     def log_outlooks(self, outlooks: list[Outlook]) -> None:
-        """Log when nodes that are down will be replaced, or why not. Other figures in a reason are no news."""
+        """Log when nodes that are down will be replaced, or why not. A reason with only new numbers is not repeated."""
         known = self._obstacles
         self._obstacles = {each.node: _FIGURES.sub("", each.obstacle) for each in outlooks}
         for each in outlooks:

@@ -1,7 +1,8 @@
 """Estimates the busiest keys and clients of a node from a random sample of its requests.
 
-A request counts at the node that its client is connected to. The callers of a gateway share one session, which knows
-the keys but not the callers. So a gateway counts its callers itself, with one operation for each call.
+A request counts at the node that its client is connected to. The callers of a gateway, such as the HTTP API, share one
+session, which knows the keys but not the callers. So a gateway counts its callers itself, with one operation for each
+call.
 """
 
 from collections import Counter
@@ -26,7 +27,7 @@ KEYS_PER_REQUEST_MAX: Final = 8
 WINDOW_S: Final = 5.0
 """The rates are those of the present window and the one before it."""
 ENTRIES_MAX: Final = 2_000
-"""Of one window. A busy key is sampled early, so it is among them."""
+"""Limit of the keys, or clients, that one window counts. A busy key is sampled early, so it is among them."""
 KEY_SAMPLES_MIN: Final = 3
 """A key with fewer samples is probably no busier than those that were missed."""
 REPORTED_MAX: Final = 10
@@ -36,7 +37,7 @@ _Name = tuple[str, str]
 
 
 class RequestSample:
-    """`keyspace_of` returns the name of a partition's keyspace, or raises KvError."""
+    """The sample of one node. `keyspace_of` returns the name of a partition's keyspace, or raises KvError."""
 
     def __init__(self, keyspace_of: Callable[[PartitionId], str], rng: Random) -> None:
         self._keyspace_of = keyspace_of
@@ -68,6 +69,7 @@ class RequestSample:
             self._keys.add((keyspace, printable(key[:KEY_BYTES_MAX])), operations)
 
     def busiest(self) -> Busiest:
+        """Return the busiest keys and clients, with their operations per second."""
         return Busiest(keys=self._keys.highest(KEY_SAMPLES_MIN), clients=self._clients.highest(samples_min=1))
 
 

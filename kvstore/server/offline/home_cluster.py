@@ -1,4 +1,8 @@
-"""The connections of an offline leader, an embedded database, to its home cluster (`sync_service.py`).
+"""Connects an offline leader, an embedded database that synchronizes a multi-leader keyspace, to its home cluster.
+
+`_run_leader` is the task for one keyspace, and `sync_service.py` is the cluster's side. The database offers a new
+session, a random number, each time it is opened. By that the cluster detects copies of its folder
+(`partitioning/nodes.py`).
 
 The database keeps dialling every node that holds replicas, and local writes never wait for a connection: they are sent
 when there is one. A cluster that refuses the database permanently is not dialled again until the database is reopened.
@@ -107,11 +111,9 @@ class HomeClusterClient:
         self._update_tasks()
 
     def _update_tasks(self) -> None:
-        """Start connecting for keyspaces that have a home cluster, and stop for those that were removed. The others
-        check their tables.
-        """
+        """Keep a task for each keyspace that has a home cluster, and let each task check its table of replicas."""
         if not self._tasks and not self._runtime.node.readiness.is_serving:
-            return  # the rows may have an earlier session than the log
+            return  # until the node has applied its log, the ring may have an outdated session
 
         ring = self._runtime.node.ring
         joined: set[str] = set()
@@ -193,12 +195,13 @@ class HomeClusterClient:
         timestamps.append(timestamp_at(max(self._runtime.wall(), self._keyspace(name)[1].admitted_ms)))
 
         def with_session(home: HomeCluster) -> HomeCluster:
-            if home.place != place:
+            if home.place != place:  # the folder may be a copy
                 home = msgspec.structs.replace(
                     home, place=place, maybe_copied_at=home.maybe_copied_at or max(timestamps)
                 )
             elif home.session not in home.before:
                 return home
+            # `before` lists the sessions that the cluster may have accepted.
             before = home.before if home.session in home.before or not home.before else (*home.before, home.session)
             return msgspec.structs.replace(home, session=secrets.randbits(63) | 1, before=before)
 
@@ -248,7 +251,7 @@ class HomeClusterClient:
                 exchange = SyncStream(self._runtime, home.peer(node), name)
                 try:
                     await exchange.run(partial(self._read, name, stream), stream.write)
-                except ClockTooFarAhead as error:  # from a node that cannot report early writes
+                except ClockTooFarAhead as error:  # from a node too old to ask for a pause (`early_writes.py`)
                     self._on_failed(name, address, _too_early(error.facts["ahead_ms"] / 1000))
 
     async def _request_table(self, name: str) -> None:
@@ -431,10 +434,12 @@ class HomeClusterClient:
             await asyncio.sleep(SYNC_POLL_S)
 
     def _lasting_error(self, name: str, outdated: Collection[KvError] = ()) -> KvError | None:
+        """Return the cluster's refusal, or else the lasting error for which no replica can be reached."""
         obstacles = self._obstacles[name]
         return obstacles.refusal or obstacles.common_error(self._keyspace(name)[1].replica_addresses, outdated)
 
     def _early_s(self, name: str) -> float:
+        """Return the seconds until the cluster accepts the writes whose timestamps are too far ahead of its clock."""
         _, home = self._keyspace(name)
         return self._runtime.sync_streams.early_s(map(home.peer, home.replica_nodes))
 

@@ -1,7 +1,8 @@
 """Streams between a cluster and offline leaders, over the gRPC service Sync (proto/kvstore/v1/sync.proto).
 
-After the handshake both sides use a `SyncStream`. The queue of a stream is bounded: messages that find it full are
-dropped, and the leaders send them again.
+An offline leader is an embedded database that synchronizes a multi-leader keyspace. After the handshake both sides use
+a `SyncStream`. The queue of a stream is bounded: messages that find it full are dropped, and the leaders send them
+again.
 """
 
 import asyncio
@@ -55,7 +56,7 @@ class SyncStream:
         level: int = format_levels.NEWEST_LEVEL,
     ) -> None:
         """`admit` returns received messages as the replicas get them, or raises KvError if they are not allowed.
-        `level` is the format level that an offline leader has announced.
+        `level` is the newest data format that the offline leader reads (`core/format_levels.py`).
         """
         self.peer = peer
         self._keyspace = keyspace
@@ -103,12 +104,12 @@ class SyncStream:
             self._queue(message)
 
     def send_table(self, table: HomeTable) -> None:
-        """Queue a new table, even if the queue is full. New replicas on this node learn of the connection."""
+        """Queue a new table of replicas, even if the queue is full. New replicas here learn of the connection."""
         self._queue(pb.SyncMessage(table=encode_table(table)))
         self._runtime.sync_streams.announce(self.peer)
 
     def send_early(self, early_ms: dict[int, int]) -> None:
-        """Report by the numbers of partitions how early the dropped change sets were, unless the queue is full."""
+        """Report how long writes with future timestamps must wait, by partition number (`early_writes.py`)."""
         if not self._is_full:
             self._queue(pb.SyncMessage(early_ms=early_ms))
 

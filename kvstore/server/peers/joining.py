@@ -60,7 +60,7 @@ async def join_cluster(runtime: "NodeRuntime") -> None:
             if runtime.identity.founded and isinstance(
                 error, Unauthenticated | PermissionDenied | ConfigError | TlsError
             ):
-                return  # its peers check that it is a member
+                return  # it has the data of a member, and its peers check that it still is one
             if not error.retryable:
                 runtime.fail(f"cannot join at {address}: {error}")
             elif runtime.identity.founded:
@@ -78,7 +78,7 @@ async def join_cluster(runtime: "NodeRuntime") -> None:
 
 async def _join_at(runtime: "NodeRuntime", address: str, request: JoinRequest) -> bool:
     """Send the request once. Return whether the node is a member; if not, it was just recorded. Raises KvError."""
-    certificates = runtime.tls.certificates  # that of a node replaces a login
+    certificates = runtime.tls.certificates  # the certificate of a node replaces a login
     login = () if certificates else own_credentials(runtime.config.auth.root_password_file).metadata()
     async with open_channel(address, certificates, OPTIONS) as channel:
         call = admin_pb2.JoinRequest(request=msgspec.msgpack.encode(request))
@@ -88,6 +88,7 @@ async def _join_at(runtime: "NodeRuntime", address: str, request: JoinRequest) -
             raise await find_tls_error(error, address, certificates) or error_of(error) from None
     if reply.member_list:
         runtime.submit(MemberListArrived(None, msgspec.json.decode(reply.member_list, type=MemberList)))
+    # Only a node that has data names a timeline. It just asks whether that data belongs to this cluster.
     return bool(reply.member_list or request.timeline)
 
 

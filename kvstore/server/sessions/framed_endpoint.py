@@ -1,4 +1,7 @@
-"""Framed TCP endpoint, to which sessions move from their gRPC streams. `FramedOffer` in kv.proto has the protocol.
+"""TCP port on which the sessions of clients continue after a handshake over gRPC, because messages cost less there.
+
+`FramedOffer` in kv.proto has the protocol. A synchronous client may also open a second, direct connection, which
+carries one call at a time.
 
 A connection needs a ticket that a client got over gRPC. So the endpoint serves no client that cannot reach the client
 port, and a session cannot continue at another node or after a restart.
@@ -51,7 +54,7 @@ class FramedEndpoint:
         """
         loop = asyncio.get_running_loop()
         factory = partial(FramedConnection, self)
-        self._grpc_port = 0 if port else grpc_port  # only a fixed port can have a mapping
+        self._grpc_port = 0 if port else grpc_port  # only a fixed port can be reached through a port mapping
         sockets = await bind_all(host, port)
         self.port = sockets[0].getsockname()[1]
         self._is_encrypted = tls is not None

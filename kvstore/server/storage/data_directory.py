@@ -9,16 +9,17 @@
     DIR/data/                the LMDB environment and its files
     DIR/data/journal         rows that are durable but not yet in the environment (see storage/journal.py)
 
-The manifest is written before the environment is created. So rows without a manifest, or the manifest of a founded
-cluster without rows, mean that something was lost or mixed up: the directory is refused with a message that says what
-to do.
+The manifest is written before the environment is created. So rows without a manifest, or a manifest that lists the
+cluster's members but has no rows, mean that something was lost or mixed up: the directory is refused with a message
+that says what to do.
 
 The manifest names the directory's owner, so that a node never starts on another node's data. Its checksum covers the
 content, not the layout: the JSON may be reformatted, but no value may be changed. Later formats may differ completely;
 only the format number is read from them.
 
-The format is a format level (`core/format_levels.py`). It rises before the node writes the first row of that level, so
-that older versions refuse the directory before they open its rows.
+The format number is the cluster's format level, the version of its rows and log entries (`core/format_levels.py`). It
+rises before the node writes the first row of that level, so that older versions refuse the directory before they open
+its rows.
 
     {"format": 1, "checksum": "8 hex digits", "cluster": …, "node": …, "incarnation": …, "timeline": …,
      "members": {node: incarnation, …}, "created_ms": …}
@@ -59,7 +60,7 @@ NO_TIMELINE = TimelineId(0)
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The owner of the data. `members` is empty until the cluster is founded, and fixed from then on."""
+    """The owner of the data. `members` is empty until the node is founded: it has bootstrapped or joined a cluster."""
 
     format: int = FORMAT
     checksum: str = ""
@@ -300,7 +301,7 @@ def is_unused(path: Path) -> bool:
 
 
 def make_unused(path: Path) -> None:
-    """Remove the files of a node that was never founded, so that the directory can get another owner."""
+    """Remove the files of a node that never became a member, so that the directory can get another owner."""
     with locked(path), translate_errors(path):
         shutil.rmtree(path / ENGINE_FOLDER)
         (path / MANIFEST_FILE).unlink()

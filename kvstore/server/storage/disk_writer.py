@@ -5,11 +5,12 @@
     submit_rows  ─ rows that the log contains ────▶ data file ───────────▶ on_rows_done
 
 A write to the journal takes a third of the time of one to the data file, so the writes that clients wait for go there
-(`storage/journal.py` describes why that is safe). Flushes, which write far more, go to the data file in
-parallel. Batches become durable in the order in which they were submitted: a batch for the data file waits until the
-journal is idle, and keeps its place among the rows. Rows in the journal cannot be read through the engine, and a
-flush does not take them along. So a replica keeps log entries in memory until it finds them in the data file. It reads
-its hard state only when it is opened, and the conflict ledger keeps its rows in memory as well.
+(`storage/journal.py` describes why that is safe). Flushes of applied values, which write far more, go to the data file
+in parallel. Batches become durable in the order in which they were submitted: a batch for the data file waits until the
+journal is idle, and keeps its place among the rows. Rows in the journal cannot be read through the engine, and a flush
+does not take them along. So a replica keeps log entries in memory until it finds them in the data file. It reads its
+hard state only when it is opened, and the ledger of values that conflicts have dropped keeps its rows in memory as
+well.
 
 A batch for the data file takes the journal's rows along, and all later batches wait for that commit. To keep it short,
 the rows are copied to the data file in the background whenever half a megabyte has accumulated.
@@ -47,6 +48,7 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 NO_ORDER = 1 << 62
+"""Later than the `order` of every batch."""
 COPY_BYTES_MIN = 512 << 10
 """The journal's rows are copied to the data file when they have this size."""
 COPY_FREE_BYTES_MIN = 64 << 20
@@ -74,7 +76,7 @@ class DiskWriter:
         self._job: Job | None = None
         """The batches that are being written. There is one such job at a time."""
         self._data_file_job: Job | None = None
-        """The same job, while it waits for the data file."""
+        """`_job`, while it waits for the data file."""
         self._copy_job: Job | None = None
         """The job that copies rows of the journal to the data file."""
         self._compaction: CompactionJob | None = None

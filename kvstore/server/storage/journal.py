@@ -1,5 +1,6 @@
-"""Journal file of a node; `storage/journal.py` defines its format. Its full size is reserved when it is created, so an
-append never runs out of disk space.
+"""The write-ahead journal in front of a node's LMDB data file; `kvstore/storage/journal.py` defines its format.
+
+Its full size is reserved when it is created, so an append never runs out of disk space.
 
 Not thread-safe. The event loop owns the journal while no batches are being written; otherwise the thread that has them
 does: the journal's thread for a record, the data file's thread when it takes over the content.
@@ -82,7 +83,7 @@ class Journal:
 
     @property
     def used_bytes(self) -> int:
-        """Bytes used since the last restart."""
+        """Bytes used since the journal was last emptied."""
         return self._offset
 
     @property
@@ -91,7 +92,7 @@ class Journal:
         return self.copying.size_bytes + self.pending.size_bytes
 
     def next_record(self, operations: Sequence[Operation]) -> bytes | None:
-        """Encode the next record. Return None if the file has no space for it before the next restart.
+        """Encode the next record. Return None if the file has no space for it until the next `restart`.
 
         Raises TypeError for keys or values that are not bytes.
         """
@@ -128,8 +129,7 @@ class Journal:
         self.copying.clear()
 
     def take_over_batch(self, before: DiskBatch | None = None) -> DiskBatch:
-        """Return a batch with the journal's rows, the position up to which they are taken over, and the operations of
-        `before`.
+        """Return a batch with the journal's rows, then the operations of `before`, and the journal's new position.
 
         Call `restart` once it is in the data file. It is urgent if `before` is, and always without one, as its rows
         were already accepted.

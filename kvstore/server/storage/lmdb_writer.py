@@ -1,5 +1,6 @@
-"""Data file writer: a thread that writes to LMDB, one job at a time. The event loop is blocked while the thread fills
-the transaction:
+"""Data file writer: a thread that writes to LMDB, one job of `disk_writer.py` at a time.
+
+The event loop is blocked while the thread fills the transaction:
 
     event loop   start ─ (waits) ─┐                      ┌─ on_done ─ start the next
     thread               fill ────┴─ commit ─ begin next ─┘
@@ -11,16 +12,17 @@ loop queues for it. Times from start to on_done for 150-byte rows, in a tree of 
     the thread fills, event loop busy           0.62 ms     1.8  ms      41 ms
     the event loop is blocked                   0.61 ms     1.1  ms      11 ms
 
-Only 30 µs of this are neither LMDB's commit nor, if the event loop is busy, its queue. `put`, `putmulti` and sorted
-rows cost the same. An event loop that runs Python code for milliseconds at a time can starve the thread for seconds. So
-a node process sets a short `sys.setswitchinterval` (see main.py), which bounds the wait and costs nothing measurable,
-even at 0.1 ms.
+All but 30 µs of these times are spent in LMDB's commit, or in the queue of a busy event loop. `put`, `putmulti` and
+sorted rows cost the same. An event loop that runs Python code for milliseconds at a time can starve the thread for
+seconds. So a node process sets a short `sys.setswitchinterval` (see main.py), which bounds the wait and costs nothing
+measurable, even at 0.1 ms.
 
 The event loop does not wait for jobs that cannot be filled quickly, or at all: a large batch, a map that must grow, a
 full store, a range delete over thousands of rows. The thread then applies the batches one by one. It may also need
 pages from the disk, so the event loop's wait has a time limit.
 
-The journal's content was already accepted: it may use the reserve, and is never refused together with a batch.
+The journal's content was already accepted: it may use the space that is reserved for a full disk, and is never refused
+together with a batch.
 
 Urgent batches were admitted earlier, and the state in memory contains them. If the disk has no space for one, the
 thread retries until there is; later batches wait. Reads continue meanwhile, and so does the journal until it is full.

@@ -1,10 +1,10 @@
-"""Verifies a data directory that no node uses: reads every byte and reports damage.
+"""`kvstore node verify`: reads every byte of a data directory that no node uses, and reports damage.
 
 There are four passes, each only if the one before allows it:
 
 1. the manifest;
 2. the pages of the data file, read without LMDB, which a damaged tree could crash;
-3. every row, by table: its key and its checksum;
+3. every row, by table: its key (`kvstore/storage/keys.py` has the layouts) and its checksum;
 4. the journal, if a killed node left rows in it, and invariants between tables (logs have no holes).
 
 The content of a value behind its checksum is not checked; the node interprets it.
@@ -320,7 +320,7 @@ def _verify_logs(report: VerifyReport, reader: Reader, journaled: DiskBatch) -> 
     expected: dict[int, int] = {replica_set_id: start + 1 for replica_set_id, start in starts.items()}
     for key in _log_keys(reader, journaled):
         replica_set_id = _replica_set_of(key)
-        index = int.from_bytes(key[5:], "big")
+        index = int.from_bytes(key[5:], "big")  # after the table's letter and the replica set id
         wanted = expected.get(replica_set_id)
         if wanted is not None and index < wanted:
             continue  # compacted according to the log start; the row is not deleted yet

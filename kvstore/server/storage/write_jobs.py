@@ -62,7 +62,7 @@ class Job:
         self.order = order
         """The order of the first batch."""
         self.for_journal = for_journal
-        """Whether its batches consist of log writes."""
+        """Whether its batches consist of log writes, such as log entries and votes (see `DiskBatch`)."""
         self.batches: list[DiskBatch] = []
         self.tickets: list[int] = []
         self.size_bytes = 0

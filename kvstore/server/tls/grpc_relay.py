@@ -1,8 +1,8 @@
 """TLS for the gRPC port: the node ends TLS itself, and relays each connection to gRPC through a local socket.
 
 gRPC's own TLS cannot ask for a certificate without requiring one, and cannot share its port with plain clients. Each
-relayed connection has a random socket name, which gRPC reports as the peer of its calls; that name leads to the origin.
-Calls that did not pass the relay are refused.
+relayed connection has a random socket name, which gRPC reports as the peer of its calls; by that name the node finds
+the origin: the client's address and certificate. Calls that did not pass the relay are refused.
 """
 
 import asyncio

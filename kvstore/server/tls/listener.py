@@ -116,6 +116,7 @@ class TlsListener:
             self._loop.call_later(ACCEPT_RETRY_S, self._resume, listening)
             return
         if len(self._handshakes) >= HANDSHAKES_MAX:
+            # End the oldest handshake that is not ending already.
             next((task for task in self._handshakes if not task.cancelling()), next(iter(self._handshakes))).cancel()
         task = self._loop.create_task(self._open(connection, format_address(*address[:2])))
         self._handshakes[task] = connection

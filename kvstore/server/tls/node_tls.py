@@ -40,7 +40,7 @@ class NodeTls:
         self.config = config.tls
         self.certificates: NodeCertificates | None = None
         self.relayed: dict[str, Origin] = {}
-        """The origins of the connections that pass the relay, by their peer in gRPC."""
+        """The origins of the connections that pass `grpc_relay.py`, by their peer in gRPC."""
         self._seen: tuple[bytes, ...] = ()
         self._candidate: NodeCertificates | None = None
         """The newest files that OpenSSL accepts; kept so that gRPC tries them only once."""
@@ -147,7 +147,7 @@ class NodeTls:
             seen = self._seen
             self._seen = self._present.files.read()
             if self._seen != self._present.content:
-                if self._seen != seen:
+                if self._seen != seen:  # the files may be only partly replaced
                     return
                 self._switch_to(seen)
                 log.info("loaded new certificates; that of the node expires on %s", _date(self._present.expiry["node"]))
@@ -156,7 +156,7 @@ class NodeTls:
             self._reload_error = str(error)
 
     def _switch_to(self, content: tuple[bytes, ...]) -> None:
-        """Raises ConfigError or OSError. A node that has run without gRPC clients so far can still be renewed."""
+        """Use new files, unless gRPC refuses them but accepts the present ones. Raises ConfigError or OSError."""
         if self._candidate is None or self._candidate.content != content:
             self._candidate = NodeCertificates(self._node_config, self._present.files, content)
         problem = self._candidate.grpc_problem

@@ -1,4 +1,7 @@
-"""LmdbEngine: reads, write transactions, growth of the map, size limits and errors."""
+"""The `Engine` on LMDB: reads, write transactions, growth of the memory map, size limits and errors.
+
+The package's docstring says when a batch is durable, and which thread may call what.
+"""
 
 import struct
 from collections.abc import Callable, Iterator
@@ -77,6 +80,7 @@ class LmdbEngine:
         """Whether the write transaction has changed anything."""
         self._outdated_views: WeakSet[View] = WeakSet()
         self._stale = False
+        """Whether the read transaction must be renewed before the next read."""
         self._readahead = Readahead(path / DATA_FILE)
         self._readahead.update()
         self.may_split_rows = False
@@ -84,7 +88,7 @@ class LmdbEngine:
         self.may_have_split_rows = True
         """If not, reads and writes need not look for pieces."""
         self.may_have_dead_pieces = False
-        """If so, batches must be written with `commit`, which deletes them."""
+        """Whether pieces of replaced rows may be left. Batches must then go through `commit`, which deletes them."""
         self._view = View(environment, self)
         self._get = self._view.get
         self.prefetcher = PageLoader(lambda: self._environment.begin(buffers=True), self.reading_lock)
@@ -199,7 +203,7 @@ class LmdbEngine:
     def close_old_snapshots(self, now: Millis | None = None) -> int:
         """Close the views that were outdated by a commit more than `snapshot_ms_max` ago. Return how many.
 
-        Until then they prevent the reuse of every page freed since, and the file grows. Call this every second.
+        Until then they prevent the reuse of every page freed since, and the file grows. Call this periodically.
         """
         self.refresh()
         now = self._now_ms() if now is None else now
@@ -210,7 +214,7 @@ class LmdbEngine:
         return len(old)
 
     def update_readahead(self) -> None:
-        """Switch the kernel's readahead on or off, as the unused memory allows. Call this every second."""
+        """Switch the kernel's readahead on or off, as the unused memory allows. Call this periodically."""
         with self._map_lock:
             self._readahead.update()
 
@@ -243,6 +247,8 @@ class LmdbEngine:
                 return
             except StorageFull as error:
                 transaction.abort()
+                # The remedies, in order: a larger map, the pages that were just freed, and splitting large rows.
+                # Splitting helps only if the free pages are scattered, and not if the size limit is reached.
                 if error.facts.get("map_full") and self._grow():
                     continue
                 if may_release and self._release_freed_pages():
@@ -410,7 +416,7 @@ class LmdbEngine:
         return True
 
     def switch_to_copy(self) -> None:
-        """Continue on that file. Call it on the reading thread; open scans and snapshots end, as when the map grows.
+        """Continue on the copy. Call it on the reading thread; open scans and snapshots end, as when the map grows.
 
         If this raises KvError, the engine can only be closed.
         """

@@ -46,7 +46,7 @@ def open_environment(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environ
 def _open(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
     return lmdb.open(
         str(path),
-        map_size=-(-map_bytes // mmap.PAGESIZE) * mmap.PAGESIZE,
+        map_size=-(-map_bytes // mmap.PAGESIZE) * mmap.PAGESIZE,  # rounded up to whole pages
         lib_version=0,  # LMDB 0.9, file format 1, which every tool reads; an environment variable cannot change it
         sync=True,  # fdatasync before the meta page is written …
         metasync=True,  # … and the meta page through O_DSYNC: commit returns when both are on disk

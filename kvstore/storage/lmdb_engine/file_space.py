@@ -14,9 +14,9 @@ from typing import Final
 from kvstore.system import files
 
 _SHARE_OF_DISK: Final = 16
-"""The reserve is at most this part of the disk …"""
+"""The reserve is at most the size of the disk divided by this."""
 RESERVE_BYTES_MIN: Final = 512 << 10
-"""… and at most half of the data and this: deletes from a small tree need little space."""
+"""The reserve is also at most this plus half the size of the data: deletes from a small tree need little space."""
 _STEP_BYTES_MAX: Final = 8 << 20
 """Largest step in which the file grows; otherwise it grows by a quarter."""
 _SURPLUS_BYTES_MAX: Final = _STEP_BYTES_MAX + (1 << 20)

@@ -1,15 +1,16 @@
-"""The prefetcher of LMDB (`storage/prefetch.py`): threads read the rows of loads, only to take their page faults.
+"""The prefetcher of LMDB (`storage/prefetch.py`): threads read rows ahead of the event loop, to take the page faults.
 
 py-lmdb releases the interpreter lock while it searches the tree and touches the pages of a value, so the event loop
 runs meanwhile. The kernel's count of major faults shows whether a read has waited for the disk.
 
-A thread works on a load for one *turn*, in a read transaction of its own. There are three queues:
+A load is a set of rows that the node is about to read. A thread works on it for one *turn*, in a read transaction of
+its own. There are three queues:
 
     new         a turn ends at its first fault, so rows that are in memory never queue behind those that are not
     slow        loads that have faulted share `SLOW_THREADS`; small ones pass large ones that came shortly before
     background  `BACKGROUND_THREADS`; while other loads need the disk, one thread, with pauses
 
-The threads start when the engine first turns cold.
+The threads start when the engine first turns cold, which is when the event loop has had to wait for the disk.
 """
 
 from collections import deque
@@ -35,8 +36,8 @@ TURN_FAULTS: Final = 16
 COLD_S: Final = 3.0
 READS_PER_FAULT: Final = 500
 COLD_READS_MAX: Final = 20_000
-"""The engine stays cold for this long after a fault, and for this many reads of the threads for each fault. If faults
-are rarer, they cost the event loop less than reading every row twice.
+"""The engine stays cold for at most COLD_S after a fault, and for READS_PER_FAULT reads of the threads for each fault,
+up to this limit. If faults are rarer, they cost the event loop less than reading every row twice.
 """
 YIELD_S: Final = 0.5
 """Background loads yield for this long after a fault of another load."""
@@ -302,7 +303,7 @@ class PageLoader(Prefetcher):
 
 
 def _sample_of(span: Span) -> Span:
-    """Return the beginning of a span. Its rows refer to a sample of theirs."""
+    """Return the beginning of a span. Of the rows that it refers to, only a sample is read, too."""
     refers_to = span.refers_to
     return span._replace(
         rows_max=ceil(span.rows_max / SAMPLE_STRIDE),

@@ -1,4 +1,8 @@
-"""Reads the rows of a load in one transaction, for the threads of `page_loader.py`. Several may share a load."""
+"""Reads rows only to bring their pages into memory, for the threads of `page_loader.py`.
+
+A load is a queue of row keys and of spans, which are ranges of rows (`storage/prefetch.py`). The rows of a span may
+refer to others, which are read, too. Several threads may share a load, each with its own transaction.
+"""
 
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -21,7 +25,7 @@ class _References:
         self._known: set[bytes] = set()
 
     def add(self, others: Iterable[bytes | Span]) -> list["_Referred"]:
-        """Return those that are new."""
+        """Record rows that are referred to, and return those that were not known yet."""
         by_key = {each if isinstance(each, bytes) else each.start: each for each in others}
         new = [_Referred(each, self) for key, each in by_key.items() if key not in self._known]
         self._known.update(by_key)

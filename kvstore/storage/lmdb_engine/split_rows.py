@@ -85,7 +85,7 @@ def with_pieces(
 
 
 def delete_some_dead_pieces(transaction: "lmdb.Transaction[bytes]") -> bool:
-    """Return False if there were none."""
+    """Delete some dead pieces of one row, or its row `d` once they are gone. Return False if nothing was left."""
     marks = _first_keys(transaction, _DEAD, 1)
     for mark in marks:
         for key in _first_keys(transaction, _PIECES + mark.removeprefix(_DEAD), _SWEPT_PIECES_MAX) or [mark]:

@@ -208,7 +208,8 @@ class View:
 
     def __init__(self, environment: lmdb.Environment, engine: "LmdbEngine") -> None:
         self._transaction = environment.begin()
-        self._joins = engine.may_have_split_rows  # not earlier: the writer may split the first row meanwhile
+        # The flag is read after the transaction has begun, because the writer may split the first row meanwhile.
+        self._joins = engine.may_have_split_rows
         self.get: Get = partial(get_whole, self._transaction.get) if self._joins else self._transaction.get
         self.is_shared = False  # a scan or snapshot uses it, too
         self.is_damaged = False  # it met a damaged page: LMDB refuses further reads through it
