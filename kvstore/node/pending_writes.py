@@ -3,8 +3,9 @@
 This module keeps the rule on which durability rests: a message that depends on a write leaves when that write is on
 disk, and not before. Such a message from a step without a batch still waits for the batches of all earlier steps.
 
-`DiskWrites` calls `open` at the end of a step, and the `on_...` methods when the disk reports a write. `disk_writes.py`
-explains tickets, and why messages wait for batches but not for rows.
+`DiskWrites` calls `add_step` at the end of a step, and the `on_...` methods when the disk reports a write.
+A write is known by its number, the ticket. Messages wait for batches, which have log entries and votes. They do not
+wait for the rows of flushes, whose content is in the log already (`disk_writes.py`).
 """
 
 from collections import deque

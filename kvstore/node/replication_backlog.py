@@ -24,7 +24,7 @@ WAITING_BYTES_MAX = 128 << 20
 MESSAGE_BYTES: Final = 64
 """What a message counts besides its writes, so that empty ones are limited too."""
 BUSY_MS: Final = 100
-"""A replica is busy while its waiting messages have arrived over this time. They last it until the next heartbeat."""
+"""A replica is busy if the arrivals of its waiting messages span this time. It has work until the next heartbeat."""
 
 ReplicatedWrites = AppendRequest | Store | Commits
 _CHANNELS: Final = {AppendRequest: Channel.MAIN, Store: Channel.LEADERLESS, Commits: Channel.MULTILEADER}

@@ -20,7 +20,7 @@ from kvstore.storage.engine import DiskBatch, Operation
 
 
 class LostSuffix(msgspec.Struct, frozen=True):
-    """What is left of a log that the leader has contradicted (`replication/raft/contradiction.py`)."""
+    """The keys of committed entries that the leader's log lacks (`replication/raft/contradiction.py`)."""
 
     replica_set_id: ReplicaSetId
     end: LogPosition
@@ -35,7 +35,7 @@ class StepOutput(msgspec.Struct, eq=False):
 
     now: Instant
     batch: DiskBatch = msgspec.field(default_factory=partial(DiskBatch, urgent=True))
-    """Admission control keeps clients from filling the disk; writes that peers wait for must always pass."""
+    """The log entries and votes. Peers wait for them, so even a full disk takes them; clients are refused earlier."""
     effects: Effects = msgspec.field(default_factory=Effects)
     messages_after_fsync: dict[NodeId, list[Addressed]] = {}
     log_ends: dict[ReplicaSetId, LogPosition] = {}

@@ -7,8 +7,8 @@ Most settings are defaults or limits of requests, and each node follows them whe
 * Leaderless nodes get new quorums at different times, and older writes stay on as few replicas as they were. So a
   quorum is lowered only after all nodes use the larger ones (`with_larger_quorums`).
 
-A leaderless keyspace `has_intents` if its transactions are turned on. A keyspace has a `home` only in the database of
-an offline leader, which replicates it from a cluster (`nodes.py`).
+A leaderless keyspace `has_intents` if its transactions are turned on. A keyspace has a `home` only in an offline
+leader, which is an embedded database that replicates it from a cluster (`nodes.py`).
 """
 
 from collections.abc import Collection

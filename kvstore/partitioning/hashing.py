@@ -29,10 +29,9 @@ def key_hash(key: bytes) -> int:
 
 
 def record_digest(hashed: int, record: bytes) -> int:
-    """Return 64 bits that are equal if two replicas hold the same record of the key with this hash; 0 for an empty
-    record.
+    """Return a 64-bit digest of a record, by which replicas compare it; 0 for an empty record.
 
-    The low half of the key's hash is the seed, so that equal records of two keys have different digests.
+    `hashed` is the hash of its key. Its low half is the seed, so that equal records of two keys have different digests.
     """
     return mmh3_x64_128_utupledigest(record, hashed & _SEED_MASK)[0] if record else 0
 

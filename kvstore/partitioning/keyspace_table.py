@@ -66,6 +66,7 @@ class KeyspaceTable:
         self.with_own_replicas = tuple(keyspace for keyspace in ordered if keyspace.has_own_replicas)
         """The keyspaces with a partition that no shared group carries. Settings keep their number small."""
         self.marked = tuple(keyspace for keyspace in ordered if keyspace.is_marked)
+        """The keyspaces that are being dropped or restored."""
         self._count = len(ordered)
         self._places: dict[ReplicaSetId, Place] = {}
         """The partitions that were looked up."""
@@ -99,6 +100,7 @@ class KeyspaceTable:
         return self.get(intents_name(owner.name)) if owner.settings.has_intents else None
 
     def owner_of(self, intents: Keyspace) -> Keyspace:
+        """Return the leaderless keyspace whose transactions this hidden keyspace commits."""
         owner = self.get(owner_name(intents.name))
         assert owner is not None, "one command creates, renames or drops both"
         return owner

@@ -1,4 +1,8 @@
-"""Keyspaces: name, mode, limits, and the table of their partitions."""
+"""Keyspaces: name, mode, limits, and the table of their partitions.
+
+`Settings` is what a user chooses, and `check_settings` validates it. `Keyspace` adds what the cluster assigns: an id,
+and the nodes of each partition. Some settings need a format level, which all nodes must read (`core/format_levels.py`).
+"""
 
 import re
 from collections.abc import Iterable
@@ -177,7 +181,7 @@ class Ancestor(msgspec.Struct, frozen=True, array_like=True):
     split: int = 0
     """The number of the split that replaced it. Clients do not know it."""
     attempt: int = 0
-    """The attempt of that split which switched. The seals of earlier ones are void."""
+    """The attempt of that split which switched. Copies that an earlier attempt completed may lack writes."""
     has_moved: bool = False
     """Whether a partition had none of its first replicas left. Later multileader replicas lack some outcomes."""
 
@@ -200,7 +204,7 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     settings: Settings
     partitions: tuple[Partition, ...]
     offline_leaders: tuple[OfflineLeader, ...] = ()
-    """Multileader mode: offline leaders, which are not nodes of the cluster."""
+    """Multileader mode: the embedded databases that synchronize it without being nodes of the cluster (`nodes.py`)."""
     home: HomeCluster | None = None
     """Set in an offline leader's own metadata: the cluster that the keyspace belongs to."""
     revision: int = 0

@@ -1,6 +1,6 @@
 """Members of the cluster: each node's name, zone, addresses, weight and membership state.
 
-*Offline leaders* are databases that lead a multileader keyspace without being nodes of its cluster.
+*Offline leaders* are embedded databases that lead a multileader keyspace without being nodes of its cluster.
 
 Each side keeps a record of the other. The cluster's metadata has an `OfflineLeader` per database, so that every replica
 keeps the writes that the database lacks. The database has the `HomeCluster` of the keyspace, so that it finds the
@@ -244,11 +244,10 @@ def _check_new(leaders: tuple[OfflineLeader, ...], new: OfflineLeader, nodes: tu
 
 
 def fallback_nodes_of(nodes: Iterable[NodeId], replicas: Sequence[NodeId]) -> tuple[NodeId, ...]:
-    """Return the fallback nodes in order of preference: nodes without a replica, by name, starting after the last
-    replica.
+    """Return the nodes that may keep hints for a partition: those without a replica, by name from the last replica on.
 
     All of them vote before a tombstone is removed (`tombstone_gc.py`). The list is not cut short, because a node that
-    joins would push one out that is down and has hints, and later rounds would make these too old to be accepted.
+    joins would push one out that is down and has hints, and later rounds would make its hints too old to be accepted.
 
     >>> fallback_nodes_of(["n1", "n2", "n3", "n4", "n5"], ["n2", "n3", "n4"])
     ('n5', 'n1')

@@ -5,7 +5,8 @@ step names the nodes that confirm it; when all of them have, the leader of group
 a node that the operator has declared dead. A cancelled change ends with a step of its own, which is confirmed too.
 
 `node/metadata/replica_changes.py` has the part of group 0, `node/members/change_reports.py` that of every node. The
-replicas do the work of each step.
+replicas do the work of each step. For the steps of each kind, see `node/replicas/member_changes.py`,
+`replication/leaderless/configuration.py` and `node/multileader/replica_change.py`.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -119,6 +120,7 @@ class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_last_step(self) -> bool:
+        """Whether the change ends with this step: the last regular one, or that of a cancellation."""
         return self.step >= self.cancelled_step - 1
 
     @property

@@ -2,6 +2,9 @@
 
 `changes` are the replica changes in progress, and `lineages` record which change brought each present replica
 (`replica_change.py`).
+
+Unlike in Dynamo, nodes have no tokens: a key's hash selects a partition (`hashing.py`), and a table names its nodes.
+`timeline` is the id of the cluster's history, which changes if a recovery may have lost writes.
 """
 
 from collections.abc import Iterable, Mapping

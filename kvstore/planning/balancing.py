@@ -1,6 +1,7 @@
 """Balancing: quotas of replicas for each node, the planner's table, and the choice of preferred leaders.
 
-Nodes and zones are numbers here. Everything is computed in whole numbers, so that every machine gets the same result.
+`ring_plan.py` calls `quotas`, fills an `AssignmentTable`, and ends with `spread_leaders`. Nodes and zones are numbers
+here. Everything is computed in whole numbers, so that every machine gets the same result.
 
 A node's *quota* is how many partitions it should hold. It is computed first, from the node's weight, the spread, and
 the rule that no node holds a partition twice. The *spread* is how many replicas of one partition a zone may have. A
@@ -33,9 +34,7 @@ _KEPT_BONUS = 2  # a node keeps its surplus replica unless another node's total 
 
 @dataclass(frozen=True, slots=True)
 class ZoneQuota:
-    """Least and greatest number of replicas of one partition per zone, and how many zones have one above their
-    least.
-    """
+    """The least and the most replicas of one partition in each zone, and how many zones have one above their least."""
 
     least: tuple[int, ...]
     most: tuple[int, ...]
@@ -316,15 +315,11 @@ def prices_of(weights: Sequence[int]) -> list[int]:
 
 
 def next_price(count: int, price: int) -> int:
-    """Return the cost of one more unit for a node with `count` units. Load is fair if each unit goes to the cheapest
-    node.
-    """
+    """Return the cost of one more unit for a node with `count` units. It is fair to choose the cheapest node."""
     # This is the growth of price x count², whose sum over the nodes is least if their loads follow their weights.
     return (2 * count + 1) * price
 
 
 def last_price(count: int, price: int) -> int:
-    """Return the cost of the last unit of a node with `count` units. Moving it to a node with a lower next price is
-    fairer.
-    """
+    """Return the cost of the last of a node's `count` units. Moving it to a node with a lower next price is fairer."""
     return (2 * count - 1) * price

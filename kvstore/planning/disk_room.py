@@ -53,7 +53,8 @@ def room_on(disks: Mapping[NodeId, DiskUsage]) -> dict[NodeId, int]:
 def missing_for_copy(disk: DiskUsage, row_bytes: int, unmeasured_bytes: int) -> int:
     """Return the free space that a disk lacks for a second copy of some of its rows.
 
-    They may also be what the disk has gained since they were measured. A tenth of the disk stays free for other writes.
+    `unmeasured_bytes`, which the disk has gained since the rows were measured, may belong to them, too. A tenth of the
+    disk stays free for other writes.
 
     >>> missing_for_copy(DiskUsage(free_bytes=400, used_bytes=600), row_bytes=150, unmeasured_bytes=20)
     20
@@ -63,7 +64,7 @@ def missing_for_copy(disk: DiskUsage, row_bytes: int, unmeasured_bytes: int) -> 
 
 
 def sizes_after_splits(sizes: Mapping[KeyspaceId, int], keyspaces: KeyspaceTable) -> dict[KeyspaceId, int]:
-    """Return the bytes of one partition of each keyspace. Until it is measured, a child has its share of its parent."""
+    """Return the bytes of one partition of each keyspace. Right after a split, they follow from the old size."""
     inherited = {
         keyspace.id: sizes[ancestor.id] * ancestor.partitions // len(keyspace.partitions)
         for keyspace in keyspaces.with_own_replicas

@@ -81,6 +81,7 @@ class FailureDomains:
             for bounds, least, most in zip(sums, spread.least, spread.most, strict=True)
         ]
 
+        # Divide the replicas among the zones, each zone's part among its machines, and each machine's among its nodes.
         shares: dict[NodeId, float] = {}
         for zone, of_zone in zip(zones.values(), _divide(replicas, of_zones), strict=True):
             for (nodes, _), of_machine in zip(zone, _divide(of_zone, [bounds for _, bounds in zone]), strict=True):

@@ -1,13 +1,15 @@
 """The tasks that lead from the present layout of a cluster to its target (pure).
 
-For example, a fourth node joins three that have one keyspace in one group. The plan has four placement units: it hands
-three of them over to other groups on the old nodes, and then replaces one member in each of these groups. The new node
-gets three quarters of the data, and each byte is copied once.
+For example, a fourth node joins three that have one keyspace in one group. `plan_cluster` divides the partitions into
+four placement units, each of which moves as one. It hands three of them over to other Raft groups on the old nodes, and
+then replaces one member in each of these groups. The new node gets three quarters of the data, and each byte is copied
+once.
 
 A replica change adds, removes or replaces one member. Tasks are in order: one may begin when no earlier one concerns
 any of its groups. A group that the plan creates has a negative id until it exists.
 
-See `target_layout.py` for placement units, and `failure_domains.py` for the overlap of a replica list.
+`target_layout.py` chooses the nodes of the units. The overlap of a replica list counts the replicas that share a
+machine or a zone (`failure_domains.py`).
 """
 
 from collections import Counter
@@ -49,7 +51,7 @@ class AddGroup:
 
 @dataclass(frozen=True)
 class HandPartitions:
-    """Hand partitions over from `group` to another group on the same nodes."""
+    """Hand partitions over from the group `replica_set_id` to another group on the same nodes."""
 
     replica_set_id: RaftGroupId
     target: RaftGroupId
@@ -109,6 +111,7 @@ def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     room = DiskRoom(ring, goal.room, goal.size_of)
 
     pools = present_units(ring, goal)
+    # A keyspace that has to stay in one Raft group counts as one large partition, from `fuse` to `unfuse`.
     whole = WholeKeyspaces(ring, groupings_of(ring, goal), room)
     for pool in pools.values():
         whole.fuse(pool)
@@ -144,6 +147,7 @@ def voters_for(nodes: int) -> int:
 
 
 def _target_voters(before: ReplicaList, nodes: Sequence[NodeId], goal: Goal, domains: FailureDomains) -> ReplicaList:
+    """Return the future voters of group 0. Present ones stay, unless balancing finds voters with less overlap."""
     if not nodes:
         return before
     count = voters_for(len(nodes))
@@ -164,8 +168,9 @@ def _target_voters(before: ReplicaList, nodes: Sequence[NodeId], goal: Goal, dom
 
 
 def fragile_groups(ring: Ring) -> set[RaftGroupId]:
-    """Return the empty groups with fewer than three replicas, of a size that no keyspace uses. Such a group would need
-    a recovery after the loss of one disk.
+    """Return the empty groups with fewer than three replicas, of a size that no keyspace uses.
+
+    Such a group would need a recovery after the loss of one disk.
     """
     used = {len(group.replicas) for group in ring.groups if group.size}
     safe = min(3, sum(node.may_hold_replicas for node in ring.nodes.values()))
@@ -176,6 +181,7 @@ def fragile_groups(ring: Ring) -> set[RaftGroupId]:
 
 
 def _swapped(replicas: Sequence[NodeId], leaving: NodeId | None, arriving: NodeId | None) -> ReplicaList:
+    """Return the list with one node replaced. Without `leaving` it grows, and without `arriving` it shrinks."""
     replaced = [arriving if node == leaving else node for node in replicas] if leaving else [*replicas, arriving]
     return tuple(filter(None, replaced))
 
@@ -262,8 +268,10 @@ class _Tasks:
         return RaftGroupId(-self._created)
 
     def _settle_empty_groups(self, replica_lists: list[ReplicaList]) -> None:
-        """Keep the empty groups that new keyspaces can use: not fragile, on nodes that stay, with a leader that has no
-        other group of that size. Where a keyspace is on all nodes, each of them leads a group, so that it can spread.
+        """Remove the empty groups that new keyspaces cannot use, and create the missing ones.
+
+        A group is kept if it is not fragile, its nodes stay, and its leader has no other group of that size. Where a
+        keyspace is on all nodes, each node leads a group, so that the keyspace can spread under load.
         """
         led = Counter((replicas[0], len(replicas)) for replicas in replica_lists)
         fragile = fragile_groups(self._ring)

@@ -1,4 +1,7 @@
-"""Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure)."""
+"""Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure).
+
+Most functions return sentences for the operator, which `kvstore cluster plan` shows (`node/metadata/plan_view.py`).
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -6,8 +6,9 @@ Every remaining node lists its replicas (`Inventory`). A replica set without a q
     other modes          with all replicas that are complete (`_recover_causal`)
     no replica is left   empty, on one node
 
-Replica sets that have a quorum are left alone. If acknowledged writes may be gone, the cluster gets a new timeline:
-sessions and cursors may name positions that no replica has any more. Clients import this module for `RecoveryPlan`.
+Replica sets that have a quorum are left alone. If acknowledged writes may be gone, the cluster gets a new timeline (the
+id of its history), because sessions and cursors may name positions that no replica has any more. Clients import this
+module for `RecoveryPlan`.
 
 `joined` is the number of the replica change that brought a replica to its node, and distinguishes it from an earlier
 replica there.
@@ -182,7 +183,7 @@ def _recover_raft(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState]) -
 
 
 def _forced_voter(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState]) -> _Outcome:
-    """Find the voter of group 0 if it was forced: the group has a quorum, but the ring still has the former voters."""
+    """Find the node that a recovery has made the only voter of group 0, while the ring still has the former voters."""
     newest = newest_replica(states)
     known = [replicas.replicas] + ([replicas.change.after] if replicas.change else [])
     voters, *outgoing = states[newest].majorities if newest is not None else known
@@ -210,8 +211,10 @@ def newest_replica(states: Mapping[NodeId, ReplicaState]) -> NodeId | None:
 
 
 def _recover_causal(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState], settings: Settings) -> _Outcome:
-    """The replicas that the ring names have the acknowledged writes, also during a change. If none of them is left,
-    the other replicas of that change continue.
+    """Return how a leaderless or multileader partition continues.
+
+    The replicas that the ring names have the acknowledged writes, also during a replica change. If none of them is
+    left, the other replicas of that change continue.
     """
     count = len(replicas.replicas)
     complete = tuple(node for node in replicas.replicas if node in states and states[node].is_complete)

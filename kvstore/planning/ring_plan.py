@@ -2,11 +2,11 @@
 
 The first node of a replica list is the preferred leader. `balancing.py` computes each node's quota of replicas.
 
-A plan has five steps, each of which leaves the replica lists legal. It keeps the replicas that may stay, fills gaps
-with the nodes furthest below their quota, shifts replicas from nodes above their quota directly to nodes below, moves
-the rest along chains of other nodes, and spreads the preferred leaders. The first three place nearly everything; the
-fourth is complete, so every node ends at its quota, or one off where only a surplus replica is in question
-(`balancing.py` explains why quotas can be met).
+`plan_replica_lists` has five steps, each of which keeps a partition's replicas on distinct nodes and spread over the
+zones. It keeps the replicas that may stay, fills gaps with the nodes furthest below their quota, shifts replicas from
+nodes above their quota directly to nodes below, moves the rest along chains of other nodes, and spreads the preferred
+leaders. The first three place nearly everything; the fourth is complete, so every node ends at its quota, or one off
+where only a surplus replica is in question (`balancing.py` explains why quotas can be met).
 
 The number of moves is small, not proven minimal. A minimum-cost flow would be minimal but take minutes in Python for
 4,096 partitions; the tests allow the fair share of what has to move plus a small slack.
@@ -215,9 +215,7 @@ class _Planner:
                 self.table.join(partition, min(fitting, key=lambda node: self._fill_order(partition, node)))
 
     def shift(self) -> None:
-        """Move replicas of overfull nodes directly to nodes below their quota: newly filled ones first,
-        leaders last.
-        """
+        """Move replicas of overfull nodes directly to nodes below their quota: new replicas first, leaders last."""
         for may_stay in (False, True):
             for partition, replicas in enumerate(self.table.replica_lists):
                 leader = self.old_leaders[partition]
@@ -239,9 +237,7 @@ class _Planner:
             pass
 
     def _move_from_node(self, node: int) -> bool:
-        """Move one replica away from an overfull node. A surplus replica stays: among equals one node has to
-        hold it.
-        """
+        """Move one replica away from an overfull node, unless that only makes an equal node overfull."""
         if self._excess(node) <= 0:
             return False
         last_cost = last_price(self.table.load(node), self.prices[node])
@@ -266,9 +262,7 @@ class _Planner:
         return replica_lists
 
     def _lead_tie(self, partition: int, node: int) -> tuple[int, ...]:
-        """Order equal nodes: those that have the data already first, then those that lead the least of other
-        keyspaces.
-        """
+        """Order equal nodes: first those that have the data, then those that lead the least of other keyspaces."""
         other_load = self.other_load.leaders[self.nodes[node].id]
         return node not in self.before[partition], other_load, self._pair_hash(partition, node)
 
@@ -339,11 +333,11 @@ def choose_groups(
     *,
     is_whole: bool = False,
 ) -> list[tuple[SharedGroupInfo, int]]:
-    """Return the groups for a new keyspace, out of those with its number of replicas, and how many partitions each
-    gets. `nodes` are those that may hold replicas. With `is_whole`, the keyspace gets one group.
+    """Return the groups for a new keyspace, and how many partitions each gets.
 
-    Each next group is the one whose leader's machine, and then whose nodes, have the least of this keyspace so far.
-    The load of other keyspaces decides between equals.
+    `groups` are those with its number of replicas, and `nodes` those that may hold replicas. With `is_whole`, the
+    keyspace gets one group. Each next group is the one whose leader's machine, and then whose nodes, have the least of
+    this keyspace so far. The load of other keyspaces decides between equals.
     """
     weights = {node.id: node.weight for node in nodes}
     machines: dict[tuple[str, str], list[NodeId]] = {}
@@ -423,8 +417,9 @@ def single_partitions(keyspaces: KeyspaceTable) -> Iterator[tuple[Keyspace, Part
 def choose_target(
     groups: Sequence[SharedGroupInfo], keyspace: Keyspace, partition: Partition
 ) -> SharedGroupInfo | None:
-    """Return the group that is to take over a single partition: one on the same nodes, preferably with others of its
-    keyspace, else with the fewest partitions. None if no group has these nodes.
+    """Return the shared group for a partition that has a Raft group of its own; None if no group has the same nodes.
+
+    A group with other partitions of its keyspace is preferred, and then the one with the fewest partitions.
     """
     used = {each.shared_group for each in keyspace.partitions}
     fitting = groups_on(groups, partition.replicas)

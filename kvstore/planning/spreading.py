@@ -1,4 +1,4 @@
-"""Decides when a keyspace spreads from one group to several, and whether it stays there (pure).
+"""Decides when a keyspace spreads from one Raft group to several, and whether it stays there (pure).
 
 Several leaders need more CPU for each write than one. So spreading helps only if the leader's core limits the
 throughput, and other cores are idle. Nodes report their load every few seconds, and the policy looks at the last
@@ -113,6 +113,7 @@ class SpreadPolicy:
     """Collects the reports of nodes, and returns the next step."""
 
     def __init__(self) -> None:
+        # Each node's reports with their times of arrival, the oldest first.
         self._reports: dict[str, deque[tuple[Millis, NodeUsage]]] = {}
         self.has_news = False
         """Whether a report has arrived since the last `next_step`. Without one, no trial begins."""
@@ -131,6 +132,7 @@ class SpreadPolicy:
             reports.clear()
         reports.append((now, usage))
         self.has_news = True
+        # Drop the oldest report while the others still cover a whole window.
         while len(reports) > 1 and now - reports[1][0] + reports[1][1].duration_ms >= WINDOW_MS:
             reports.popleft()
 
@@ -183,6 +185,7 @@ class SpreadPolicy:
         return trial.reversed_trial() if has_fallen else None
 
     def _rest(self, now: Millis, keyspace: KeyspaceId) -> None:
+        """Keep a keyspace that went back from further trials, for twice as long as the last time."""
         end, length = self._rests.get(keyspace, (0, REST_MS_FIRST // 2))
         if end <= now:
             length = min(REST_MS_MAX, 2 * length)

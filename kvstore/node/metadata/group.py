@@ -150,6 +150,7 @@ class MetadataGroup(RaftGroup):
             return False
         old = self._state.on_disk
         new = self._state.now
+        # A keyspace is marked while it is being dropped or restored.
         if len(new.keyspaces.marked) < len(old.keyspaces.marked):
             return True
         return old.next_keyspace != new.next_keyspace or len(old.keyspaces) != len(new.keyspaces)
@@ -161,9 +162,10 @@ class MetadataGroup(RaftGroup):
 
     @property
     def has_unstored_founding(self) -> bool:
-        """Whether the rows lack the timeline, the level or the first keyspace.
+        """Whether the rows lack the timeline, the format level or the first keyspace.
 
-        The timeline tells two foundings apart. Without the other two, a restarted node would refuse valid requests.
+        The timeline, a random id, tells apart two clusters that were bootstrapped under one name. Without the level and
+        the keyspace, a restarted node would refuse valid requests.
         """
         if self._state is None:
             return False
@@ -185,7 +187,7 @@ class MetadataGroup(RaftGroup):
         self._state = None
 
     def _on_contradiction(self, out: StepOutput, lost: list[Entry] | None) -> None:
-        """End the node if changes are lost: the cluster may give the ids of its replica sets to other keyspaces."""
+        """End the node if the cluster has lost committed commands: it may reuse this node's ids for other keyspaces."""
         if lost is None or any(entry.payload for entry in lost):
             out.effects.failure = _CONTRADICTED
 
@@ -246,9 +248,7 @@ class MetadataGroup(RaftGroup):
 
     @property
     def _is_busy(self) -> bool:
-        """Whether a change is in progress. There is one at a time: its plan is made from the state that it will
-        change.
-        """
+        """Whether a change is in progress. There is one at a time, because each is planned from the latest state."""
         return self._state is None or self._latest.epoch == 0 or self._state.applied != self.raft.last
 
     def _not_leader(self) -> KvError:
@@ -272,8 +272,10 @@ class MetadataGroup(RaftGroup):
             self._propose(out, NO_REQUEST_ID, RaiseLevel(level))
 
     def propose(self, out: StepOutput, request_id: int, command: MetadataCommand, result: bytes = b"") -> None:
-        """Propose a command that was planned from the present metadata, and answer `request_id` with `result` when
-        it is applied. Raises NotLeader, NoLeader, Unavailable or RequestFailed.
+        """Propose a command that was planned from the present metadata.
+
+        `request_id` is answered with `result` when the command is applied. Raises NotLeader, NoLeader, Unavailable or
+        RequestFailed.
         """
         self.check_idle()
         if request_id != NO_REQUEST_ID:
@@ -326,8 +328,10 @@ class MetadataGroup(RaftGroup):
     """Changes are proposed at once, and the writes of partitions do not wait for them."""
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
-        """At the end of a step: an up-to-date leader forms the cluster and creates the default keyspace. It
-        also makes the nodes that are no voters learners.
+        """End a step. Return False, because this group has no collected writes to propose.
+
+        An up-to-date leader forms the cluster, creates the default keyspace, and makes the nodes that do not vote
+        learners.
         """
         raft = self.raft
         state = self._state
@@ -345,7 +349,7 @@ class MetadataGroup(RaftGroup):
         return False
 
     def _default_keyspace(self) -> Settings:
-        """Return its settings. The further nodes on the machines of the founders join later, but count already."""
+        """Return its settings. Further nodes on the machines of the first ones join later, but count already."""
         founders = self._latest.nodes
         partitions = partitions_for(len(founders) * self._nodes_per_founder)
         return with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0, partitions=partitions), founders)

@@ -1,11 +1,11 @@
 """Admits new nodes to the cluster, and records new addresses of members.
 
 `MetadataLeader` calls this on the leader of the metadata group. A node repeats its `JoinRequest` until the answer has
-the member list. The metadata has the incarnation (`core/ids.py`) with which it joined. So a repetition after a crash is
-distinguished from another node with the same name.
+the member list. The metadata has the incarnation with which it joined, which is the random id of its data directory. So
+a repetition after a crash is distinguished from another node with the same name.
 
-A request that names a timeline comes from a node that has data already. It only asks whether that data belongs to this
-cluster.
+A request that names a timeline, the id of a cluster's history (`core/ids.py`), comes from a node that has data already.
+It only asks whether that data belongs to this cluster.
 """
 
 from collections.abc import Iterable

@@ -1,6 +1,7 @@
 """Raises the format level of the cluster once all its nodes read a newer one, unless an operator holds it back.
 
-While the level (`core/format_levels.py`) is held back, a node can be downgraded.
+The level says which forms of rows and log entries nodes may write (`core/format_levels.py`). While it is held back, a
+node can be downgraded.
 
 With every heartbeat a node announces the newest level that it reads, and whether the level is held back there. The
 leader of group 0 checks at its own heartbeats whether all nodes are up and none holds the level. It then proposes
@@ -11,7 +12,7 @@ older versions could not apply such an entry. Instead, a node that starts takes 
 been upgraded, or have lost its disk.
 
 An embedded database is raised when it is created, or when its hold is released: until then older versions can open it.
-A release counts only for the level that was the newest at that time.
+Releasing the hold counts only for the level that was the newest at that time.
 """
 
 import msgspec
@@ -94,7 +95,7 @@ class LevelRaise:
                 group.raise_level(out, level)
 
     def _take_hold_of_peers(self, out: StepOutput) -> None:
-        """Store a hold if one of the first heartbeats has it. Later ones could undo a release."""
+        """Store a hold if a peer announces one at this node's start. A later one could undo an operator's release."""
         liveness = self._liveness
         if not liveness.holds_level and any(peer.holds_level for peer in liveness.peers.values()):
             liveness.holds_level = True

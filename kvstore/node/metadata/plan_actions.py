@@ -185,6 +185,7 @@ def _regrouping(metadata: Metadata, action: SetGrouping, measure: Measure) -> Se
     check_not_intents(action.keyspace)
     ring = metadata.ring()
     named = ring.keyspace(action.keyspace)
+    # For a leaderless keyspace, this concerns the hidden keyspace in leader mode that commits its transactions.
     keyspace = ring.keyspaces.intents_of(named) or named
     if keyspace.settings.mode != "leader":
         raise InvalidRequest(f"keyspace {named.name} is in mode {named.settings.mode}, which has no Raft groups")

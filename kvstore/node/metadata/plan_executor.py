@@ -10,8 +10,8 @@ The metadata has the goal (`plan_state.py`). The tasks, the reports of nodes and
 plans again from the ring, in which the moves so far have happened.
 
 Automatic balancing begins when a node has joined, when a keyspace was split, or when several checks in a row find a
-node or a leader beyond a wide tolerance. It then balances to a narrow one, and rests. So noise in sizes and load moves
-nothing back and forth. No move begins during a split, which needs disk space and changes what has to move.
+node or a leader beyond a wide tolerance. It then balances to a narrow tolerance, and rests. So noise in sizes and load
+moves nothing back and forth. No move begins during a split, which needs disk space and changes what has to move.
 """
 
 from collections import Counter
@@ -209,6 +209,7 @@ class PlanExecutor:
             return False
         sizes = {len(group.replicas) for group in metadata.groups}
         sizes |= {keyspace.settings.replicas for keyspace in metadata.keyspaces.with_own_replicas}
+        # If all replica sets are on all nodes, nothing can move.
         if sizes <= {len(nodes)} or not self.reports.keys() >= set(nodes) or metadata.hand_over or metadata.trial:
             return False
         goal = replace_fields(self.goal(metadata.plan), balance=True, tolerance=WIDE_TOLERANCE)
@@ -260,7 +261,7 @@ class PlanExecutor:
         return _completion(plan) if is_new and not _departing(metadata) else None
 
     def _new_groupings(self, metadata: Metadata) -> SetPlan | None:
-        """Record the keyspaces that the next plan keeps whole for their load. The reports may not show it later."""
+        """Record the keyspaces that stay in one Raft group because of their load. Later reports may not show it."""
         if not Feature.WHOLE_KEYSPACES.is_at(metadata.level):
             return None
         groupings = groupings_of(metadata.ring(), self.goal(metadata.plan))
@@ -287,7 +288,10 @@ def _departing(metadata: Metadata) -> list[NodeInfo]:
 
 
 def _founders_need_both_zones(metadata: Metadata) -> bool:
-    """Return whether the founders vote, and half of them are in each of two zones. A plan leaves an odd number."""
+    """Return whether the cluster's first nodes all still vote in group 0, and half of them are in each of two zones.
+
+    The loss of either zone would then stop the metadata group. A plan leaves an odd number of voters.
+    """
     if metadata.voters or len(metadata.nodes) < 4 or not metadata.plan.is_balancing:
         return False
     sizes = list(Counter(node.zone for node in metadata.nodes).values())
@@ -295,9 +299,7 @@ def _founders_need_both_zones(metadata: Metadata) -> bool:
 
 
 def _futile_change(metadata: Metadata) -> CancelReplicaChange | None:
-    """Return the cancellation of a change that copies to a node which is dead or leaves, or would end without a
-    quorum.
-    """
+    """Return the cancellation of a replica change that copies to a departing node, or would end without a quorum."""
     departing = {node.id for node in _departing(metadata)} if metadata.changes else set()
     dead = {node.id for node in metadata.nodes if node.id in departing and not node.is_member}
     futile = (
@@ -343,8 +345,10 @@ def _balancing_waits_for(metadata: Metadata, down: Collection[NodeId]) -> str:
 
 
 def _completion(plan: PlanState) -> SetPlan:
-    """Return the command that ends the activity. A smaller number of replicas is published only now: a client that
-    has it takes fewer replicas for a quorum.
+    """Return the command that ends the activity.
+
+    A smaller number of replicas is published only now, because a client that knows it takes fewer replicas for a
+    quorum.
     """
     replicas = {keyspace: resize.after for keyspace, resize in plan.resizes.items()}
     return SetPlan(replace(plan, committed=(), activity=Activity.NONE, resizes={}, former_weights=()), (), replicas)

@@ -100,9 +100,7 @@ class TaskList:
     def _begin(
         self, now: Millis, task: Task, metadata: Metadata, ring: Ring, down: Collection[NodeId], copies: Counter[NodeId]
     ) -> MetadataCommand | None:
-        """Return the command that begins a task; None if it has to wait. `copies` counts the running copies of each
-        node.
-        """
+        """Return the command that begins a task; None if it has to wait. `copies` counts each node's running copies."""
         match task:
             case AddGroup():
                 if self._waits(ring, task.replica_set_id, (), _absent(ring, task.replicas, down)):
@@ -179,7 +177,7 @@ class TaskList:
         self.tasks = [renamed(task) for task in self.tasks if task is not created]
 
     def _check_size(self, task: ChangeMembers, ring: Ring) -> None:
-        """Raise OutdatedPlanError if a group is to shrink below what a keyspace needs that it got after the plan."""
+        """Raise OutdatedPlanError if a group would get too few replicas for a keyspace that came after the planning."""
         shrinks = task.leaving is not None and task.arriving is None and ring.nodes[task.leaving].is_member
         if not shrinks or task.replica_set_id == METADATA_GROUP:
             return
@@ -212,7 +210,8 @@ def _rest_of(task: Task, ring: Ring) -> Task | None:
         _expect(present.replicas in (task.before, task.after))
         return task if present.replicas == task.before else None
 
-    # Partitions are handed over in order. The task continues with the first that is neither dropped nor there.
+    # Partitions are handed over in order. The task continues with the first that is neither dropped nor in the target
+    # group.
     for done, partition in enumerate(task.partitions):
         raft_group = ring.keyspaces.shared_group_of(partition)
         if raft_group not in (None, task.target):

@@ -1,7 +1,8 @@
 """Builds what `kvstore cluster plan` shows: the moves that remain, their cost, and each node's data before and after.
 
 `PlanCoordinator` calls `show_plan`, which changes nothing. Changes that an operator has only staged are shown as if
-they were committed. Moves copy data; hand-overs do not.
+they were committed. Moves copy data to other nodes. Hand-overs, which give a partition to another Raft group on the
+same nodes, copy nothing.
 """
 
 from collections import Counter
@@ -78,6 +79,7 @@ def show_plan(
     hand_overs = sum(len(task.partitions) for task in tasks if isinstance(task, HandPartitions))
     steps = max(Counter(move.target for move in moves).values(), default=0) + bool(running)
     copy_seconds = max(left.values(), default=0) / bytes_per_s if bytes_per_s else 0
+    # This leaves out the metadata group, and the groups that are only planned, whose ids are negative.
     moving = [move.group for move in (*moves, *(each.move for each in running)) if move.group > 0]
     waiting = executor.tasks.waits_for if executor.tasks is not None and state.activity else []
     is_joining = any(node.standing is MembershipState.JOINING for node in metadata.nodes)

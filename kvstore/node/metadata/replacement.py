@@ -1,8 +1,8 @@
 """Decides whether a node that is down is replaced without an operator, and explains why not (pure).
 
 `PlanCoordinator` calls `step` at every heartbeat on the leader of the metadata group. The command is that of
-`kvstore cluster leave --force`: the node is declared dead, and the plan copies its replicas from the other nodes. These
-are the *witnesses*. Each times the outage itself (`members/outages.py`), and all must agree.
+`kvstore cluster leave --force`: the node is declared dead, and the plan copies its replicas from the other nodes. Those
+nodes are the *witnesses*. Each witness times the outage itself (`members/outages.py`), and all must agree.
 
 No failure detector can tell a lost node from one that is cut off, or that returns while the command is committed. So
 safety does not depend on the node being gone. It is replaced only if every write that it has acknowledged, or still
@@ -42,11 +42,11 @@ class Outlook(msgspec.Struct, frozen=True):
 
     node: NodeId
     command: str
-    """Replaces it by hand."""
+    """The command with which an operator replaces the node."""
     obstacle: str = ""
     """Why it is not replaced automatically."""
     due_in_s: int | None = None
-    """Without an obstacle: the seconds until it is."""
+    """Without an obstacle: the seconds until the node is replaced."""
 
 
 class _Report(NamedTuple):
@@ -108,7 +108,7 @@ class AutoReplacement:
         return Outlook(node, command, obstacle, None if obstacle else due_in_s)
 
     def _reviewed_result(self, now: Millis, metadata: Metadata, node: NodeId, *, is_due: bool) -> str:
-        """Return `_weak_result`, from an earlier step unless the node would be replaced because of it."""
+        """Return `_weak_result`, cached if possible. A node is never replaced on the basis of a cached result."""
         last = self._review
         is_recent = last is not None and last.node == node and last.epoch == metadata.epoch and now < last.expires_at
         if last is None or not is_recent or (is_due and not last.obstacle):
@@ -175,8 +175,9 @@ def _incomplete_witnesses(node: NodeId, outages: Mapping[NodeId, Outage]) -> str
 
 
 def _single_copies(metadata: Metadata, node: NodeId, outages: Mapping[NodeId, Outage]) -> str:
-    """Name the keyspaces in which the node may have acknowledged writes alone. With a leader, such writes do not
-    outlast the next election, whether the node is replaced or not.
+    """Name the keyspaces in which the node may have acknowledged writes alone.
+
+    Leader mode does not count: there such writes do not outlast the next election, whether the node is replaced or not.
     """
     moving = {change.replica_set_id for change in metadata.changes if node in change.before + change.after}
     held = [

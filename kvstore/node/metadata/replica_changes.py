@@ -1,8 +1,8 @@
 """Drives replica changes on the leader of the metadata group: begins them, and advances their steps.
 
-A replica change runs in numbered steps that depend on the mode (`partitioning/replica_change.py`). Each step is
-confirmed by certain nodes, or by whichever node leads the group. They report their progress at every heartbeat, and
-when all are done, the next step is proposed.
+A replica change moves the replicas of a Raft group or of a partition to other nodes. It runs in numbered steps that
+depend on the mode (`partitioning/replica_change.py`). Each step is confirmed by certain nodes, or by whichever node
+leads the group. They report their progress at every heartbeat, and when all are done, the next step is proposed.
 
 `MetadataLeader` passes requests, reports and heartbeats here. Reports are in memory only; a new leader gets them again.
 """
@@ -81,7 +81,8 @@ class ReplicaChangeCoordinator:
                 return []
             return [f"{node}: {each.waits_for}" for node, each in reports.items()] or ["the group has no leader"]
 
-        # Every confirmer that is still a member has to be done. An outdated report counts as none.
+        # Every confirmer that is still a member has to be done. A report counts as none if it does not take a dead
+        # replica into account.
         members = [node.id for node in metadata.nodes if node.is_member]
         reasons = []
         for node in change.confirmers:

@@ -2,7 +2,8 @@
 
 The leader of that group calls `plan_request` with the present metadata. All choices, such as the nodes of new
 partitions, are made here once and written into the command, so that every node applies the same change. A request has a
-`home` if an embedded database creates its copy of a cluster's keyspace; that cluster has checked the limits already.
+`home` if an offline leader, which is an embedded database, creates its copy of a cluster's keyspace; that cluster has
+checked the limits already.
 """
 
 from kvstore.core.errors import InvalidRequest, Unavailable, UnknownKeyspace
@@ -82,7 +83,7 @@ def _plan_creation(
 def _with_intents(
     state: Metadata, command: CreateKeyspace | AlterKeyspace, limits: LimitsConfig, leader_zone: str
 ) -> MetadataCommand:
-    """Add the keyspace of intents to a command that turns transactions on."""
+    """If a command turns leaderless transactions on, add the hidden keyspace in leader mode that commits them."""
     intents = settings_of_intents(command.settings, sum(node.may_hold_replicas for node in state.nodes))
     if not command.settings.has_intents or state.keyspaces.get(intents.name) is not None:
         return command

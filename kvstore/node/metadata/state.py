@@ -29,9 +29,7 @@ class Metadata(msgspec.Struct, frozen=True):
     epoch: int = 0
     cluster: ClusterId = ClusterId("")
     timeline: TimelineId = TimelineId(0)
-    """Identifies the history of the cluster. It is drawn at the founding, and changes if a recovery may have lost
-    writes.
-    """
+    """The id of the cluster's history. It is drawn at the bootstrap, and changes if a recovery may have lost writes."""
     nodes: tuple[NodeInfo, ...] = ()
     keyspaces: KeyspaceTable = NO_KEYSPACES
     next_group: int = 1
@@ -40,12 +38,12 @@ class Metadata(msgspec.Struct, frozen=True):
     level: int = format_levels.FIRST_LEVEL
     """The format level of the cluster. Nodes may write what needs this level or an earlier one."""
     groups: tuple[SharedGroupInfo, ...] = ()
-    """The groups that carry many partitions. A partition in none of them has a group with its own number."""
+    """The groups that carry many partitions. Any other partition in leader mode has a group with its own id."""
     hand_over: HandOver | None = None
     """The move of a partition to another Raft group that is in progress."""
     next_hand_over: int = 1
     trial: SpreadTrial | None = None
-    """The keyspace that spreads under load."""
+    """The busy keyspace that is being spread over several Raft groups, to see whether that raises its throughput."""
     spreads_kept: int = 0
     spreads_undone: int = 0
     member_list: MemberList | None = None
@@ -66,7 +64,7 @@ class Metadata(msgspec.Struct, frozen=True):
     next_split: int = 1
     last_split: EndedSplit | None = None
     forgotten_sessions: tuple[int, ...] = ()
-    """The sessions of the offline leaders that were forgotten last. A late hello of a first join has no other mark."""
+    """The sessions of lately removed offline leaders (`partitioning/nodes.py`). A delayed join must not undo that."""
 
     def view(self) -> MetadataView:
         """Return the part that Raft groups need to take and release partitions."""
@@ -90,7 +88,7 @@ class Metadata(msgspec.Struct, frozen=True):
 
 
 def is_being_founded(state: Metadata) -> bool:
-    """Return whether the first keyspace is still to be created. That is the last step of the founding."""
+    """Return whether the first keyspace is still to be created. That is the last step of the bootstrap."""
     return state.next_keyspace == 1
 
 

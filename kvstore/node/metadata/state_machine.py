@@ -1,13 +1,14 @@
 """The state machine of the metadata group: applies committed entries to the metadata, and stores it in rows.
 
 `MetadataGroup` owns it. The whole metadata is in memory, and is flushed to disk with the log position that it reflects.
-A snapshot is installed under a new storage id.
+The keys of its rows contain a storage id, and a snapshot is installed under a new one (`storage/state_rows.py`).
 
     row m(storage id)           := record(term, index, msgpack Metadata)
     row v(storage id, keyspace) := record(msgpack Keyspace)
 
 At format level 1 the first row has everything. From level 2 on each keyspace has a row, and a flush writes only those
-that have changed. Unlike a partition's, the flush is one slice, so the rows on disk are always those of one index.
+that have changed. A partition is flushed in several slices, each a commit of the engine. This flush has only one, so
+the rows on disk are always those of one index.
 """
 
 from collections.abc import Mapping

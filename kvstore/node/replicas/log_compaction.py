@@ -102,7 +102,7 @@ class LogCompaction:
         return self._needed_by_followers() if learners else None
 
     def _needed_by_followers(self) -> Index | None:
-        """A snapshot is of no use if the log is cut beyond it meanwhile."""
+        """Return the index after which followers need the log. One that gets a snapshot needs what follows it."""
         ends = [end.index for end in self._group.snapshot_ends]
         start = self._raft.log_start.index
         matches = [each.match for each in self._raft.followers() if not each.down and each.match >= start]
@@ -134,4 +134,5 @@ class LogCompaction:
         self.cut(out, Index(cut), whole=whole)
 
     def cut(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
+        """Delete the entries up to the index `cut`. Only subclasses use `whole`, which is as in `compact`."""
         self._group.cut_log(out, cut)

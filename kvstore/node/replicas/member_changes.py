@@ -10,7 +10,7 @@ done. In each step the leader
     cancelling   logs the members without these learners
 
 A change ends with either of the last two (`is_last_step`). A node that an operator has drained leads only if no other
-one can. Nodes with a bad disk count as unfit.
+one can. The same holds for `unfit` nodes, which have a bad disk.
 
 The leader compares the step with the configuration in its log, so a new leader continues. Its metadata may be older
 than its log: each configuration has a version, from the number of the change and its step, and versions never fall.
@@ -113,7 +113,7 @@ class MemberChanges:
 
     @property
     def _without_replica(self) -> Membership:
-        """Every node follows the log of group 0."""
+        """The role of a node that does not stay a voter. In group 0 it is a learner: every node needs the metadata."""
         return Membership.LEARNER if self._group == METADATA_GROUP else Membership.REMOVED
 
     def _waits_for(self, change: ReplicaChange) -> str:

@@ -202,7 +202,8 @@ class ReplicaLifecycle:
     ) -> ReplicaMetadata:
         """Write the row of a new replica. One that a move brings has to copy its data before it votes.
 
-        So does the child of a split: it would have a row already if this disk had the seal of its parent.
+        So does a partition that a split has made: it would have a row already if this disk had completed the copy from
+        its parent.
         """
         joined = replica_set.joined_by(self._me) or 0
         voter_status = self._initial_voter_status(notified_up_to)
@@ -215,6 +216,7 @@ class ReplicaLifecycle:
         return place is not None and bool(place.keyspace.ancestors)
 
     def _adopt_children(self, batch: DiskBatch, metadata: Metadata) -> dict[PartitionId, ReplicaMetadata]:
+        """Write and return the rows of the partitions that a split has made. `open_children` opens them later."""
         children = self._split_copies.adopt_children(batch, metadata)
         self._closed.unwritten.update(children)
         return children
@@ -386,6 +388,7 @@ class ReplicaLifecycle:
                 self._remove_partition(out, partition, NoLeader(MOVED))
 
     def _remove_parent(self, out: StepOutput, partition: Partition, successor: Keyspace) -> None:
+        """Remove a partition that was split. If its keys reached no child and have no other copy, save them first."""
         parent = self._replicas.causal_partition(partition.id)
         if parent is not None and not parent.has_other_source and not self._split_copies.has_switched(parent.id):
             set_aside(out, parent.id, parent.state, successor)
@@ -471,7 +474,7 @@ class ReplicaLifecycle:
 
     @staticmethod
     def _was_emptied(metadata: Metadata, replica_set_id: ReplicaSetId) -> bool:
-        """Return whether a group that the metadata no longer has lost its partition in a hand-over."""
+        """Return whether a group that the metadata no longer has gave its only partition to a shared group."""
         if (
             metadata.hand_over is not None
             and metadata.hand_over.source == replica_set_id == metadata.hand_over.partition

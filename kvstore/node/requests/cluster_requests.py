@@ -1,9 +1,9 @@
 """Requests that change a running cluster or copy its data: members, moves, plans, splits, recovery, backups.
 
-They need format level 2, and splits level 3; `messages.py` has all other requests, and the answers. Nodes forward them
-under their class names, so these must not change. `group` is the partition or Raft group to which a request is routed,
-mostly the metadata group (group 0). Some answers are a ring epoch (`partitioning/ring.py`). Nodes repeat their reports,
-and do not wait for an answer.
+They need format level 2, and splits level 3 (`core/format_levels.py`); `messages.py` has all other requests, and the
+answers. Nodes forward them under their class names, so these must not change. `group` is the partition or Raft group to
+which a request is routed, mostly the metadata group (group 0). Some answers are a ring epoch (`partitioning/ring.py`).
+Nodes repeat their reports, and do not wait for an answer.
 """
 
 import msgspec
@@ -31,13 +31,13 @@ class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class KeyspaceSwitch(msgspec.Struct, frozen=True, gc=False):
-    """A staged keyspace takes its final `name`. Only the keyspace with the id `replaced` may have that name now."""
+    """The hidden keyspace of a restore takes its final `name`. Only the keyspace `replaced` may have that name now."""
 
     name: str
     staged: KeyspaceId
     replaced: int
     revision: int | None = None
-    """That at which the replaced keyspace may be dropped; None: any."""
+    """The revision that the replaced keyspace must have to be dropped; None: any."""
 
 
 class SwitchKeyspacesRequest(msgspec.Struct, frozen=True):
@@ -226,7 +226,7 @@ class NodeReport(msgspec.Struct, frozen=True, gc=False):
     """Operations per second, for its busiest keyspaces."""
     leads: int = 0
     is_leaving: bool = False
-    """Whether its own metadata says so, and it keeps nothing and waits for no forwarded write."""
+    """Whether it is leaving by its own metadata, and it keeps nothing and waits for no forwarded write."""
     hint_stores: int = 0
     ledger_entries: int = 0
     """The size of its conflict ledger; 0 if other nodes have all entries."""
@@ -248,7 +248,7 @@ class QuotaReport(msgspec.Struct, frozen=True, gc=False):
 
 
 class StopNotice(msgspec.Struct, frozen=True, gc=False):
-    """`sender` is stopping: forward requests to other replicas. The answer follows those that were sent before."""
+    """`sender` is stopping: forward requests to other replicas. The answer follows the requests forwarded so far."""
 
     sender: str
     group: RaftGroupId = METADATA_GROUP

@@ -53,7 +53,7 @@ REPLICA_ERRORS = frozenset(
 )
 """Errors that another replica may not have."""
 AVOID_MS = 5_000
-"""How long other replicas are preferred to a peer that has answered with one of them, or is stopping."""
+"""How long other replicas are preferred to a peer that has answered with such an error, or is stopping."""
 
 
 class Forwarded(NamedTuple):
@@ -107,7 +107,7 @@ class Forwards:
         self._number = first_number
         self._avoided_until: dict[NodeId, Millis] = {}
         self._stop_notices: set[int] = set()
-        """The request ids of this node's own notices."""
+        """The request ids of the notices that `announce_stop` has sent."""
 
         self.named_leaders: dict[ReplicaSetId, NodeId] = {}
         """For each partition, the leader that a peer named when it last refused a request."""
@@ -227,7 +227,8 @@ class Forwards:
     def expire(self, out: StepOutput) -> None:
         """Drop requests that have been answered in another way, as by their deadline.
 
-        Also fail lost long polls, the expired writes at silent peers, and the requests that keep others out.
+        Also fail lost long polls, the expired writes at silent peers, and long-unanswered requests while the node is
+        too full to admit new ones.
         """
         while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()

@@ -54,9 +54,7 @@ from kvstore.partitioning.nodes import HomeCluster, OfflineLeader
 from kvstore.planning.spreading import NodeUsage
 
 MESSAGE_BYTES_MAX: Final = 800
-"""Size of an error's message. Errors of unary calls travel in gRPC's metadata, of which many clients take 8 KiB in
-all.
-"""
+"""Size of an error's message. Errors of unary calls travel in gRPC's metadata, which many clients limit to 8 KiB."""
 FACT_BYTES_MAX: Final = 512
 """Size of one of an error's facts: more than the longest key has."""
 _PLAIN: Final = str | int | bytes | None
@@ -252,7 +250,7 @@ class DropKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class AdmitRequest(msgspec.Struct, frozen=True, gc=False):
-    """Begin a session of an offline leader of a keyspace.
+    """Begin a session of an offline leader, which is an embedded database that synchronizes a keyspace.
 
     `before`: its earlier sessions, by which the cluster may know it.
     """
@@ -380,7 +378,7 @@ class StatusRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class HoldLevelRequest(msgspec.Struct, frozen=True, gc=False):
-    """Hold the format level of the cluster back at `node`, or release it."""
+    """Let `node` keep the cluster from using newer data formats, or end that (`metadata/level_raise.py`)."""
 
     node: str
     held: bool

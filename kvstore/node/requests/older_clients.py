@@ -1,4 +1,4 @@
-"""Clients from before format level 3, which know neither hash tags nor splits.
+"""Protects clients from before format level 3 (`core/format_levels.py`), which know neither hash tags nor splits.
 
 Such a client hashes whole keys. In a keyspace with hash tags it would ask the wrong partition, and a watch would
 silently miss its events. So the node refuses it there.
@@ -7,9 +7,10 @@ It also takes a split keyspace for one that was dropped and created again. So ea
 older clients use, and a split does not go on while there are any. One that first uses a keyspace after its split works,
 except in a consumer group: it would not find the positions from before the split.
 
-Sessions and backups count. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
+Only sessions and backups are checked. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
 
-The offline leaders and backups of later releases are checked here, too, for stored forms that they cannot read.
+Backups and offline leaders (embedded databases that synchronize a keyspace) get records as they are stored. The
+`check_...` functions refuse those that could not read them, also if their release knows level 3.
 """
 
 from collections.abc import Callable
@@ -104,7 +105,8 @@ def check_backup_data(keyspace: Keyspace, data: bytes, level: int, *, is_log: bo
 def write_level(keyspace: Keyspace, cluster_level: int) -> int:
     """Return the format level that all replicas of a keyspace read, including its offline leaders.
 
-    Nearly every counter has the forms of level 6. So these wait for older offline leaders, which would be refused.
+    Nearly every counter has the forms of level 6. So these forms are not written while the keyspace has an older
+    offline leader, which could no longer synchronize.
     """
     if keyspace.home is not None:
         return min(cluster_level, keyspace.home.level)
@@ -173,6 +175,7 @@ class OlderSession:
         if place.keyspace.settings.hash_tags:
             raise _refusal(place.keyspace, "has hash tags, which this client does not know")
         self.used.add(place.keyspace.id)
+        # Forget the keyspaces that no longer exist, so that the set stays bounded.
         if len(self.used) > 2 * len(keyspaces):
             self.used = set(filter(keyspaces.by_id, self.used))
 

@@ -46,9 +46,7 @@ class OpenRequests:
         self._internal: set[int] = set()
         """Those of `_open` that this node has begun. They may wait for as long as a replica is down."""
         self._feeds: dict[int, Millis] = {}
-        """Deadlines of change feed requests that wait for changes. They do not count towards the limits of other
-        requests.
-        """
+        """Deadlines of the waiting change feed requests. They do not count towards the limits of other requests."""
         self._feeds_checked_at = Millis(0)
         self.bytes_open = 0
         self.full_at = Millis(0)

@@ -68,7 +68,7 @@ class QuotaExemptions:
         refusal: StorageFull,
         on_verdict: OnVerdict,
     ) -> None:
-        """Decide about a two-phase commit of which a quota has refused one branch."""
+        """Decide about a two-phase commit whose writes to one partition a quota has refused."""
         self._weigh(out, [self._writes_in(refusal.quota_of, branches)], refusal, on_verdict)
 
     def _parts_of(self, request: WriteRequest, name: str) -> list[AtomicWrites]:
@@ -99,6 +99,7 @@ class QuotaExemptions:
         return "" if place is None else owner_name(place.keyspace.name)
 
     def _weigh(self, out: StepOutput, parts: list[AtomicWrites], refusal: StorageFull, on_verdict: OnVerdict) -> None:
+        """Read the rows that the writes replace. Then call `on_verdict` with None if they may pass, or an error."""
         keyspace = self._replicas.metadata.keyspaces.get(refusal.quota_of)
         if keyspace is None or not any(part.commands for part in parts):
             on_verdict(out, refusal)
@@ -138,7 +139,7 @@ def _reads_of(keyspace: Keyspace, parts: list[AtomicWrites]) -> list[ReadRequest
 def _rows_of(
     keyspace: Keyspace, reads: list[ReadRequest], answers: Sequence[Answer], refusal: StorageFull
 ) -> dict[bytes, Row]:
-    """Raises NotReady if a read has failed and may succeed later; otherwise the refusal."""
+    """Return the rows that were read. If a read has failed, raise NotReady if a retry may help, or else `refusal`."""
     rows: dict[bytes, Row] = {}
     for read, answer in zip(reads, answers, strict=True):
         if isinstance(answer, Failure) and answer.retryable:

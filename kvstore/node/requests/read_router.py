@@ -98,6 +98,8 @@ class ReadRouter:
             if self.page_backlog.defers((request_id, request), is_step_full=is_step_full):
                 return
 
+        # Intents are the committed writes of leaderless transactions. The publisher answers a linearizable read of one
+        # only after it has copied the write to the leaderless replicas.
         if is_intents(place.keyspace.settings.name) and type(request) is ReadRequest and _awaits_publication(request):
             assert isinstance(partition, LeaderPartition), "intents are in leader mode"
             if partition.raft.is_leader:
@@ -172,6 +174,7 @@ class ReadRouter:
         if state is None or state.open.locks or not partition.raft.has_lease(now):
             raise NotReady("the value may change without a new entry")
         row = state.rows.read(key)
+        # Only the row of a value that expires has the field `EXPIRES`.
         if row is not None and len(row) > EXPIRES:
             raise NotReady("the value may have expired")
         self._operations["read"] += 1

@@ -66,7 +66,8 @@ class Redirects:
 
         If there is none, raises QuorumUnreachable in leaderless and multileader mode, and in leader mode NoLeader if
         all were removed.
-        Raises NotReady for the child of a split that this node is about to open: the others are no further.
+        Raises NotReady for a partition from a split that this node is about to open, because the other nodes are
+        opening it, too.
         """
         if place.partition.id in self._replicas.closed.unwritten:
             raise NotReady(f"{self._me} is opening the partitions of a split; nothing was done", split=True)
@@ -108,7 +109,10 @@ class Redirects:
         return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
 
     def forward_to_first_leader(self, out: StepOutput, request_id: int, request: Request, place: Place) -> bool:
-        """Forward a request of a causal transaction, unless this node is the first leader that works."""
+        """Forward a request of a multileader transaction to the first leader that works, unless that is this node.
+
+        Only the transactions of one leader are checked against each other, so all nodes try the leaders in one order.
+        """
         for node in commit_order(place.partition.id, place.partition.replicas):
             if node == self._me:
                 break

@@ -195,7 +195,7 @@ class ReceivedFeed:
         self.size_bytes = 0
 
     def add(self, chunk: bytes) -> None:
-        """Raises MalformedFrame."""
+        """Add the writes of a chunk. An empty chunk discards all that were received. Raises MalformedFrame."""
         if not chunk:
             self._after = {}
             self._newest_first = {}

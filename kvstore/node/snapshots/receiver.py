@@ -1,10 +1,10 @@
 """Stores the snapshot that a follower receives, and installs it in place of the follower's state.
 
-A Raft group calls `store` for each chunk, and `install` after the last. Until then the rows are stored under a new
-storage id, `ReplicaMetadata.staging`, beside the present state. So installing is one small atomic write, which switches
-the ids.
+A Raft group calls `store` for each chunk, and `install` after the last. Until then the rows are stored beside the
+present state, with a new storage id in their keys (`ReplicaMetadata.staging`). So installing is one small atomic write,
+which switches the ids.
 
-A chunk has one of three kinds of content:
+A chunk has one of three kinds of content (`store.py` explains fixed and rolling snapshots):
 
 * Plain rows, from a fixed snapshot.
 * Instructions to put and delete rows, from a rolling snapshot. Its cursor is stored, so it continues after a restart.
@@ -123,6 +123,8 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         for partition, row in received.items():
             put_partition(batch, partition, row)
             if row.storage_id != NO_DATA:
+                # The archive ends where the log begins for this partition, which may have joined the group after the
+                # snapshot. `offset` turns an index of the group's log into a position of the partition.
                 start = max(last_included.index, row.adopted_at - 1) + row.offset
                 self._inherited_feed.begin_archive(batch, self._archive, partition, start)
         return super().install(batch, metadata, last_included)

@@ -1,4 +1,4 @@
-"""The snapshot for a new replica, or for a voter of a shared group.
+"""Reads the Raft snapshot that a leader sends to a new replica, or to a voter of a shared group.
 
 It follows the leader's disk, so it may take any time while clients write. Rows are read in rounds, each from its own
 snapshot of the engine. A round first sends again the rows that were copied and have been written since, and then
@@ -49,6 +49,7 @@ _TABLES: Final = sorted(STATE_TABLES)
 _COMPLETE: Final = b"\xff"
 """The value of `uncopied` when all rows were sent."""
 _NAME_AT: Final = 1 + STORAGE_ID_BYTES
+"""A row's key is a table letter, a storage id, and from this offset on the rest (`storage/state_rows.py`)."""
 
 
 @dataclass(slots=True)
@@ -203,7 +204,7 @@ class RollingSnapshot:
         self._round_ends_at = now + ROUND_MS
 
     def _follow_partitions(self, rows: dict[PartitionId, PartitionRow]) -> None:
-        """Remove partitions that have left the group, and copy new ones. One whose row has changed is both."""
+        """Remove partitions that have left the group, and copy new ones. If its row has changed, do both."""
         for partition_id, state in list(self._states.items()):
             if state.row != rows.get(partition_id):
                 del self._states[partition_id]
@@ -221,6 +222,7 @@ class RollingSnapshot:
         self._incomplete = deque(each for each in states if each.uncopied != _COMPLETE)
 
     def _make_due(self, key: bytes, end: bytes | None) -> None:
+        """Note that a written row, or the range from `key` to `end`, has to be sent again if it was copied already."""
         state = self._by_storage_id.get(key[1:_NAME_AT])
         name = key[:1] + key[_NAME_AT:]
         if state is None or name >= state.uncopied:

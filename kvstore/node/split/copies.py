@@ -1,7 +1,9 @@
-"""The copies of all parents on a node: begins them, mirrors flushes into them, and hands them over or deletes them.
+"""A node's copies for a split: begins them, repeats flushes in them, and turns them into replicas or deletes them.
 
-A copy depends only on its record, and not on the cluster's metadata. After a restart that may be older than the
-record, and may not even know the split. The parent is fenced and mirrored all the same.
+A split divides each partition, the parent, among new ones, its children. A fenced parent refuses clients, and a sealed
+one applies nothing more (`partitioning/split.py`). A copy depends only on its `SplitRecord` on disk. After a restart
+the cluster's metadata may be older than the record, and may not even know the split. The parent is fenced and mirrored
+all the same.
 """
 
 from msgspec.structs import replace
@@ -76,6 +78,7 @@ class SplitCopies:
                 continue  # a parent gets another storage id when its disk is found to be an older copy
             is_older_disk = record.incarnation != self._incarnation
             children |= create_children(batch, record, parent, keyspace, is_older_disk=is_older_disk)
+            # A record without children shows that the switch is done, and keeps `remove` from deleting their rows.
             copy.store(batch, replace(record, division=record.division._replace(children={})))
         return children
 

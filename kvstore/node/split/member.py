@@ -4,8 +4,9 @@
     FENCED   The parents refuse clients. They finish their open requests, replicate, and flush.
     SEALING  A parent that has flushed everything is sealed: it applies nothing more, and its children are complete.
 
-Nothing is reported before it is on disk. The replica lifecycle opens the children at the switch, and deletes the
-parents like the replicas of a dropped keyspace.
+The parents are the present partitions, and their children the new ones (`partitioning/split.py`). Nothing is reported
+before it is on disk. The replica lifecycle opens the children at the switch, and deletes the parents like the replicas
+of a dropped keyspace.
 """
 
 from collections.abc import Iterator
@@ -71,9 +72,9 @@ class SplitMember:
         self._report_sender = report_sender
         self._pacer = SlicePacer(NEVER)
         self._ticket = 0
-        """Of the latest rows that were written here."""
+        """The number of the disk write that has the latest rows of this class (`node/pending_writes.py`)."""
         self._idle_in: Split | None = None
-        """The stage in which the last step had nothing to write. Without a fence, the next can wait for a timer."""
+        """The stage in which the last step had nothing to write. Unless clients wait, the next can wait for a timer."""
         self._reported: SplitReport | None = None
         self._failures: dict[int, str] = {}
         """Why the copy cannot continue, by the number of the split."""
@@ -178,7 +179,7 @@ class SplitMember:
         self._disk_space.measure(rows.size_bytes)
 
     def _lack_of_space(self, copies: list[ParentCopy]) -> str:
-        """Check the counted rows before the first slice. A disk that they fill would refuse the writes of everyone."""
+        """Check the counted rows before the first slice. A full disk would refuse the writes of all keyspaces."""
         if any(copy.has_begun for copy in copies):
             return ""
         return self._split_check.lack_of_space(

@@ -1,4 +1,4 @@
-"""Divides the rows of one replica, the parent, among its children, while the parent serves clients.
+"""Divides the rows of one replica, the parent, among the children that a split gives it, while it serves clients.
 
 Two kinds of writes fill the children. The *backfill* reads the parent's rows once, in slices. The *mirror* repeats
 every flush of the parent for the children, in the same commit. So no changes accumulate, however fast clients write,
@@ -39,7 +39,7 @@ class ParentCopy:
         self.mirrored: set[bytes] = set()
         """The keys that the latest slice of a flush has given to these children. All earlier slices are on disk."""
         self._ends: dict[bytes, bytes] = {}
-        """Where the backfill of each table stops. It might never catch up with a writer of ascending keys."""
+        """Where the backfill of each table stops. Otherwise it might never catch up with a writer of ascending keys."""
         self._counting = self._count()
         self._rows_counted = 0
         self.counted_bytes = dict.fromkeys(COPIED_TABLES, 0)

@@ -1,7 +1,7 @@
 """Lists what keeps a node from being healthy, as sentences for an operator.
 
 The status report and the HTTP probes call `Health.problems`. It is this node's own view, and asks no peer.
-`members/identity.py` explains the founding of a cluster, and why replicas recover.
+`members/identity.py` explains the founding (bootstrap) of a cluster, and why replicas recover.
 """
 
 from collections.abc import Iterator
@@ -182,7 +182,7 @@ def recovers_from_older_disk(replicas: Replicas) -> bool:
 
 
 def _far_behind(replicas: Replicas) -> Iterator[str]:
-    """Describe the replicas that have kept their disk, but need a copy of the state. No other node may stop yet."""
+    """Describe the replicas that have kept their disk, but need a copy of the state. Until then, stop no node."""
     for replica in replicas.raft_groups():
         for each in replica.raft.followers():
             is_voter = each.peer not in replica.raft.configuration.learners

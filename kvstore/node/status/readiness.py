@@ -46,7 +46,7 @@ class Readiness:
         return self.is_serving and self.has_its_data
 
     def is_ready_for(self, keyspace_name: str) -> bool:
-        """Return the same for one keyspace; with an empty name, for all. Raises UnknownKeyspace."""
+        """Return `is_ready` for one keyspace; with an empty name, for all. Raises UnknownKeyspace."""
         if not keyspace_name:
             return self.is_ready
         ring = self._replicas.ring
@@ -71,7 +71,7 @@ class Readiness:
     def has_present_ring(self) -> bool:
         """Whether the cluster is founded, and the node has applied an entry of the present leader of group 0.
 
-        Until then the ring is that of the rows, and the log may have a newer one.
+        Until then the ring may be the one that was last flushed, and the log may have a newer one.
         """
         group = self._replicas.metadata_group
         if is_being_founded(self._replicas.metadata) or group.raft.leader is None:

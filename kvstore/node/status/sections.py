@@ -101,6 +101,7 @@ def cluster_section(replicas: Replicas, metadata_leader: MetadataLeader, splits:
     ring = replicas.ring
     metadata = replicas.metadata
     plan = metadata.plan
+    # Each leaderless keyspace with transactions has a hidden keyspace that commits them.
     hidden = sum(each.settings.has_intents for each in metadata.keyspaces.with_own_replicas)
     return {
         "timeline": ring.timeline if ring is not None else 0,

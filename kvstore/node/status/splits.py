@@ -1,7 +1,8 @@
 """Times the splits of keyspaces as this node sees them, for the status, the health checks and the metrics.
 
-The metadata has no times. Its leader limits a pause to seconds, but only a majority can end one: a node that is cut off
-behind the fence refuses the clients of the keyspace until it is connected again.
+The metadata has no times. A split ends with a pause, in which the old partitions are fenced (`partitioning/split.py`).
+The leader of the metadata group limits it to seconds, but only a majority can end it: a node that is cut off during the
+pause refuses the clients of the keyspace until it is connected again.
 """
 
 from collections.abc import Callable

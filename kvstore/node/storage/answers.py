@@ -3,8 +3,8 @@
 A retry has to get the answer of the first attempt. So whatever applies a write records its answer in the `Window` of
 the client, under the write's sequence number.
 
-`client_table.py` explains runs and parts. Answers, runs and parts are plain tuples, because one may be built for each
-write, and named tuples take several times as long.
+Consecutive writes with consecutive timestamps are kept as one run (`client_table.py`). Answers, runs and parts are
+plain tuples, because one may be built for each write, and named tuples take several times as long.
 """
 
 from bisect import bisect_left
@@ -90,6 +90,7 @@ class Recent:
             shift = timestamp - end
             first = end - count + 1
             while first <= end:
+                # Setting the low bits of `first` gives the last sequence of its row.
                 last = min(end, first | ROW_SEQUENCES - 1)
                 yield first, last - first, _WRITTEN, last + shift, last + shift
                 first = last + 1

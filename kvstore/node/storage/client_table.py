@@ -27,11 +27,12 @@ On disk there are two tables, `o` (`OUTCOME`) and `q` (`OUTCOME_RUNS`):
 decided, so that a row ends with its latest timestamp. If an operation is in more than one, the last counts, and `o`
 counts before `q`.
 
-Table `q` has the runs at format level 2. Its rows are written once, and have any sequences. So a flush needs one row
-for a client, even if the partition got only one in a thousand of its operations.
+Table `q` has the runs from format level 2 on (`core/format_levels.py`). Its rows are written once, and have any
+sequences. So a flush needs one row for a client, even if the partition got only one in a thousand of its operations.
 
-The fingerprint of an operation is stored like an answer: (REUSED, fingerprint, decided), under the same sequence of a
-second client id (`_fingerprints_of`). So it is flushed, copied and forgotten together with the operation's own answer.
+The fingerprint of an operation is a hash of its write, which shows if a caller reuses the id for another write. It is
+stored like an answer: (REUSED, fingerprint, decided), under the same sequence of a second client id
+(`_fingerprints_of`). So it is flushed, copied and forgotten together with the operation's own answer.
 
 Whether an answer still counts depends on timestamps in the log, never on a local clock or on what a replica has
 deleted: an answer older than `OUTCOME_WINDOW_MS` before the entry being applied counts as forgotten on every replica.

@@ -1,8 +1,8 @@
 """Keeps the leaders of Raft groups away from disks that are full or have stalled.
 
 Each node rates its own disk, and sends the rating with its heartbeats. A group treats the nodes with bad disks like
-drained ones (`replication/raft/leader_transfer.py`): they hand over, campaign late, and are not preferred. This begins
-when a disk is nearly full, so that no write has to fail first.
+drained ones (`replication/raft/leader_transfer.py`): they transfer their leaderships, campaign late, and are not
+preferred. This begins when a disk is nearly full, so that no write has to fail first.
 
 A lack of room moves a leader only if the good disks are a quorum. Otherwise the group would go on writing until a disk
 that it needs had used up its reserve, and then could not even commit deletes. For the same reason, a leader with room

@@ -9,8 +9,8 @@ compaction) and for votes: when the other half is used up, messages with more da
 like messages that the network loses. Their senders repeat them, and the node catches up once there is space. Meanwhile
 a group continues if it has a majority without this replica.
 
-Replicas drop them in the same way while too many applied writes wait in memory. So a replica that catches up, or has a
-slow disk, gets data only as fast as it flushes it.
+Replicas drop such messages in the same way while too many applied writes wait in memory. So a replica that catches up,
+or has a slow disk, gets data only as fast as it flushes it.
 """
 
 from typing import Final
@@ -59,7 +59,7 @@ class DiskSpace:
         self.light_bytes_left = 0
         """The size of the further writes that light replicas may take."""
         self.dropped_for_flush = 0
-        """Messages of peers that were dropped for that reason."""
+        """Messages of peers that were dropped because too many writes waited for a flush."""
 
         self._can_allocate = True
         """Whether the disk had all the space that was last asked for."""
@@ -134,7 +134,10 @@ class DiskSpace:
         return lacks_room or (self.exceeds_unflushed_limit and self._waits_for_flush(replica))
 
     def _waits_for_flush(self, replica: AnyReplica | None) -> bool:
-        """A replica that cannot flush takes further messages: it may need entries to redo an interrupted flush."""
+        """Return whether a message for this replica is dropped until it has flushed, and count the message.
+
+        A replica that cannot flush takes further messages: it may need entries to redo an interrupted flush.
+        """
         can_flush = (
             replica is not None
             and replica.state is not None
@@ -180,6 +183,7 @@ def _may_use_reserve(entry: Entry) -> bool:
 
 def _adds_data(batch: LogBatch) -> bool:
     if isinstance(batch, PrepareRequest):
-        # An entry does not name its keyspace. A value that only looks like an intent has passed the leader's admission.
+        # A leaderless transaction logs a delete as a value, an intent (`transactions/intents.py`). An entry does not
+        # name its keyspace, but a value that only looks like an intent has passed the leader's admission.
         return not (batch.frees_space or batch.deletes_intents)
     return isinstance(batch, PLAIN_BATCHES) and not batch.frees_space

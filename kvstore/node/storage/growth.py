@@ -51,7 +51,11 @@ def atomic_parts(batch: WriteBatch) -> list[AtomicWrites]:
 
 
 class Growth:
-    """Weighs the writes of one request, in their order. The rows are those of the owner if the writes are intents."""
+    """Computes the growth by the writes of one request, in their order.
+
+    A leaderless transaction writes intents into a hidden keyspace (`transactions/intents.py`). `rows` are then those of
+    the leaderless keyspace, which the intents will replace.
+    """
 
     def __init__(self, settings: Settings, rows: Mapping[bytes, Row], wall: Millis) -> None:
         self._settings = settings
@@ -62,6 +66,7 @@ class Growth:
     def grows(self, writes: AtomicWrites) -> bool:
         """Return whether these writes add more than they remove. Raises InvalidRequest or Corruption."""
         # The loser of a race finds nothing to replace. It must get its conflict, and not a refusal by the quota.
+        # A negative timestamp checks that the key was not changed after the snapshot.
         unchanged = [Check(command.key, -writes.snapshot) for command in writes.commands if self._settings.has_intents]
         if any(map(self._has_failed, [*writes.checks, *unchanged])):
             return False

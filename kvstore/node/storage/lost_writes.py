@@ -1,6 +1,6 @@
 """Sets aside committed writes that the cluster has lost, and reports them until an operator acknowledges the loss.
 
-This can happen after a node ran on an older copy of its disk. A replica then finds that its leader contradicts entries
+This can happen after a node ran on an older copy of its disk. A replica then finds that its leader's log lacks entries
 which it knows to be committed. The node passes this suffix of the log to `record`. Its `extent` says which keys could
 be saved: those that the suffix has written, all of the replica, or none.
 

@@ -1,8 +1,8 @@
 """Prepares a disk that is an older copy, such as a restored snapshot of the machine, for the start of its node.
 
-When peers prove that its disk lacks acknowledged writes (`rollback.py`), a node starts again under a new incarnation.
-The rows still say that the earlier one owns them, and by this the server recognizes such a disk. The command
-`kvstore node accept-older` calls `accept`.
+When peers prove that its disk lacks acknowledged writes (`rollback.py`), a node starts again under a new incarnation,
+the random id of its data directory. The rows still say that the earlier incarnation owns them, and by this the server
+recognizes such a disk. The command `kvstore node accept-older` calls `accept`.
 
 `recover_if_older` prepares the replicas on such a disk, before a node opens it. All of them have to recover, as after
 the loss of a disk, but nothing is deleted that may be the last copy:
@@ -14,7 +14,7 @@ the loss of a disk, but nothing is deleted that may be the last copy:
 
 `accept` is for the case that so many disks are older copies that no replica can recover: it accepts a copy permanently.
 Use it for one node at a time, while those with newer logs run: that node votes for them, and the others recover. Two
-that were accepted together could elect one another, and contradict what a third one has committed.
+that were accepted together could elect one another, and lose what a third node has committed.
 """
 
 from kvstore.core.errors import Corruption, ForeignData
@@ -96,7 +96,7 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
             continue
 
         # The replica begins empty, under a new storage id. Its old records are put aside.
-        # a second older copy: records since the first one are of no use
+        # If records were put aside before, this is a second older copy. Those stay, and the newer ones are deleted.
         if kept_number(replica_set_id) in all_metadata:
             batch.put(deletion_key(replica_metadata.storage_id), b"")
             entry_log.reset(batch, replica_set_id)

@@ -3,9 +3,10 @@
 A leaderless or multileader replica calls `new_record` when it stops, `take` when it is opened, and `is_confirmed`
 before it uses its actor again.
 
-An actor may continue only on a disk that has all its writes (`clocks/causality.py`). At an orderly stop the replica
-stores a `ShutdownRecord`, which is valid for the next start of the same folder. But a snapshot of the stopped disk has
-the record, too, and may be restored after that start has written more.
+An actor is the replica's identity in version vectors (`clocks/causality.py`). It may continue only on a disk that has
+all its writes, or two writes would get the same counter. At an orderly stop the replica stores a `ShutdownRecord`,
+which is valid for the next start of the same folder. But a snapshot of the stopped disk has the record, too, and may be
+restored after that start has written more.
 
 So the record names *witnesses*, the other replicas that were up. The actor continues when a quorum of them has recorded
 the present start (`rollback.py`). Two starts from one record have a witness in common, which takes the second for an
@@ -94,7 +95,7 @@ class OrderlyStops:
         return disk_history is not None and disk_history.persisted > disk_history.opened_at
 
     def _confirming(self, record: ShutdownRecord) -> set[NodeId]:
-        """Return the witnesses that have recorded this start. One that has lost its disk has forgotten others."""
+        """Return the witnesses that have recorded this start. One that has lost its disk has forgotten earlier ones."""
         peers = self._liveness.peers
         return {
             name

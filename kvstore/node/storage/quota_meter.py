@@ -1,10 +1,11 @@
 """Measures the keyspaces that have a quota, so that the node refuses writes to those that have reached it.
 
 Each node reads the current values of its own replicas in passes, a part at each heartbeat. Keys are hashed, so these
-show the size of the other partitions, too. A pass can take minutes, and clients can write faster than it reads, so the
-meter also counts what each flush adds and replaces. The next pass corrects for all other changes, such as snapshots.
-With hash tags the partitions can differ in size, so the nodes exchange what they measure (`quota_reports.py`).
-They also do so in a leaderless keyspace with transactions, because nodes without a replica admit its commits.
+replicas show the size of the other partitions, too. A pass can take minutes, and clients can write faster than it
+reads, so the meter also counts what each flush adds and replaces. The next pass corrects for all other changes, such as
+snapshots. With hash tags the partitions can differ in size, so the nodes exchange what they measure
+(`quota_reports.py`). They also do so in a leaderless keyspace with transactions, because nodes without a replica admit
+its commits.
 
 Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do the tombstones
 of leaderless and multileader keyspaces: deletes would make no room while a replica is down.
@@ -323,6 +324,7 @@ class QuotaMeter:
                 self._notify(out, report, node)
 
     def _publish(self) -> None:
+        """Update `used_bytes` for the keyspaces whose measurements have changed."""
         for size in self._changed:
             if size.replicas or (size.keyspace.settings.has_intents and size.reported.by_partition):
                 self.used_bytes[size.keyspace.id] = size.of_one_copy(self._now.wall)

@@ -1,4 +1,4 @@
-"""The metadata commands that begin, advance and cancel a hand-over.
+"""The metadata commands that begin, advance and cancel a hand-over, which moves a partition to another Raft group.
 
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
@@ -38,13 +38,13 @@ class AdvanceHandOver(msgspec.Struct, frozen=True, tag="advance"):
 
 
 class CancelHandOver(msgspec.Struct, frozen=True, tag="cancel"):
-    """Cancel a hand-over. It has no effect after the decision."""
+    """Cancel a hand-over. It has no effect in the stage ADOPTING, in which the target group owns the partition."""
 
     number: int
 
 
 class SetTrial(msgspec.Struct, frozen=True, tag="trial"):
-    """Begin to spread a keyspace, or to bring it back. None ends the trial."""
+    """Begin to spread a keyspace over several Raft groups, or to bring it back into one. None ends the trial."""
 
     trial: SpreadTrial | None
 

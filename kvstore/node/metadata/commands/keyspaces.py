@@ -47,7 +47,7 @@ class CreateInGroups(msgspec.Struct, frozen=True, tag="create in groups"):
     shares: tuple[tuple[RaftGroupId, int], ...]
     """The groups, and how many partitions each one gets."""
     new_groups: tuple[tuple[NodeId, ...], ...] = ()
-    """The nodes of groups to create. They get the numbers after those of the partitions."""
+    """The nodes of groups to create. They get the ids after those of the partitions."""
     if_absent: bool = False
 
 
@@ -73,6 +73,7 @@ def with_keyspace(state: Metadata, command: CreateKeyspace) -> Metadata:
 
 
 def with_carried_keyspace(state: Metadata, command: CreateInGroups) -> Metadata:
+    """Return the state with a new keyspace whose partitions are in shared groups."""
     if _is_known(state, command):
         return state
     first = state.next_group  # the partitions get their ids before the new groups
@@ -152,10 +153,11 @@ def without_keyspace(state: Metadata, command: DropKeyspace) -> Metadata:
     keyspace = state.keyspaces.get(command.name)
     if keyspace is None:
         raise UnknownKeyspace(f"there is no keyspace {quoted(command.name)}", keyspace=command.name)
+    # A leaderless keyspace with transactions commits them in a hidden keyspace, which is dropped with it.
     if (intents := state.keyspaces.intents_of(keyspace)) is not None:
         state = without_keyspace(state, DropKeyspace(intents.name))
 
-    # A hand-over of one of its partitions ends, unless the adoption is decided already.
+    # A hand-over of one of its partitions ends, unless the target group owns the partition already.
     hand_over = state.hand_over
     if hand_over is not None and hand_over.stage != Stage.ADOPTING and hand_over.settings.keyspace == keyspace.id:
         hand_over = None

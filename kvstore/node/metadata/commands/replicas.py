@@ -1,11 +1,11 @@
-"""The metadata commands that begin, advance and cancel a replica change.
+"""The metadata commands that begin, advance and cancel a replica change, which moves replicas to other nodes.
 
 Every node applies them through `apply_command`. The functions are pure: they return new metadata, whose `epoch` (its
 version) is higher if anything has changed.
 
 A replica change runs in numbered steps that depend on the mode (`partitioning/replica_change.py`). From the first step
-that `is_switched`, requests are routed to the new nodes. A change that ends is recorded in the `Lineage`, so that a
-node can tell its replica from an earlier one on its disk.
+that `is_switched`, requests are routed to the new nodes. When a change ends, the `Lineage` of the replica set records
+which replicas it has brought. So a node can tell its present replica from an earlier one on its disk.
 """
 
 import msgspec
@@ -86,6 +86,7 @@ def with_next_step(state: Metadata, advance: AdvanceReplicaChange) -> Metadata:
 
     was_switched = change.present_step.is_switched
     if change.is_last_step:
+        # The group's leader keeps the old voters if the new ones have no living majority.
         if change.kind == Kind.RAFT and RAFT_ABANDONED in advance.values.values():
             change = replace(change, step=change.cancelled_step)
         is_switched = not change.is_cancelled

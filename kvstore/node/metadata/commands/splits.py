@@ -33,7 +33,7 @@ class AdvanceSplit(msgspec.Struct, frozen=True, tag="advance split"):
 
 
 class RetrySplit(msgspec.Struct, frozen=True, tag="retry split"):
-    """Lift the fence, and return to COPYING in a new attempt. It has no effect in another stage, attempt or split."""
+    """Serve clients again, in a new attempt at COPYING. It has no effect in another stage, attempt or split."""
 
     split: Split
 
@@ -91,8 +91,8 @@ def guard_split(before: Metadata, after: Metadata) -> Metadata:
     """Return the state after any command, with its consequences for a split. Raises Unavailable if it has to wait.
 
     A drop and the loss of a node are more urgent than the split, and cancel it. Other changes of the keyspace wait:
-    its settings, its replicas and its offline leaders. A node that joins ends a pause, because it must catch up before
-    it can report.
+    its settings, its replicas and its offline leaders (the embedded databases that synchronize it). If a node joins
+    while clients wait, the split returns to COPYING, because that node must catch up before it can report.
     """
     split = after.split
     if split is None or before.split is None:
@@ -139,7 +139,7 @@ def _ended(state: Metadata, ending: EndedSplit) -> Metadata:
 
 
 def _switched(state: Metadata, split: Split, pause_ms: int) -> Metadata:
-    """Replace the keyspace by its successor. The children have no lineages, because none of them has moved yet."""
+    """Replace the keyspace by one with the new partitions, and forget the past moves of the old partitions."""
     keyspace = keyspace_of(state, split)
     parents = {partition.id for partition in keyspace.partitions}
     can_spread = sum(node.may_hold_replicas for node in state.nodes) > keyspace.settings.replicas
@@ -156,13 +156,14 @@ def _switched(state: Metadata, split: Split, pause_ms: int) -> Metadata:
 
 
 def _successor(state: Metadata, keyspace: Keyspace, split: Split) -> Keyspace:
-    """Return the keyspace after a split. It keeps its revision, which tells that its quorums may have been others."""
+    """Return the keyspace after a split. It keeps its revision, which shows that its quorums may have been altered."""
     # Each child begins on the nodes of its parent.
     children_each = split.partitions // len(keyspace.partitions)
     replica_lists = [replicas for replicas in keyspace.replica_lists() for _ in range(children_each)]
 
     ring = state.ring()
     replica_sets = [ring.replica_set(partition.id) for partition in keyspace.partitions]
+    # `joined_by` is 0 for a replica that its partition has had from the start.
     has_moved = any(each is not None and all(map(each.joined_by, each.replicas)) for each in replica_sets)
     ancestor = Ancestor(
         keyspace.id, keyspace.first_partition, len(keyspace.partitions), split.number, split.attempt, has_moved

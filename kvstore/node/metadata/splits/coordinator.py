@@ -1,4 +1,4 @@
-"""Drives splits on the leader of the metadata group.
+"""Drives splits, which give a keyspace more partitions, on the leader of the metadata group.
 
 `MetadataLeader` passes requests, reports and heartbeats here. The decisions are made by pure code: `plan_split` for a
 request, and `SplitTracker` for the stages. This module tells that code which nodes are up, and proposes its commands.

@@ -1,8 +1,8 @@
-"""Plans a requested split, and names what stands against it (pure).
+"""Plans a requested split of a keyspace into more partitions, and names what stands against it (pure).
 
 A request that can never succeed raises an error. Temporary obstacles, such as a node that is down, are listed in the
-plan, so that a dry run shows all of them at once. During the split, `guard_split` and the tracker keep these conditions
-true, or cancel it.
+plan, so that a dry run shows all of them at once. During the split, `guard_split` and the tracker keep new obstacles
+from arising, or cancel the split.
 """
 
 from collections.abc import Collection, Iterator

@@ -1,8 +1,9 @@
 """Decides from the reports of the nodes when a split advances, begins another attempt, or is cancelled (pure).
 
 `SplitCoordinator` calls `step` after every report and at every heartbeat, and proposes the result. So a stage takes
-only the round trips of its commit and of its reports. Clients wait from the fence to the switch. If this pause takes
-too long, or a node fails, the fence is lifted, and the next attempt follows after a rest.
+only the round trips of its commit and of its reports. Clients wait from the fence, when the old partitions (the
+parents) stop serving, to the switch to the new ones (`partitioning/split.py`). If this pause takes too long, or a node
+fails, the fence is lifted, and the next attempt follows after a rest.
 
 Safety does not depend on any of these times. A stage ends only when every member has reported that very stage and
 attempt from its present process. Reports and times are in memory: a new leader gets the reports again.
@@ -51,7 +52,7 @@ class SplitTracker:
     def __init__(self, now: Millis, split: Split) -> None:
         self.split = split
         self._since = now
-        """When the present pause began, or the present time without one."""
+        """When the present pause began; outside a pause, when the present attempt or this tracker did."""
         self._reports: dict[NodeId, SplitReport] = {}
         """The last report of each node, which may be of an earlier stage by now."""
         self._heard_at: dict[NodeId, Millis] = {}
@@ -94,7 +95,7 @@ class SplitTracker:
         )
 
     def progress(self, now: Millis, metadata: Metadata, up: Processes) -> SplitProgress:
-        """A replica that has not counted its rows is assumed to have the average of the others."""
+        """Return how far the copy is. A replica that has not counted its rows is assumed to have the average."""
         keyspace = keyspace_of(metadata, self.split)
         parents = [parent for report in self._reports.values() for parent in report.parents]
         totals = [max(each.rows_total, each.rows_copied) for each in parents if each.rows_total or each.is_done]
@@ -152,12 +153,12 @@ def _members(metadata: Metadata) -> list[NodeId]:
 
 
 def _is_about(report: SplitReport, split: Split) -> bool:
-    """The parents accept writes between two attempts, so the seal of an earlier one proves nothing."""
+    """Return whether a report is of this stage and attempt. One of an earlier attempt misses the writes since then."""
     return report.split == split.number and report.attempt == split.attempt and report.stage == split.stage
 
 
 def _is_from(report: SplitReport, process: Process) -> bool:
-    """A node may start again with an empty disk, or with an older one."""
+    """Return whether a report is from the node's present process. A node may restart with an empty or older disk."""
     return report.incarnation == process.incarnation and report.boot == process.boot
 
 
