@@ -50,8 +50,9 @@ def found(known: Versions, way: Way) -> list[Sibling]:
 def record_of(
     route: Route, stored: bytes, key: bytes, known: Versions, decode: Callable[[bytes], V], receipt: Receipt | None
 ) -> Record[V]:
-    """Return the record of a key. Its version is a context that covers all known writes, including deletes and
-    replaced values.
+    """Return the record of a key, which the nodes know as `stored`.
+
+    Its version is a context that covers all known writes, including deletes and replaced values.
     """
     names = route.actor_names.among(known.context) if len(known.siblings) > 1 else route.actor_names
 
@@ -88,8 +89,9 @@ def written_version(route: Route, key: bytes, timestamp: int, context: bytes) ->
 
 
 def resolve_value(record: Record[V], known: Versions, way: Way) -> list[V]:
-    """Return the value that a read returns, in a list; empty if there is none. Raises ConflictError for siblings
-    without a resolver.
+    """Return the value that a read returns, in a list; empty if there is none.
+
+    Raises ConflictError for siblings without a resolver.
     """
     if callable(way) and len(record.siblings) > 1:
         return [way(record.key, [sibling.value for sibling in record.siblings])]

@@ -15,8 +15,8 @@ Causality Tracking for Eventually Consistent Stores", 2014.)
 Replicas exchange states and merge them; order and repetition do not matter (a join-semilattice). A merge drops a value
 if the other side's context covers its dot and the other side does not hold it any more: it was replaced there. So the
 state that a replica sends must cover all its own earlier dots of that key. If an actor lost some (it crashed before
-they were on disk), the others would be dropped as if they were replaced. Therefore a crash ends an actor, and
-replicas send the whole state of a key, never a single write.
+they were on disk), other replicas would drop these values as if they were replaced. Therefore a crash ends an actor,
+and replicas send the whole state of a key, never a single write.
 
 The same operation may get two dots, when its retry went to another coordinator that had not received the first try.
 Clients see such *twins* as one value, but replicas keep both: if one replaced the other, a context would cover the dot
@@ -130,8 +130,9 @@ EMPTY_VERSIONS = Versions({})
 
 
 def fully_expired_at(versions: Versions) -> Millis | None:
-    """Return the wall clock time from which on a reader finds no value; 0 if only tombstones are left, None if a value
-    stays.
+    """Return the wall clock time from which on a reader finds no value.
+
+    It is 0 if only tombstones are left, and None if a value stays.
 
     >>> fully_expired_at(Versions({1: 2}, (Sibling(1, 1, 0, None), Sibling(1, 2, 0, b"v", expires=9))))
     9
@@ -239,10 +240,9 @@ def after_write(known: Versions, sibling: Sibling, context: Context) -> Versions
 
 
 def context_for_writer(after: Versions, dot: Dot) -> Context:
-    """Return the context for the client of the write `dot`: it covers that write and everything replaced, but no
-    sibling.
+    """Return the context for the client of the write `dot`.
 
-    An older sibling by the same actor makes it a dotted one.
+    It covers that write and everything replaced, but no sibling. An older sibling by the same actor makes it dotted.
 
     >>> after = Versions({1: 7, 2: 4}, (Sibling(1, 5, 0, b"old"), Sibling(1, 7, 0, b"mine"), Sibling(2, 3, 0, b"new")))
     >>> context_for_writer(after, Dot(1, 7))
@@ -380,10 +380,11 @@ def encode_merged(context: Context, one: Sibling, first_expiry: int, last_expiry
 
 
 def _row_of(sibling: Sibling, fields_min: int) -> tuple[object, ...]:
-    """Leave out unused fields, so that versions which do not know them compute the same bytes and digests."""
+    """Leave out unused fields, so that releases which do not know them compute the same bytes and digests."""
     row = msgspec.structs.astuple(sibling)
     if sibling.renewed:
         return row
+    # The eighth field is `fingerprint`.
     return row[:8] if sibling.fingerprint else row[:fields_min]
 
 
@@ -461,6 +462,7 @@ def have_single_sibling(many: Iterable[bytes]) -> bool:
 
 def most_siblings(records: Iterable[bytes]) -> int:
     """Return the largest number of siblings that a client sees in one of these encoded versions; some may be b"".
+
     Raises Corruption.
     """
     known = list(filter(None, records))
@@ -486,12 +488,14 @@ def has_context(data: bytes, context: bytes) -> bool:
     >>> has_context(encode(versions), encode_context({1: 7, 2: 4})), has_context(encode(versions), b"")
     (True, False)
     """
+    # The context follows the first byte, which is the header of the record's array.
     return data.startswith(context, 1) if context else not data
 
 
 def encode_replacing_all(contexts: Iterable[bytes], writes: Iterable[Sibling]) -> tuple[list[bytes], list[bytes]]:
-    """Encode the versions and contexts of many keys after writes that replace everything there. None of the writes
-    expires.
+    """Encode the versions and contexts of many keys after writes that replace everything there.
+
+    None of the writes expires.
 
     `contexts` are the encoded contexts of the keys before; b"": the key was never written. Raises Corruption, also if
     one of them covers its write already.

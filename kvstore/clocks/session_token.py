@@ -7,7 +7,7 @@ Replicated Data", PDIS 1994.) It stores two things:
 - for a partition whose replicas follow logs, the position of the replica that responded: the index of a log entry in
   leader mode, a leader's version vector in multileader mode. Only a replica that has reached it may respond.
 - for a key that may have siblings, which of its writes were seen, and how many replicas certainly have them. The next
-  write replaces these. A leaderless replica, which follows no log, may respond if it has them.
+  write replaces those writes. A leaderless replica, which follows no log, may respond if it has them.
 
     token := base64url(kind:1 timeline:4 deflate(MessagePack [evicted, positions, keys]) [more] crc32:4)   kind 3
     more  := MessagePack [{partition: copies needed}, …]                  older versions do not write it, and ignore it
@@ -95,7 +95,7 @@ class SessionState:
 
     def __init__(self, timeline: int = 0) -> None:
         self.timeline = TimelineId(timeline)
-        """The timeline of the cluster; 0: nothing was seen yet."""
+        """The id of the cluster's history, which a restore or a recovery changes; 0: nothing was seen yet."""
         self.positions: dict[int, Context] = {}
         self.keys: dict[KeyName, KeySeen] = {}
         """The most recently used key is last."""

@@ -1,15 +1,15 @@
 """Short vectors: multileader positions that leave out the former writers whose writes all replicas have applied.
 
 A leader's version vector has an entry for every actor that has ever written. It is never pruned, but receipts,
-requests, tokens and cursors need not repeat it. A short vector names the other actors, and has the sum of the whole
-vector's counters.
+requests, tokens and cursors need not repeat all of it. A short vector omits the former actors whose writes all replicas
+have. It names the other actors, and has the sum of the whole vector's counters.
 
 A session needs only the named actors, because each replica has the omitted writes, or gets them with the state before
 it serves. The sum lets a replica that runs on an older disk notice that it lacks some.
 
-A cursor must also tell an omitted actor from one that began to write later. So an actor is omitted only if each replica
-has had exactly its counter, at a time when it knew no other unnamed actor. Counters only grow, and so the sum of the
-unnamed actors finds that time in any replica's log. A checksum of the omitted entries confirms it.
+The cursor of a watch must also tell an omitted actor from one that began to write later. So an actor is omitted only if
+each replica has had exactly its counter, at a time when it knew no other unnamed actor. Counters only grow, and so the
+sum of the unnamed actors finds that time in any replica's log. A checksum of the omitted entries confirms it.
 
 The receiver of an acknowledgement finds the omitted entries in the sender's previous vector, with the same checksum.
 """
@@ -90,7 +90,7 @@ def cursor_covers(position: Context, vector: Context) -> bool:
 
 
 def covers_unnamed(position: Context, vector: Context) -> bool:
-    """Return the same for the actors that a short position does not name."""
+    """Return whether a short position includes the writes of `vector` by the actors that it does not name."""
     named_total = sum(counter for actor, counter in position.items() if actor > TOTAL_KEY)
     return sum(_unnamed(vector, position).values()) <= position[TOTAL_KEY] - named_total
 

@@ -5,8 +5,9 @@ its node, so the node can be found among those of the cluster without any stored
 
     actor := random:46 tag:16 1
 
-The protocols never look at the tag. Actors of offline leaders and of earlier versions have none, and are shown by their
-first digits: `#3fa2`. One in 65,536 of those fits a given node by chance.
+The protocols never look at the tag. Actors of embedded databases that have joined the cluster (offline leaders) and of
+earlier releases have none, and are shown by their first digits: `#3fa2`. One in 65,536 of those fits a given node by
+chance.
 """
 
 from collections import Counter

@@ -27,8 +27,8 @@ ClusterId = NewType("ClusterId", str)
 """The permanent id of one cluster; a node or client of another cluster is refused."""
 
 TimelineId = NewType("TimelineId", int)
-"""32 bits, drawn when a cluster is formed or restored. Version tokens contain it, so that old ones are refused. A
-recovery from a disaster changes only its last byte.
+"""The id of a cluster's history: 32 bits, drawn when a cluster is formed or restored. Version tokens contain it, so
+that old ones are refused. A recovery from a disaster changes only its last byte.
 """
 
 KeyspaceId = NewType("KeyspaceId", int)

@@ -1,7 +1,10 @@
 """Copies and packs branches, the elements of a set or the fields of a map.
 
+A branch is an inner node of a CRDT's state, {name: store} (`data_types.py`). Packing converts it to sorted lists, the
+columns, which MessagePack then encodes.
+
 Each update encodes the whole value. So a large branch keeps the columns into which it was packed, and passes them on to
-its copies. These pack only the names that have changed; copying still takes time in proportion to the size.
+its copies. The copies pack only the names that have changed; copying still takes time in proportion to the size.
 """
 
 from bisect import bisect_left
@@ -59,12 +62,13 @@ def with_stores(branch: Store, stores: Store) -> Store:
 
 def differing(branch: Store, other: Store) -> Iterator[Any]:
     """Return the names of a branch for which the other one has no equal store."""
+    # Copies share their unchanged stores, so a quick test of identity excludes most names.
     unshared = compress(branch, map(is_not, branch.values(), map(other.get, branch)))
     return (name for name in unshared if branch[name] != other.get(name))
 
 
 def columns_of(branch: Store, actor_indexes: ActorIndexes, pack: Callable[[Store, ActorIndexes], Columns]) -> Columns:
-    """Return the same as `pack`. The caller must not change it."""
+    """Return what `pack` would, reusing the cached columns of a large branch. The caller must not change the result."""
     if not isinstance(branch, _LargeBranch):
         return pack(branch, actor_indexes)
     packed = branch.packed

@@ -7,6 +7,11 @@ subtract each from the part that continues it.
 An actor that has received the removal begins a new sum, from which nothing may be subtracted. So a part that continues
 an earlier one names the addition with which its sum began (`Type.SUM_HISTORY`). Neither entry changes once it is
 written, so both merge like any dot store. If one is missing, removed additions count again, but none is lost.
+
+The functions get these two stores beside the content:
+
+    histories   {dot of a part: (its first write, ((earlier write, sum after it), …))}
+    resets      {dot of a removal: (timestamp, (removed Part, …))}
 """
 
 from collections.abc import Iterable, Iterator

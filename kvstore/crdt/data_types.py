@@ -88,7 +88,7 @@ def counter_value(store: Leaf) -> Any:
 
 
 def update_register(store: Leaf, update: Update, dot: Dot, timestamp: int, seen: Context) -> Leaf:
-    """Assign a value; it replaces all that were there."""
+    """Assign a value; it replaces all that were there. The store is {dot: (timestamp, value)}."""
     (assigned,) = update.arguments
     return {dot: (timestamp, assigned)}
 
@@ -113,6 +113,7 @@ def all_values(store: Leaf) -> list[Any]:
 def update_flag(store: Leaf, update: Update, dot: Dot, timestamp: int, seen: Context) -> Leaf:
     """Enable or disable."""
     if update.verb == Verb.REMOVE:
+        # A merge with an empty store drops exactly the dots that `seen` covers.
         return merged_leaves(store, EMPTY_STORE, EMPTY_STORE, seen)
     return {dot: True}
 
@@ -148,8 +149,9 @@ def _is_float(number: float) -> bool:
 
 
 def update_set(store: Store, update: Update, dot: Dot, timestamp: int, seen: Context) -> Store:
-    """Add or remove elements. An element that is present already gets the new dot, so that it survives a concurrent
-    removal.
+    """Add or remove elements.
+
+    An element that is present already gets the new dot, so that it survives a concurrent removal.
     """
     if update.verb == Verb.ADD:
         return with_stores(store, {element: {dot: True} for element in update.arguments})

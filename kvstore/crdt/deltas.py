@@ -127,8 +127,9 @@ def covering_after(before: Context, delta: Delta, fields: Fields) -> Context:
 
 
 def with_single_dot(fields: Fields, dot: Dot) -> Fields:
-    """Return the same value under a single dot, as if one write had created it. Raises InvalidRequest if no single
-    write can.
+    """Return the same value under a single dot, as if one write had created it.
+
+    Raises InvalidRequest if no single write can.
     """
     return {kind: _store_with_dot(kind, store, dot) for kind, store in fields.items()}
 
@@ -150,6 +151,7 @@ def _store_with_dot(kind: int, store: Store, dot: Dot) -> Store:
             return {dot: smallest(store)}
         case Type.MULTI_REGISTER if len(store) > 1:
             raise InvalidRequest("the value has a register that holds several values: assign one of them first")
+    # Only flags and registers are left. A register holds (timestamp, value), and keeps the newest.
     return {dot: max(store.values(), key=lambda held: held[0])} if kind != Type.FLAG else {dot: True}
 
 

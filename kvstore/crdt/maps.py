@@ -1,7 +1,7 @@
 """Maps, whose fields hold values of all types, and the table of functions of each type (`RULES`).
 
 `Fields` are the stores in one place, under a name or at a key: {type: store}. There is one type, unless two were
-created concurrently; then both are kept.
+created concurrently; then both are kept. `data_types.py` describes the stores.
 """
 
 from collections.abc import Callable, Iterable
@@ -176,8 +176,10 @@ def _check_types(values: Iterable[Any], allowed: UnionType) -> None:
 
 
 def _pack_set(store: Store, actor_indexes: ActorIndexes) -> Any:
-    """Pack a set by columns, since sets may be large: the elements, then the position and counter of each one's
-    first dot, then the other dots, if any, as (index of the element, position, counter).
+    """Pack a set by columns, since sets may be large.
+
+    The columns are the elements, then the position and counter of each one's first dot, then the other dots, if any, as
+    (index of the element, position, counter).
     """
     *columns, others = columns_of(store, actor_indexes, _set_columns)
     numbers = compress(count(), others) if any(others) else ()

@@ -190,7 +190,7 @@ def encode_parts(seen: list[Dot], fields: bytes) -> bytes:
 
 
 class Refusal(NamedTuple):
-    """A refused update: a Status, and the `timestamp` of the command's result."""
+    """A refused update. `detail` is the type found or the size reached, and is sent in `Result.timestamp`."""
 
     status: int
     detail: int
@@ -263,7 +263,7 @@ EMPTY_EXPIRES: Final = 1
 
 
 def merge_states(known: Versions) -> State:
-    """Merge the states of all siblings. Twins count, too: each state contains more than its own update."""
+    """Merge the states of all siblings, even of two attempts of one write: each has more than its own update."""
     return merged_all(decode(each.value) for each in known.siblings if each.value is not None)
 
 

@@ -15,16 +15,18 @@ A *cursor* is the position of a watch in every partition of a keyspace, as one t
     token := base64url(kind:1 timeline:4 deflate(body) … crc32:4)                                   kind 4
     body  := MessagePack [keyspace, [[partition, node, position] ...], scanned]
 
-`keyspace` is an id, so that a cursor of a dropped keyspace is refused by a new one of the same name. `node` is empty
-where every replica can continue from the position; else there is one position for each node. `scanned` is nil, or the
-last key that an interrupted snapshot has delivered.
+`timeline` is the id of the cluster's history, so that a cursor from before a restore is refused. `keyspace` is an id,
+so that a cursor of a dropped keyspace is refused by a new one of the same name. `node` is empty where every replica can
+continue from the position; else there is one position for each node. `scanned` is nil, or the last key that an
+interrupted snapshot has delivered.
 
 A *source* is a log that a watch reads. Where replicas share a log, any of them can continue from a position: a
 partition is one source. In leaderless mode there is no shared log, and every replica is a source of its own. Each write
 reaches each replica eventually. So a source may be unreachable, or may have compacted its log past the watch's
 position, without loss: the others deliver the rest, and it begins anew. But writes that only this replica had at that
-moment arrive later, by way of the others. So it may in turn replace one of them only when the watch has read that one
-to its end, ten minutes later. Cursors mark such a source, and a watch that resumes from one waits again.
+moment arrive later, by way of the others. So a source that has begun anew counts as complete, and may cover the gap of
+another, only when the watch has read a complete source to its end at least ten minutes later. Otherwise the watch could
+miss those writes. Cursors mark such a source, and a watch that resumes from one waits again.
 
 When a replica moves, the feed of the new one continues that of an old one (`node/feeds/feed_copy.py`). So a leaderless
 request also has {actor: index} for the other sources of the partition that were read without a gap. A new replica that
@@ -138,11 +140,10 @@ def feed_gap(message: str, oldest: Context) -> FeedCompacted:
 
 
 def session_position(position: bytes, mode: str) -> Context:
-    """Return what a session has seen that read the feed up to `position` (`clocks.session_token`); empty in leaderless
-    mode.
-    """
+    """Convert a position of the feed to one of a session (`clocks.session_token`); empty in leaderless mode."""
     at = decode_context(position)
     if mode == "leader":
+        # An entry that was delivered in part counts as seen.
         return {LOG: at.get(LOG, 0) + (COMMANDS_OF_NEXT in at)}
     return (
         {actor: counter for actor, counter in at.items() if actor > COMMANDS_OF_NEXT} if mode == "multileader" else {}
@@ -241,7 +242,7 @@ _T = TypeVar("_T")
 
 
 class Sources:
-    """The sources of one watch. Instants are seconds of any monotonic clock."""
+    """Decides whether a watch can go on after a gap in one of its sources. Instants are monotonic seconds."""
 
     def __init__(self, outage_s: float) -> None:
         """`outage_s`: how long a partition may be unreachable."""
@@ -281,8 +282,10 @@ class Sources:
         self.oldest.pop(source, None)
 
     def follow_replicas(self, present: Collection[Source], positioned: Collection[Source]) -> set[Source]:
-        """Adopt the present replicas of all partitions. Former ones that have a position stay, as lost sources, until
-        another one replaces them. Return the former ones, whose requests must be cancelled.
+        """Make the present replicas of all partitions the sources.
+
+        Former ones that have a position stay, as lost sources, until another one replaces them. Return the former ones,
+        whose requests must be cancelled.
         """
         partition_ids = {partition_id for partition_id, _ in present}
         known = set(self.all)
@@ -339,8 +342,9 @@ class Sources:
         return self._complete_from[source] <= self._read_until.get(source[0], -inf)
 
     def on_request(self, source: Source, position: bytes, now: float) -> bool:
-        """Record a request to a source. Return whether it may be a long poll: not before the source has responded
-        once.
+        """Record a request to a source.
+
+        Return whether it may be a long poll: not before the source has responded once.
         """
         self._requested_at[source] = now
         if not position:
@@ -371,6 +375,7 @@ class Sources:
 
     def pop_restartable(self, error: FeedCompacted, now: float) -> Source | None:
         """Return a lost source that can begin anew, because another source of its partition was read without a gap.
+
         Raises the error if a lost source has no such replacement and will get none. A source that fails is awaited for
         `outage_s`, because it keeps its log across a restart.
         """
@@ -394,8 +399,9 @@ class Sources:
         return None
 
     def on_failure(self, source: Source, error: KvError, now: float) -> None:
-        """Record a failure. Raises the error if it is permanent, or if the whole partition has failed for longer
-        than `outage_s`.
+        """Record a failure.
+
+        Raises the error if it is permanent, or if the whole partition has failed for longer than `outage_s`.
         """
         self.failing.setdefault(source, now)
         since = [self.failing.get(other, now) for other in self.all if other[0] == source[0] and other not in self.lost]

@@ -169,10 +169,10 @@ class FingerprintedBatch(CommandBatch, frozen=True, tag=9):
 
 
 class PutBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """Unconditional puts of one client to one partition, with consecutive sequences from `first` on, encoded by
-    columns.
+    """Unconditional puts of one client to one partition, encoded by columns.
 
-    Equivalent to a CommandBatch of its `commands` that is not atomic.
+    Their sequences are consecutive from `first` on. The batch is equivalent to a CommandBatch of its `commands` that is
+    not atomic.
     """
 
     client: int
@@ -236,8 +236,8 @@ class EntryPayload(msgspec.Struct, array_like=True, frozen=True, gc=False):
     first_timestamp: int
     batches: list[bytes]
     closed_timestamp: int = 0
-    """The closed timestamp: up to it the proposer may serve snapshot reads without another entry
-    (`group/closed_timestamps.py`).
+    """Later leaders write only after this timestamp. So up to it the proposer may serve snapshot reads without another
+    entry (`group/closed_timestamps.py`).
     """
 
 

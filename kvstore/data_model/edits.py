@@ -122,7 +122,8 @@ class RemoveMembers(_Tagged, frozen=True, tag=9):
 class AddVector(_Tagged, frozen=True, tag=10):
     """Add to a vector: to all its numbers, or to those at increasing `indexes` (16 bits, little-endian).
 
-    With a `push` above 0 it changes nothing if the vector includes this or a later push of the `worker`.
+    With a `push` above 0 it changes nothing if the vector includes this or a later push of the `worker`. A worker
+    numbers its pushes, so that a repeated one is added only once.
     """
 
     dtype: vectors.Dtype

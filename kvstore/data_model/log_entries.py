@@ -1,6 +1,7 @@
 """Raft's persistent records: log entries, the end of a log, and the hard state.
 
-The entries of a shared group have this payload, which needs format level 2:
+The entries of a shared group, a Raft group that replicates many partitions, have this payload. It needs format level 2
+(`core/format_levels.py`):
 
     GroupEntry      := level prefix,
                        [first_timestamp, next_timestamp, closed_timestamp, [Subentry ...], [ControlCommand ...]]
@@ -15,8 +16,9 @@ The entries of a shared group have this payload, which needs format level 2:
 
 A partition enters and leaves a group by an entry of the group, because the members learn of new metadata at different
 times. Partitions are opened in the order of their ids: opening one that is not above the last opened one has no effect.
-Sealing, unsealing and adopting are steps of a hand-over (`partitioning/hand_over.py`). The log of a group with a single
-partition may have entries of this kind, too, but only to seal, unseal and alter it.
+In a hand-over, a partition changes to another group on the same nodes (`partitioning/hand_over.py`): the old group
+seals it against writes, and the new one adopts its rows. The log of a group with a single partition may have entries of
+this kind, too, but only to seal, unseal and alter it.
 
 From level 2 on, the log of any Raft group may also have configurations (`replication/raft/configuration_log.py`).
 """
@@ -43,8 +45,9 @@ class HardState(NamedTuple):
 
 
 class LogPosition(NamedTuple):
-    """The position of the last entry of a log. A later term wins, then a longer log: "more up-to-date" (Raft §5.4.1)
-    is just `>`.
+    """The position of the last entry of a log.
+
+    A later term wins, then a longer log: "more up-to-date" (Raft §5.4.1) is just `>`.
     """
 
     term: Term
@@ -103,7 +106,10 @@ class PartitionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Seal(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The end of a partition in one group: its position and the log's time there. The next group continues both."""
+    """The end of a partition in one group: the position and the timestamp that the log has reached.
+
+    The next group continues both.
+    """
 
     hand_over: int
     position: int
@@ -224,6 +230,7 @@ def parts_of(batch: WriteBatch, runs: Iterable[PartitionRun]) -> Iterator[tuple[
 
 
 def _logged_subentries(payload: bytes, group: RaftGroupId) -> tuple[int, list[Subentry]]:
+    """Return the first timestamp of an entry, and its subentries as they were logged: some may span partitions."""
     if is_group_entry(payload):
         entry = decode_entry(payload)
         return entry.first_timestamp, entry.subentries
@@ -240,7 +247,7 @@ def subentries_of(
 ) -> tuple[int, list[Subentry]]:
     """Return the first timestamp of an entry of either kind of group, and the subentries of the wanted partitions.
 
-    None of these spans partitions. Raises VersionSkew.
+    No returned subentry spans partitions. Raises VersionSkew.
     """
     first_timestamp, logged = _logged_subentries(payload, group)
     subentries: list[Subentry] = []

@@ -1,4 +1,8 @@
-"""Compares a host with its folder, and prepares what it should have. Failures raise ConfigError or OSError."""
+"""Compares a host with its folder, and prepares what it should have. Failures raise ConfigError or OSError.
+
+The folder is the wanted state, in the operator's files (`host_folder.py`). A build is a virtual environment with one
+version of kvstore (`host/builds.py`). `rollout.py` applies the `Change` of each host.
+"""
 
 import hashlib
 import os
@@ -54,6 +58,7 @@ def _digest(content: bytes) -> str:
 
 @contextmanager
 def naming_host(host: str) -> Iterator[None]:
+    """Prefix the message of a ConfigError in the block with the name of the host."""
     try:
         yield
     except ConfigError as error:
@@ -179,7 +184,7 @@ def _shown(settings: Mapping[str, object], name: str) -> str:
 
 
 def check_same_node(folder: HostFolder, state: HostState) -> None:
-    """A second `cluster init` with the same names makes another cluster, which only its CA tells apart."""
+    """Refuse a host that has another node. After a second `cluster init` with the same names, only the CA differs."""
     if CONFIG_FILE not in state.files:
         return
     present = parse_settings(state.files[CONFIG_FILE], f"{state.settings_folder}/{CONFIG_FILE}")
@@ -208,7 +213,10 @@ def _data_directories(folder: HostFolder, state: HostState) -> list[str]:
 
 
 def _files(folder: HostFolder, state: HostState, data: list[str]) -> dict[str, str]:
-    """A host keeps the credentials that its folder lacks, because they may be delivered in another way."""
+    """Return the files that the host should have.
+
+    It keeps credentials that the folder lacks, which may come by other means.
+    """
     files = {name: text for name, text in state.files.items() if name not in READ_AT_START} | folder.credentials()
     settings = dict(folder.settings)
     if folder.environment:

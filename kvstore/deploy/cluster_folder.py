@@ -108,7 +108,10 @@ class ClusterFolder:
         return {str(file.relative_to(self.path)): file.read_bytes() for file in files}
 
     def hosts(self, names: Sequence[str] = ()) -> list[HostFolder]:
-        """Return the folders of these nodes or hosts, or all. Founders come first, as the others need them to start."""
+        """Return the folders of these nodes or hosts, or all.
+
+        The cluster's initial members come first, as the others need them to start.
+        """
         folders = [HostFolder(file.parent, self.path) for file in sorted(self.path.glob(f"*/{CONFIG_FILE}"))]
         if not folders:
             raise ConfigError(f"{self.path} is no folder that `kvstore cluster init` has written: give the path of one")

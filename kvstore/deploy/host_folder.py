@@ -72,6 +72,7 @@ class HostFolder:
 
     @property
     def is_founder(self) -> bool:
+        """Whether the node bootstraps the cluster, instead of joining it."""
         return not self.config.cluster.join
 
     @property
@@ -102,6 +103,7 @@ class HostFolder:
         return {file.name: text_of(file) for file in files if file.exists()}
 
     def unit(self) -> str:
+        """Return the operator's own systemd unit, or else the standard one."""
         for folder in (self._shared, self.path):
             text = _optional_text(folder / UNIT_FILE)
             if text and not is_standard_unit(text):

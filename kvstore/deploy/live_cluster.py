@@ -49,12 +49,14 @@ class LiveCluster:
             self._connected.close()
 
     def level(self) -> int:
+        """Return the cluster's format level, which a release must be able to read (`core/format_levels.py`)."""
         levels = [report["format_level"]["level"] for report in self._client.status().nodes if "format_level" in report]
         if not levels:
             raise Unavailable("no node has reported its format level")
         return int(max(levels))
 
     def hold_level(self) -> None:
+        """Keep the cluster from raising its format level, so that an upgrade can be rolled back."""
         silent = self._client.hold_level(True)
         if not any(report.get("format_level", {}).get("held") for report in self._client.status().nodes):
             raise Unavailable(f"the format level could not be held: no answer from {', '.join(silent)}")
@@ -77,7 +79,10 @@ class LiveCluster:
         return [each for each in self._client.cluster.plan().members if each.state not in _REMOVED]
 
     def stop_obstacles(self, host: HostFolder) -> list[str]:
-        """Ask for the machine, and for each of its nodes, because the node that answers may not know machines."""
+        """Return why the host may not stop now.
+
+        It asks about the machine and about each of its nodes, because the node that answers may not know machines.
+        """
         for name in dict.fromkeys([host.machine, *self.members_on(host)]):
             with suppress(InvalidRequest):  # it is no member
                 if obstacles := self._client.cluster.stop_obstacles(name):

@@ -1,4 +1,4 @@
-"""Brings hosts to their folders while the cluster serves. Failures raise KvError or OSError.
+"""Updates hosts one by one to match their folders, while the cluster serves. Failures raise KvError or OSError.
 
 All hosts are staged and checked before the first one changes. A rollout keeps no state of its own: after an
 interruption, the next one finds on the hosts what is left to do.
@@ -37,7 +37,7 @@ class Rollout:
     """Whether to go on although quorums would be lost, or the cluster does not answer."""
     note: Callable[[str], None]
     held_level: int = 0
-    """The format level, if the new build would raise it."""
+    """The cluster's format level, if the new build would raise it and so prevent a rollback; otherwise 0."""
     _removed: set[str] = field(default_factory=set)
 
     def review(self) -> None:
@@ -60,12 +60,14 @@ class Rollout:
         self._keep_way_back()
         self._start([change for change in self.changes if not change.state.is_running])
         running = [change for change in self.changes if change.state.is_running]
-        for change in sorted(running, key=self._is_ready):  # the others may not stop before these are mended
+        # Hosts that are not ready come first, because the others may not stop before these serve again.
+        for change in sorted(running, key=self._is_ready):
             with naming_host(change.folder.host):
                 self._update(change)
 
     @contextmanager
     def _asking_cluster(self) -> Iterator[None]:
+        """Turn a failed question to the cluster into a refusal, or with `is_forced` into a warning."""
         try:
             yield
         except ConfigError:
@@ -121,6 +123,7 @@ class Rollout:
                 self._finish(change)
 
     def _update(self, change: Change) -> None:
+        # An interrupted rollout has restarted the node, but has neither committed nor undone that switch.
         if change.state.is_unfinished and not change.state.awaits_restart:
             if not change.stops_node:
                 self._finish(change)

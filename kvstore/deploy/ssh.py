@@ -42,13 +42,14 @@ class Ssh:
 
     @contextmanager
     def connect(self, host: str) -> Iterator[Installation]:
-        """If `ssh` fails, the error has the fact `is_unreachable`."""
+        """Yield a proxy of the host's `Installation`. If `ssh` fails, the error has the fact `is_unreachable`."""
         # The login shell of the host may be no POSIX shell, so it only starts one.
         words = ["ssh", "-T", "--", host, shlex.join(["sh", "-c", self._script()])]
         with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
             assert process.stdin is not None and process.stdout is not None, "they are pipes"
             connection = _Connection(process.stdin, process.stdout)
             try:
+                # The host reports twice: when `_LOADER` runs, and when the code from the wheel has locked the host.
                 connection.receive(None, partial(self.ask_password, host) if self.uses_sudo else None)
                 connection.send(self.wheel)
                 connection.receive(None)
@@ -93,6 +94,7 @@ class _Connection:
             self._calls.flush()
 
     def receive(self, form: Any, ask_password: Callable[[], str] | None = None) -> Any:
+        """Return the next result, decoded as the type `form`. Other lines of output are kept for an error message."""
         output = ["the SSH connection has ended"]
         for encoded in self._replies:
             line = encoded.decode(errors="replace").strip()

@@ -64,6 +64,7 @@ class ClusterState:
         return self.any_leader() if self.rng.random() < 0.5 else self.any_node()
 
     def holds(self) -> bool:
+        """Draw whether a cut link delivers its messages later, instead of losing them."""
         return self.hold_share > 0 and self.rng.random() < self.hold_share
 
 

@@ -61,7 +61,7 @@ class LocalClients:
         return self._find(_Kind(caller, _NOT_AWAITED)).client
 
     def delay_of(self, caller: Caller) -> CommitDelay:
-        """Return the delay of the client that `of` returns."""
+        """Return the `CommitDelay` of the client that `of` returns."""
         return self._find(_Kind(caller)).delay
 
     def _find(self, kind: _Kind) -> _LocalClient:
@@ -76,6 +76,7 @@ class LocalClients:
         return found
 
     def _drop_refused(self) -> None:
+        """Close the clients of callers whose login has ended."""
         for kind in [kind for kind in self._clients if kind.caller.is_refused]:
             closing = self._runtime.loop.create_task(_close_later(self._clients.pop(kind).client))
             self._closing.add(closing)

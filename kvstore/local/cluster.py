@@ -237,7 +237,7 @@ class ProcessCluster:
             self._register_timeline()
 
     def _register_timeline(self) -> None:
-        """Store the timeline, so that clients detect another cluster of the same name on the same ports."""
+        """Store the random id of the cluster's history, so that clients detect another one with its name and ports."""
         for node in self.record.nodes:
             if (
                 node.listens
@@ -474,7 +474,7 @@ class ProcessCluster:
 
         fault_store.on_process_start(self.folder, node.id)
         command = [*node.enter, *_command_of(record, node), str(config_file(self.folder, node.id))]
-        # not in the file, which older versions would refuse
+        # This setting is a variable, because older versions would refuse it in the configuration file.
         insecure = {} if node.client.startswith(f"{HOST}:") else {"KVSTORE_NODE_INSECURE": "true"}
         start(command, log_file(self.folder, node.id), environment() | insecure, write_down)
 

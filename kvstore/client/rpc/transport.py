@@ -102,7 +102,7 @@ class NetworkTransport(Protocol):
 
 
 class DirectChannel(Protocol):
-    """The way of a calling thread to a node, for one call at a time (`direct_calls.py`)."""
+    """Lets an application's thread call a node without the event loop, one call at a time (`direct_calls.py`)."""
 
     @property
     def is_ready(self) -> bool:
@@ -137,8 +137,9 @@ class DirectNode(Protocol):
     """The transport to a node in this process, which also serves reads of single keys without messages."""
 
     def read_key(self, partition_id: PartitionId, key: bytes) -> bytes | None:
-        """Return the value that a linearizable read returns; None if the key does not exist. Raises KvError if a
-        request is necessary. May be called on any thread.
+        """Return the value that a linearizable read returns; None if the key does not exist.
+
+        Raises KvError if a request is necessary. May be called on any thread.
         """
         ...
 
@@ -150,8 +151,9 @@ _FACTS = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 def decode_error(failure: pb.Failure) -> KvError:
-    """Return the exception for a failure. An unknown code becomes an indefinite UnknownError; unreadable facts are
-    left out.
+    """Return the exception for a failure.
+
+    An unknown code becomes an indefinite UnknownError; unreadable facts are left out.
     """
     try:
         facts = _FACTS.decode(failure.facts) if failure.facts else {}

@@ -7,8 +7,8 @@ trip, and other replies raise them. Latency alone is no signal, because it may c
 Every attempt passes the window, and attempts leave it in the order of their calls. A call with too little time left
 fails unsent if a later one can make better use of the node.
 
-All nodes of a keyspace share the window. With one for each, the parts of a bulk operation would be sent or dropped
-independently, and hardly any operation would be complete.
+All nodes of a keyspace share the window. With a window for each node, the parts of a bulk operation would be sent or
+dropped independently, and hardly any operation would be complete.
 """
 
 from asyncio import Handle
@@ -59,9 +59,10 @@ class Window:
         self._held: deque[RequestBatch] = deque()
         self._sent = {batch: None for batch in self._dispatcher.pending if batch.route is route and not batch.poll_s}
         self._sent_deadline = -inf
-        """That of the batch that was sent last. The parts of a bulk operation have the same one."""
+        """The deadline of the batch that was sent last. The parts of a bulk operation have the same one."""
 
         self._size = inf
+        """The bytes that may be in flight."""
         self._shrunk_at = self._grows_at = self._paused_until = self._ends_at = -inf
         self._queued_s = self._service_s = 0.0
         """How long recent calls have waited at their nodes, and how long they took besides."""
@@ -136,6 +137,7 @@ class Window:
             self._timer = self._loop.call_soon(self._release)
 
     def _release(self) -> None:
+        """Send the held batches for which there is room, or remove the window if the nodes are no longer busy."""
         self._is_release_due = False
         now = self._clock()
         if now >= self._ends_at:
@@ -197,6 +199,7 @@ class Window:
 
 
 def waits_in_window(batch: RequestBatch) -> bool:
+    """Return False for long polls, renewals of leases, and calls that continue a transaction."""
     return not (batch.poll_s or batch.is_renewal or batch.continues_work)
 
 

@@ -8,6 +8,8 @@ object of a synchronous class holds the asynchronous one (`_inner`) and the thre
 - Methods that take a function of the application, iterators and context managers run on the caller's thread: their
   body is copied, and only what it awaits runs on the other one.
 - Private methods and those in `INTERNAL` are left out.
+
+Begin at `generate`. The tables below list the classes and methods that need special treatment.
 """
 
 import ast
@@ -228,7 +230,7 @@ class ClassTranslator:
         return is_public(name) or "AsyncIterator" in return_type(self.methods[name])
 
     def run(self, name: str, coroutine: str) -> str:
-        """An expression that runs the coroutine of the method with this name."""
+        """Return an expression that runs the coroutine of the method with this name."""
         return f"self._thread.{'run_direct' if name in self._direct else 'run'}({coroutine})"
 
     def call(self, method: Function, arguments: str) -> str:
@@ -288,6 +290,7 @@ class ClassTranslator:
         return ast.FunctionDef(name, arguments, body, method.decorator_list, sync_type(method.returns))
 
     def _is_copied(self, method: Function) -> bool:
+        """Return whether the method's body is translated, instead of being replaced by a call of `_inner`."""
         if method.name in BLOCKS:  # if all that it awaits are methods of its own class
             awaited = [each.value for each in ast.walk(method) if isinstance(each, ast.Await)]
             return all(re.match(r"self\.\w+\(", ast.unparse(each)) for each in awaited)
@@ -301,6 +304,7 @@ class ClassTranslator:
         return translated.body
 
     def _forwarding(self, method: Function) -> str:
+        """Return the source of a body that passes the call to `_inner`."""
         function = FUNCTIONS.get((self._node.name, method.name))
         if function:
             return f"return {function}({', '.join(['self._inner', 'self._thread', *forwarded(method.args)])})"
@@ -381,7 +385,7 @@ def module_source(name: str, module: ast.Module) -> str:
 
 
 def ruff(path: Path, source: str, *command: str) -> str:
-    """Checked or formatted as the file that it will be."""
+    """Pass the source through ruff, with the settings for this path, and return the result."""
     asked = [sys.executable, "-m", "ruff", *command, "--quiet", "--stdin-filename", str(path), "-"]
     return subprocess.run(asked, cwd=ROOT, input=source, stdout=subprocess.PIPE, text=True, check=True).stdout
 

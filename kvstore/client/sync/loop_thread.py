@@ -1,6 +1,6 @@
 """Where a synchronous client runs its asynchronous one: usually a private event loop on a thread of its own.
 
-`Handle`, the base of the generated classes, pairs an asynchronous object with that thread.
+Begin at `LoopThread.run`. `Handle`, the base of the generated classes, pairs an asynchronous object with that thread.
 """
 
 import asyncio
@@ -35,14 +35,14 @@ COLLECTED_S_MAX = 3.0
 can be opened again; but the collector may run it while its thread holds a lock of gRPC that the loop needs.
 """
 REST_S_MAX = 1.0
-"""So long may what is still under way take to end."""
+"""Seconds for which a closing loop waits for its remaining tasks, before and again after it cancels them."""
 
 
 class Runner(Protocol):
     """What a synchronous client needs of an event loop. Tests have one that needs no thread."""
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine over there and return its result. Context variables go with it."""
+        """Run a coroutine on the loop and return its result. Context variables go with it."""
         ...
 
     def run_direct(self, work: Coroutine[Any, Any, T]) -> T:
@@ -50,7 +50,7 @@ class Runner(Protocol):
         ...
 
     def post(self, work: Callable[[], None]) -> None:
-        """Do something small over there, some time; nothing if it has ended."""
+        """Schedule a short callback on the loop, without waiting for it. No effect after `stop`."""
         ...
 
     def stop(self) -> None:
@@ -68,8 +68,9 @@ def fast_loop() -> asyncio.AbstractEventLoop:
 
 
 def without_internals(error: KvError) -> KvError:
-    """Return the error without the frames of the client in which it was raised, so that a traceback shows little more
-    than the application's call and the message. `python -X dev` keeps them.
+    """Return the error without the client's frames, unless Python runs with `-X dev`.
+
+    A traceback then shows little more than the application's call and the message.
     """
     return error if sys.flags.dev_mode else error.with_traceback(None)
 
@@ -214,13 +215,13 @@ class _RunningLoop:
 
 
 class LoopThread:
-    """Starts with the first piece of work, ends with `stop`, or when no view of the client is left that refers to it.
+    """The `Runner` of a client. Its thread starts at the first call, and ends at `stop` or when this is collected.
 
     May be used from any thread but its own. In a forked process it starts again.
     """
 
     def __init__(self, last: Last, runtime: ClientRuntime) -> None:
-        """`last` is run at the end. It must not refer to this."""
+        """`last` closes the client. It must not refer to this object, which would then never be collected."""
         self._runtime = runtime
         self._single_calls: dict[object, None] = {}
         """The coroutines of the threads that are in `run_direct`."""
@@ -243,8 +244,10 @@ class LoopThread:
             return self._running
 
     def run_direct(self, work: Coroutine[Any, Any, T], run_on_loop: RunOnLoop[T] | None = None) -> T:
-        """Like `run`, but begin on this thread if no other one makes such a call. Concurrent calls are faster on the
-        loop, where they share messages. `run_on_loop` is called in place of `run` if the loop is needed.
+        """Like `run`, but begin on this thread if no other one makes such a call.
+
+        Concurrent calls are faster on the loop, where they share messages. `run_on_loop` is called in place of `run` if
+        the loop is needed.
         """
         run_on_loop = run_on_loop or self.run
         running = self._running
@@ -279,8 +282,9 @@ class LoopThread:
         return run_on_loop(work, context)
 
     def run(self, work: Coroutine[Any, Any, T], context: Context | None = None) -> T:
-        """Run a coroutine on the loop and return its result; Ctrl-C cancels it. It gets the caller's context variables,
-        or the `context` in which it has begun.
+        """Run a coroutine on the loop and return its result; Ctrl-C cancels it.
+
+        It gets the caller's context variables, or the `context` in which it has begun.
         """
         try:
             running = self._running if self._running is not None and not self._stopped else self._started()
@@ -304,7 +308,7 @@ class LoopThread:
             raise _error_for_caller(error) from error.__cause__
 
     def post(self, work: Callable[[], None]) -> None:
-        """Do something small over there, some time; nothing if it has ended."""
+        """Schedule a short callback on the loop, without waiting for it. No effect after `stop`."""
         with self._lock:
             if self._running is not None and not self._stopped:
                 self._running.loop.call_soon_threadsafe(work)
@@ -320,7 +324,7 @@ class LoopThread:
             running.stop()
 
     def on_fork(self) -> None:
-        """The thread is gone, and the loop shares its sockets with the parent: begin with others."""
+        """Let the next call start a new loop: the thread is gone, and the old loop shares sockets with the parent."""
         self._lock = Lock()
         if self._finalizer is not None:
             self._finalizer.detach()
@@ -377,7 +381,7 @@ def _refuse(work: Coroutine[Any, Any, Any], context: Context | None, error: Base
 
 
 async def _end(last: Last) -> None:
-    """What gRPC has begun ends a little later than its channel, and must find the loop open."""
+    """Close the client, and stop the loop after its other tasks: those of gRPC end a little after their channel."""
     loop = asyncio.get_running_loop()
     try:
         await last()

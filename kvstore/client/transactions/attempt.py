@@ -6,7 +6,8 @@
     check       the timestamp of a key that was read, which must be the same at the commit
     intent      the write of a leaderless key, which is committed in a hidden keyspace with a leader (`leaderless.py`)
 
-Direct calls (`rpc/direct_calls.py`) take no locks.
+Begin at `Attempt.get` and `Attempt.commit`. Writes stay in the client until the commit (`read_write_set.py`). A call
+that runs on the application's thread (`rpc/direct_calls.py`) must move to the event loop before it takes a lock.
 """
 
 from asyncio import Future, TimerHandle, gather, wait
@@ -216,8 +217,9 @@ class Attempt:
         return self.strategy is not _PESSIMISTIC
 
     def check(self, route: Route | None = None) -> None:
-        """Raise an error if the transaction cannot continue: InvalidRequest, TransactionExpired, WrongMode or the
-        error that ended it.
+        """Raise an error if the transaction cannot continue.
+
+        The error is InvalidRequest, TransactionExpired, WrongMode or the error that ended it.
         """
         if self._client != self.runtime.operation_ids.client:
             self.runtime.check_not_forked(self._client, "transaction")
@@ -275,8 +277,9 @@ class Attempt:
         return error
 
     async def acquire_capacity(self, route: Route, size: int, deadline: float) -> None:
-        """Acquire capacity for one operation. With locks it uses the reserve: the client's writes that wait for these
-        locks may fill the in-flight limit.
+        """Acquire capacity for one operation.
+
+        With locks it uses the reserve: the client's writes that wait for these locks may fill the in-flight limit.
         """
         if not (self._locked and route.is_valid and self.runtime.in_flight_limit.try_acquire_reserve(1, size)):
             await acquire_capacity(self.runtime, route, 1, size, deadline)
@@ -284,8 +287,9 @@ class Attempt:
     # --- reads --------------------------------------------------------------------------------------------------------
 
     async def get(self, route: Route, key: bytes, deadline: float, *, exclusive: bool = False) -> StoredValue | None:
-        """Return the value of a key as the transaction sees it. `exclusive` locks the key against other writers
-        until the end.
+        """Return the value of a key as the transaction sees it.
+
+        `exclusive` locks the key against other writers until the end.
         """
         self.check(route)
         own = self.read_write_set.writes.get((route, key))
@@ -342,8 +346,10 @@ class Attempt:
     async def _read(
         self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool, is_validated: bool = False
     ) -> StoredValue | None:
-        """Read a committed row. The first response determines the snapshot, or the age for locks, so concurrent reads
-        wait for it. `is_validated`: the commit validates this read, and all later ones.
+        """Read a committed row.
+
+        The first response determines the snapshot, or the age for locks, so concurrent reads wait for it.
+        `is_validated`: the commit validates this read, and all later ones.
         """
         runtime = self.runtime
         while (is_first := not (self.started if locks else self.as_of)) and self._waiting_reads is not None:
@@ -382,7 +388,7 @@ class Attempt:
                         turn.set_result(None)
 
         if is_first:
-            # the response may wait for a lock
+            # The offset uses the time of sending, because the response may have waited for a lock.
             self._clock_offset_ms = (timestamp >> COUNTER_BITS) - int(sent_at * 1000)
             self.started = self.started or timestamp
             if not locks:
@@ -586,7 +592,7 @@ class Attempt:
         self._finish()
 
     async def write_all(self, deadline: float) -> None:
-        """Send the branches of all partitions, and wait for the result."""
+        """Send the checks and writes, as one branch for each partition, and wait for the result."""
         runtime = self.runtime
         ids = self.runtime.operation_ids
         size = self.read_write_set.size
@@ -594,7 +600,7 @@ class Attempt:
         snapshot = 0 if self.is_serializable else self.as_of
         branches = self.read_write_set.branches(ids.client, ids.answered_below(), sequence, snapshot)
 
-        # of reads that were cancelled
+        # A cancelled read may have left a lock in a partition that the commit does not reach.
         for partition_id in [partition_id for partition_id in self._locked if partition_id not in branches]:
             release_locks(runtime, self._locked.pop(partition_id), partition_id, OperationId(ids.client, sequence))
 

@@ -1,4 +1,8 @@
-"""The reads and commits of causal transactions. Those of concurrent transactions in one partition share a call."""
+"""The reads and commits of causal transactions. Those of concurrent transactions in one partition share a call.
+
+All clients try the leaders of a multileader partition in the same order (`partitioning/commit_order.py`). Calls prefer
+the first leader, because transactions at different leaders cannot detect their conflicts.
+"""
 
 from collections.abc import Sequence
 from itertools import islice
@@ -133,7 +137,7 @@ class ReadsCall(CausalCall[Read]):
 
 
 class CommitsCall(CausalCall[Commit]):
-    """It is not repeated if it may have run: another leader would commit it again, or report a false conflict."""
+    """Commits. They are not resent if they may have run: another leader would commit again, or see a false conflict."""
 
     __slots__ = ()
 
@@ -153,7 +157,7 @@ class CommitsCall(CausalCall[Commit]):
             self._require_own_writes([each.key for each in commands if each.kind == Kind.DELETE], call.write)
 
     def _require_own_writes(self, deleted: list[bytes], body: pb.Write) -> None:
-        """Let the leader wait for this client's writes of these keys, if their position was given up meanwhile."""
+        """Let the leader wait for this client's writes of these keys, if it may lack them (`seen_positions.py`)."""
         positions = self._runtime.seen_positions
         unconfirmed = [write for key in deleted if (write := positions.unconfirmed_write(self.route, key))]
         if unconfirmed:

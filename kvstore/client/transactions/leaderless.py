@@ -1,5 +1,8 @@
 """Reads, locks and writes the leaderless keys of an attempt, through their intents (`transactions/intents.py`).
 
+A write is committed as an intent: a row in a hidden keyspace with a leader. That leader then publishes it, by copying
+it to a majority of the replicas of `owner`, the leaderless keyspace.
+
 A read gets the key's intent as of some timestamp, and then its record from a majority. An intent is deleted only after
 a majority has it, so the two together include every commit up to that timestamp. The commit checks that the key has got
 no other intent since.
@@ -94,7 +97,7 @@ async def write(
 
 
 async def intents_route(attempt: "Attempt", owner: Route, deadline: float) -> Route:
-    """Raises the errors of `Attempt.check`, such as WrongMode for a keyspace without transactions."""
+    """Return the route of the hidden keyspace. Raises the errors of `Attempt.check`, such as WrongMode."""
     if not owner.info.has_intents:
         attempt.check(owner)
     name = intents_name(owner.info.name)
@@ -123,7 +126,7 @@ async def read(attempt: "Attempt", owner: Route, key: bytes, deadline: float, *,
 async def _read_once(
     attempt: "Attempt", owner: Route, key: bytes, deadline: float, *, exclusive: bool
 ) -> LeaderlessRead:
-    """An attempt reads a key once, so that plain writes do not change it."""
+    """Read the intent and the record of a key. The attempt keeps the result, so that plain writes do not change it."""
     intents = await intents_route(attempt, owner, deadline)
     reads = attempt.leaderless_reads
     if (intents, key) in reads:
@@ -139,6 +142,7 @@ async def _read_once(
     quorum_reads = attempt.runtime.batchers.reads(owner.latest, ReadMode(), True)
     found, receipt = await _submit(attempt, quorum_reads, key, deadline)
     versions = found or EMPTY_VERSIONS
+    # A read of less than a majority may have missed a published intent.
     has_old_quorum = receipt.acknowledged < min(majority_of(owner.info.replicas), _present_majority(attempt, receipt))
     if has_old_quorum or _is_newer(versions, as_of):
         raise attempt.fail(conflict_error(key))

@@ -1,8 +1,8 @@
 """The queue of the clients that wait for a distributed lock (`aio/lock.py`).
 
-Without it, a holder that releases a lock and asks for it again is faster than every client that polls. So a client
+Without a queue, a holder that releases a lock and asks for it again is faster than every client that polls. So a client
 first takes its *turn*: the lock of a transaction on a key beside the lock's, which is never written. The leader grants
-these in the order of arrival (`transactions/lock_queue.py`). The client keeps the turn until it releases the lock, so
+turns in the order of arrival (`transactions/lock_queue.py`). The client keeps the turn until it releases the lock, so
 that the next one need not poll. A turn that is not renewed ends after a second.
 
 The queue only decides the order; the lock's key excludes other holders. So it may fail in any way: older clients ignore
@@ -35,7 +35,7 @@ RESERVE_S: Final = 1.0
 
 @lru_cache(maxsize=1024)
 def _turn_key(name: bytes, partitions: int, hash_tags: bool) -> bytes:
-    """Return a key with the rights and the partition of a lock: another one may be down while the lock is available."""
+    """Return a key with the lock's prefix, for its rights, and in its partition, because another may be down."""
     home = partition_of(name, partitions, hash_tags)
     keys = (b"%b\xffturn%x" % (name, number) for number in count())
     return next(key for key in keys if partition_of(key, partitions, hash_tags) == home)

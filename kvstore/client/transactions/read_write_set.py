@@ -69,7 +69,11 @@ class ReadWriteSet:
         self.checks: dict[RoutedKey, int] = {}
         """The timestamp that each key had when it was read; 0: it did not exist."""
         self.absent_since: dict[RoutedKey, int] = {}
-        """The timestamp as of which each leaderless key was read. An intent may come and go before the commit."""
+        """The timestamp as of which each leaderless key was read.
+
+        A transaction's write of such a key is a short-lived row, an intent (`leaderless.py`). One may come and go
+        before the commit, so it is not enough to check that there is still none.
+        """
         self.valid_until = 0
         """The earliest expiry of the leaderless values that were read; 0: none. The commit must come before it."""
         self.ranges: list[tuple[Route, PartitionId, RangeCheck]] = []
@@ -87,8 +91,9 @@ class ReadWriteSet:
         return error
 
     def read(self, route: Route, key: bytes, timestamp: int) -> None:
-        """Record the version of a key that was read. Raises TransactionConflict if it differs from an earlier read,
-        or TransactionTooLarge.
+        """Record the version of a key that was read.
+
+        Raises TransactionConflict if it differs from an earlier read, or TransactionTooLarge.
         """
         earlier = self.checks.get((route, key))
         if earlier is None:
@@ -174,12 +179,11 @@ class ReadWriteSet:
 
     def absence_of(self, route: Route, key: bytes) -> int:
         """Return the timestamp with which a `Check` confirms that a key is still missing."""
+        # A negative timestamp demands that the key was neither written nor deleted since.
         return -self.absent_since.get((route, key), 0)
 
     def single_write(self) -> tuple[Route, Command, int, int] | None:
-        """Return route, command, condition and timestamp if the transaction only puts or deletes one key and has read
-        no other.
-        """
+        """Return route, command, condition and timestamp if it only puts or deletes one key, and has read no other."""
         if len(self.writes) != 1:
             return None
         ((key, command),) = self.writes.items()
@@ -193,7 +197,7 @@ class ReadWriteSet:
     def branches(
         self, client: int, answered_below: int, sequence: int, snapshot: int
     ) -> dict[PartitionId, PrepareRequest]:
-        """Return the branch of each partition. The primary partition, that of the first write, comes first."""
+        """Return the checks and writes by partition. That of the first write comes first, and decides the commit."""
         branches: dict[PartitionId, PrepareRequest] = {}
 
         def add(partition_id: PartitionId) -> PrepareRequest:

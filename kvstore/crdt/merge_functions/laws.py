@@ -1,5 +1,7 @@
 """Tests whether a merge function obeys the laws, and finds the smallest values that show a violation.
 
+The laws (`_LAWS`) make the merged value independent of the node and of the order of merges. Begin at `check_laws`.
+
 A function may refuse values (raise an exception), as long as it does so in either order: they stay siblings. It must
 accept its own samples.
 
@@ -113,7 +115,7 @@ _Law = Callable[[_TestedFunction, bytes, bytes, bytes], _Results | None]
 
 
 def _find_violations(trial: _TestedFunction, prints: list[int]) -> Iterator[LawViolation]:
-    """Yield every violation found."""
+    """Yield every violation found, and append the checksums of `LawCheck.prints` to `prints`."""
     for one, other in combinations_with_replacement(trial.function.samples, 2):
         yield from _check_law(trial, _LAWS[0], (one, other, other))
         refused = _accepts(trial, *_encode_all(trial.function, (one, other, other)))

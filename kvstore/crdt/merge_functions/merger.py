@@ -78,9 +78,7 @@ class Merger:
         return encode_merged(known.context, one, min(expiries, default=0), one.expires)
 
     def merge_surplus(self, after: Versions, written: Dot, wall: Millis) -> Versions:
-        """Return the state after the write `written`, with surplus siblings merged; `after` itself if there are
-        none.
-        """
+        """Return the state after the write `written`, with surplus siblings merged; without any, `after` itself."""
         merged = self.build_surplus_merge(after.siblings, written, Dot(written.actor, written.counter + 1), wall)
         return after if merged is None else after_write(after, *merged)
 
@@ -164,8 +162,9 @@ _HOW_TO_REGISTER: Final = (
 
 
 class MergeFunctionRegistry:
-    """The functions of one node, by NAME@VERSION, each with its Merger. A refused function stays refused until the
-    node restarts.
+    """The functions of one node, by NAME@VERSION, each with its Merger.
+
+    A refused function stays refused until the node restarts.
     """
 
     def __init__(self, functions: Iterable[MergeFunction] = BUILT_IN, refused: Mapping[str, str] | None = None) -> None:
@@ -180,8 +179,9 @@ class MergeFunctionRegistry:
         return self._known.get(identity)
 
     def check(self, identity: str, node: str) -> None:
-        """Check that a keyspace with this function can be created. Raises UnknownMergeFunction if the node lacks the
-        function.
+        """Check that a keyspace with this function can be created.
+
+        Raises UnknownMergeFunction if the node lacks the function.
         """
         if identity not in self._known:
             raise UnknownMergeFunction(f"no keyspace was created: {self._missing_reason(identity, node)}", node=node)
@@ -217,7 +217,7 @@ class MergeResultTooLarge(Failed):
 _IS_OLD: Final = sys.version_info < (3, 12)
 _COMPREHENSIONS: Final = frozenset({"<listcomp>", "<setcomp>", "<dictcomp>"}) if _IS_OLD else frozenset()
 _SPIN: Final = bytes((opmap["JUMP_BACKWARD"], 1))
-"""Back to itself. To look at each instruction takes five times as long, so it is done only where this is found."""
+"""An instruction that jumps to itself. Tracing instructions is five times slower, so only code with this gets it."""
 
 
 class OutOfSteps(BaseException):
@@ -225,7 +225,7 @@ class OutOfSteps(BaseException):
 
 
 class InstructionBudget:
-    """The number of remaining instructions. One budget may serve several calls."""
+    """Counts the remaining lines and function calls, with `sys.settrace`. One budget may serve several merges."""
 
     __slots__ = ("_place", "remaining")
 

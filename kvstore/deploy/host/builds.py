@@ -1,7 +1,7 @@
 """A *build* is a virtual environment with one version of kvstore and the further packages of its cluster.
 
-Builds lie side by side, and a symbolic link leads to the current one. The unit, crontabs and the command on the path
-all go through that link.
+Builds lie side by side, and a symbolic link leads to the current one. The systemd unit, crontabs and the command on the
+path all go through that link.
 """
 
 import os
@@ -33,6 +33,7 @@ class Build:
     name: str
     version: str
     newest_level: int
+    """The newest format of rows and log entries that it reads (`core/format_levels.py`)."""
 
 
 class Builds:
@@ -134,7 +135,7 @@ class Builds:
                 shutil.rmtree(path)
 
     def activate(self, name: str) -> None:
-        """The node must be stopped, because it imports modules through the link."""
+        """Point the link to a build. The node must be stopped, because it imports modules through the link."""
         if name == self.current:
             return
         new = self._folder / "link"

@@ -2,6 +2,9 @@
 
 New files are checked in a folder of their own. A switch first writes an *undo record* with the files and the build
 that the node last ran with. The record stays until `commit` or `undo`, so a later command can finish the change.
+
+A rollout calls `describe`, `check`, `switch` and `commit` of `Installation`, over SSH (`deploy/ssh.py`). `place` stands
+in for `switch` if the node is not restarted.
 """
 
 import fcntl
@@ -62,7 +65,7 @@ class HostState:
     python: str
     """The program that runs the node."""
     python_version: str
-    """That of new builds."""
+    """The version of the Python that creates new builds."""
     cores: int
 
 
@@ -180,6 +183,7 @@ class Installation:
     def place(self, target: Target) -> None:
         """Put the files in place, and leave a running node alone."""
         record = self._undo_record()
+        # The node runs, and was started after the record was written, so that change has worked.
         if record is not None and self.run_id() not in ("", record.run_id):
             self.commit()
         if target.needs_restart and self.run_id():
@@ -207,6 +211,7 @@ class Installation:
         self.commit()
 
     def commit(self) -> None:
+        """Make the last change final, by deleting its undo record."""
         self._layout.undo_file.unlink(missing_ok=True)
 
     def undo(self) -> str:
@@ -245,7 +250,10 @@ class Installation:
         return _UndoRecord(**json.loads(file.read_bytes())) if file.exists() else None
 
     def _write_undo_record(self) -> None:
-        """An unfinished change has not proved itself, so its record stays, apart from renewed certificates."""
+        """Save the state to go back to.
+
+        An unfinished change has not proved itself, so its record stays, apart from renewed certificates.
+        """
         files = self._layout.read_files()
         build = self._builds.current
         run_id = self.run_id()
@@ -306,6 +314,7 @@ def _check_ports(layout: Layout, target: Target, warnings: list[str]) -> None:
 
 
 def _check_data(layout: Layout, target: Target) -> None:
+    """Refuse data directories that would leave the present data behind, or lie beside their volume."""
     first, *further = map(Path, target.data)
     if layout.config_file.exists():
         present = layout.data()

@@ -23,7 +23,7 @@ CA_FILE: Final = "ca.pem"
 CERTIFICATE_FILE: Final = "node.pem"
 KEY_FILE: Final = "node.key"
 PASSWORD_FILE: Final = "root-password"
-"""Only founders have it. A node that joins gets the users from the cluster."""
+"""Only the cluster's initial members have it. A node that joins gets the users from the cluster."""
 ENVIRONMENT_FILE: Final = "environment"
 """Optional: variables of the node's process, such as the credentials of a backup target."""
 UNIT_FILE: Final = "kvstore.service"
@@ -31,6 +31,7 @@ DROP_IN_FILE: Final = f"{UNIT_FILE}.d/install.conf"
 UNIT_FILES: Final = (UNIT_FILE, DROP_IN_FILE)
 CREDENTIAL_FILES: Final = (CA_FILE, KEY_FILE, CERTIFICATE_FILE, PASSWORD_FILE)
 READ_AT_START: Final = (ENVIRONMENT_FILE, CONFIG_FILE, *UNIT_FILES)
+"""A change of these files takes effect only after a restart."""
 FILES: Final = (*CREDENTIAL_FILES, *READ_AT_START)
 
 REQUIREMENTS_FILE: Final = "requirements.txt"
@@ -134,7 +135,7 @@ class Layout:
 
 
 def text_of(file: Path) -> str:
-    """Tools on Windows write certificates in UTF-16."""
+    """Read a file in UTF-8 or UTF-16. Tools on Windows write certificates in UTF-16."""
     is_utf16 = file.read_bytes().startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return file.read_text("utf-16" if is_utf16 else "utf-8-sig", "replace")
 

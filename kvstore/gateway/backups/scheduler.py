@@ -1,4 +1,9 @@
-"""The loop in which a node follows the backup schedule. Without a schedule it only waits for changes of the ring."""
+"""The loop in which a node follows the backup schedule. Without a schedule it only waits for changes of the ring.
+
+The schedule is one key, which all nodes poll. When it is this node's turn (`turns.py`), the node writes a lease into
+that key with a compare-and-set. It renews the lease while a worker process takes the backup, and then records the
+outcome.
+"""
 
 import asyncio
 import logging

@@ -100,6 +100,7 @@ class GrpcServices:
         return Call(caller, await self._clients.of(caller), self._clients, context, self._runtime)
 
     async def _count_until_read(self, read: Unary, call: Call, request: Message) -> Message:
+        """Serve a read, and count its reply towards the limit of bytes that callers have not received yet."""
         reply = await read(call, request)
         self._unread.add(call.context, reply.ByteSize())
         return reply

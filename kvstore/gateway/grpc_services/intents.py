@@ -1,4 +1,8 @@
-"""The keys of a Transact call in leaderless keyspaces: the caller's client reads them, and the call commits intents."""
+"""The keys of a Transact call in leaderless keyspaces: the caller's client reads them, and the call commits intents.
+
+An intent is a write that is committed in a hidden keyspace with a leader, and then copied to the replicas of the
+leaderless keyspace, its owner (`transactions/intents.py`).
+"""
 
 import asyncio
 from typing import Final, NamedTuple
@@ -25,7 +29,7 @@ class _Read(NamedTuple):
     owner: Route
     intents: Route
     timestamp: int
-    """That of its `Check`."""
+    """The timestamp with which the commit checks that no transaction has written the key since."""
     versions: Versions
     record: Record[bytes]
     valid_until: int
@@ -85,7 +89,10 @@ class LeaderlessKeys:
         return min((found.valid_until for found in compared if found and found.valid_until), default=0)
 
     def check(self, keyspace: str, key: bytes) -> Check:
-        """After a mismatch it fails. The log is still asked: an earlier copy of the call may have committed."""
+        """Return the commit's check of a key; after a mismatch, one that cannot hold.
+
+        The commit is sent even then, because an earlier copy of the call may have committed.
+        """
         return Check(key, self.reads[keyspace, key].timestamp if self.mismatch is None else _NO_VERSION)
 
     def command(self, keyspace: str, command: Command) -> Command:

@@ -79,7 +79,7 @@ def _as_unknown_outcome(failure: Failure, maybe_applied: bool) -> Failure:
 class WriteAttempts:
     """Sends the attempts of one leaderless or multi-leader write.
 
-    Each has its expiry and age (`replication/attempts.py`).
+    Each attempt says when it expires, and how long ago the first one was made (`replication/attempts.py`).
     """
 
     def __init__(

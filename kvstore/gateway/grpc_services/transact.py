@@ -48,7 +48,7 @@ BACKOFF_S_MIN: Final = 0.01
 
 
 async def transact(writer: Writer, call: Call, request: pb.TransactRequest) -> pb.TransactReply:
-    """Run a transaction. It is retried on conflicts, unless the caller named the operation, whose answer is final.
+    """Run a transaction. It is retried on conflicts, unless it has the caller's operation id, whose answer is final.
 
     Raises TransactionConflict, TransactionTooLarge, and what writes raise.
     """
@@ -178,6 +178,7 @@ class _Transaction:
             command = Command(0, int(Kind.DELETE), delete.key)
             branch_of(delete.keyspace, delete.key).commands.append(leaderless.command(delete.keyspace, command))
 
+        # The gateway has compared the leaderless keys. The log checks that no transaction has written them since.
         for keyspace, key in leaderless.reads:
             branch_of(keyspace, key).checks.append(leaderless.check(keyspace, key))
         for compare in request.compares:

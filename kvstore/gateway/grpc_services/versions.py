@@ -22,6 +22,7 @@ class KeyspaceVersions:
 
     keyspace: Keyspace
     timeline: TimelineId
+    """The id of the cluster's history. Tokens from before a restore or a recovery have another one, and are refused."""
 
     @property
     def is_causal(self) -> bool:
@@ -33,6 +34,7 @@ class KeyspaceVersions:
 
     def is_older_than(self, context: str) -> bool:
         """Return whether a context may be from a split that this node has not applied. Raises InvalidRequest."""
+        # Partition ids only grow, so a higher one was created after the partitions that this node knows.
         return bool(context) and self.is_causal and Version.parse(context).group > self.keyspace.partitions[-1].id
 
     def snapshot_timestamp(self, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> int:
@@ -112,6 +114,7 @@ class KeyspaceVersions:
         version.check_key(key_hash(key), key)
         number = self.keyspace.partition_of(key)
         partitions = len(self.keyspace.partitions)
+        # A token from before a split names the key's former partition, and is still valid.
         if all(version.group != each.partition_id_of(number, partitions) for each in self.keyspace.ancestors):
             version.check_group(self.partition_id_of(key), key)
         return version

@@ -1,7 +1,7 @@
 """The call Watch: the events of the client's watch, gathered into replies.
 
-A Python program goes on at another node by itself. A caller has only this node, so its watch ends with an error when
-the node is cut off.
+A Python program goes on at another node by itself. A caller of gRPC has only this node, so its watch ends with an error
+when the node is cut off.
 """
 
 from collections.abc import AsyncGenerator, Iterable, Iterator
@@ -53,6 +53,7 @@ async def watch(call: Call, request: pb.WatchRequest) -> AsyncGenerator[pb.Watch
         while await changes.wait_for_event():
             events = list(iter(changes.pop_event, None))
             for reply in _replies(events, changes.behind_ms):
+                # The right may have been revoked since the watch began.
                 call.caller.require(Right.READ, versions.keyspace.name, request.key or request.prefix)
                 yield reply
                 replied_at = monotonic()
@@ -112,7 +113,7 @@ class _Contact:
         return monotonic() - self._checked_at >= CHECK_INTERVAL_S
 
     def check(self, partition_ids: list[PartitionId], unavailable_s: float) -> bool:
-        """Return whether it can. Raises QuorumUnreachable or NotConnected after `OUTAGE_S` without."""
+        """Return whether the node gets all changes now. Raises QuorumUnreachable or NotConnected after `OUTAGE_S`."""
         self._checked_at = monotonic()
         if not all(map(self._has_majority, partition_ids)):
             if self._checked_at - self._connected_at > OUTAGE_S:

@@ -27,7 +27,7 @@ from kvstore.wire.client_messages import encode_receipt
 
 
 class Writer:
-    """There is one for each node."""
+    """Sends writes to this node with retries, and gives an operation id to those without. A node has one."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
@@ -47,8 +47,9 @@ class Writer:
     ) -> tuple[Result, pb.Receipt]:
         """Submit one write, with retries while leaders change. Raises KvError or MaybeApplied.
 
-        `repeatable`: the caller may send the call again. `once`: not even the node may, if it may have been applied.
-        A leaderless or multi-leader write follows its `key` to a new partition if the keyspace is split.
+        `repeatable`: the caller may send the call again. `once`: not even the node repeats the write after an attempt
+        that may have been applied. A leaderless or multi-leader write follows its `key` to a new partition if the
+        keyspace is split.
         """
         runtime = self._runtime
         arrived = time.perf_counter()

@@ -34,7 +34,7 @@ from kvstore.gateway.http.schema import (
 from kvstore.server.http.messages import JSON, Response
 
 READ_BYTES_MAX: Final = 4 * REQUEST_BYTES_MAX
-"""The most bytes that the keys which are read at once may have, by the keyspace's limit for a value."""
+"""Keys are read in steps that stay within this size, even if each value is as large as the keyspace allows."""
 
 
 class Keys(Input):

@@ -134,13 +134,14 @@ def _is_among(record: records.Record[bytes], tags: tuple[str, ...]) -> bool:
 
 
 def _version_headers(version: Version | None) -> dict[str, str]:
-    """A context is no entity tag: it stays the same when a sibling expires."""
+    """Return the header with a version. A causal context is no entity tag: it stays the same when a sibling expires."""
     if isinstance(version, CausalVersion):
         return {"Kvstore-Context": str(version)}
     return {} if version is None else {"ETag": f'"{version}"'}
 
 
 async def _check_mode(space: AsyncSpace[bytes], conditions: Conditions, query: DeleteQuery) -> None:
+    """Refuse conditions that nothing could test atomically: no leader, no transactions, and no `level=causal`."""
     if any(conditions) and not query.level and (info := await space.info()).is_leaderless and not info.has_intents:
         raise WrongMode(
             f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so "

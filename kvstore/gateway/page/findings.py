@@ -1,4 +1,4 @@
-"""Explains what is wrong with a cluster, and what to do about it (pure)."""
+"""Explains what is wrong with a cluster, and what to do about it, for the web console (pure)."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
@@ -83,6 +83,7 @@ def findings_of(view: ClusterView, unserved: Sequence[str], local: LocalNodes | 
     down = [name for name in silent if name not in slow]
     found = [*_unavailable(view, unserved), *_down(view, down, local)]
     found += [_advised(Health.DEGRADED, f"{name} {NO_ANSWER}") for name in slow]
+    # Problems that only follow from a node that is down get no finding of their own.
     explained = {f"{name} is down" for name in down}
     for node in view.nodes:
         for problem in () if node.state == "DOWN" else node.problems:

@@ -1,4 +1,4 @@
-"""Counts the keys, bytes and conflicts of the keyspaces that open pages show, one at a time in the background.
+"""Counts the keys, bytes and conflicts of the keyspaces that the web console shows, one at a time in the background.
 
 Nodes keep no counts. A scan with the client of the user gives exact ones for small keyspaces. For larger ones, the
 rows of a few partitions on this node show the size of the others, because keys are hashed. With hash tags the
@@ -48,7 +48,7 @@ SUBJECTS_MAX: Final = 500
 
 
 class KeyCount(msgspec.Struct, frozen=True):
-    """The keys of a keyspace that a user may read. `bytes` is that of keys and values, in one copy."""
+    """The keys of a keyspace that a user may read. `bytes` is the size of keys and values, in one copy."""
 
     keys: int
     bytes: int

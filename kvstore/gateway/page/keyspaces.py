@@ -1,4 +1,4 @@
-"""The keyspaces that a user has rights in, with the counts of the keys that the user may read."""
+"""For the web console: the keyspaces that a user has rights in, with the counts of the keys that the user may read."""
 
 from collections.abc import Iterable, Sequence
 from itertools import islice

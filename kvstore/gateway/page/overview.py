@@ -1,4 +1,4 @@
-"""The state of the whole cluster, from the reports of all nodes. All open pages of a node share one."""
+"""The web console's overview of the cluster, from the reports of all nodes. All browsers at a node share one."""
 
 import asyncio
 import time
@@ -36,6 +36,7 @@ MAPPED_PARTITIONS_MAX: Final = 64
 """Of each keyspace."""
 PICTURED_NODES_MAX: Final = 12
 SLICE_PARTITIONS: Final = 500
+"""Partitions that are checked before other work of the node continues."""
 
 
 class Traffic(msgspec.Struct, frozen=True):
@@ -107,6 +108,7 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     partitions: int
     map: list[MappedKeyspace]
     offline_leaders: tuple[OfflineLeaderView, ...]
+    """The embedded databases that synchronize a keyspace with the cluster."""
     moves: Moves | None
     """None if nothing moves, or the plan cannot be read."""
     split: SplitPanel | None

@@ -1,4 +1,4 @@
-"""The routes of the page: its files, which need no login, and the documents that it polls.
+"""The routes of the page, a node's web console: its files, which need no login, and the documents that it polls.
 
 They are private to the page of the same version. Programs use `/v1` and `/api/v1/status`.
 """

@@ -157,6 +157,7 @@ class Feed:
     async def _on_event(self, event: Event[bytes]) -> None:
         if event.kind == EventKind.EXPIRE:
             number = self.source.keyspace.removeprefix("redis-").encode()
+            # Confirmed subscribers of expirations have the timestamp 0, so the timestamp 1 reaches them all.
             await self._deliver(b"__keyevent@%b__:expired" % number, event.key, 1)
         elif event.kind == EventKind.PUT and self.has_messages:
             assert event.value is not None and event.version is not None, "it is a put"

@@ -64,7 +64,7 @@ class _Answered:
 
 
 class Connection(asyncio.Protocol):
-    """See the module."""
+    """Begin at `_serve`. `_start_at_once` is a fast path around it, for a single GET, SET or SETEX."""
 
     transport: asyncio.Transport
     session: Session
@@ -346,7 +346,8 @@ class Connection(asyncio.Protocol):
         self.transport.write(data)
         if pending.command.writes:
             if pending.since - self._written_at < seconds and self.session.delay is not None:
-                self.session.delay.expect(self, seconds)  # its pause was shorter than its write
+                # The client paused for less time than its write took, so its next write is probably near.
+                self.session.delay.expect(self, seconds)
             self._written_at = pending.since + seconds
 
     # ── input and output ──
@@ -368,6 +369,7 @@ class Connection(asyncio.Protocol):
         self._queue.append(_Answered(self._encode(reply, unread_bytes_max)))
 
     def _write(self) -> None:
+        """Write the finished replies at the head of the queue, and adapt the window to their size."""
         queue = self._queue
         replies = []
         while queue and (reply := queue[0].reply) is not None:
@@ -382,6 +384,7 @@ class Connection(asyncio.Protocol):
                 self._window = max(WINDOW_MIN, min(fitting, self._window + len(replies) - 1, WINDOW_MAX))
 
     def _limit_input(self, is_starved: bool) -> None:
+        """Pause or resume reading. A starved connection, whose next command is incomplete, must keep reading."""
         limit = INPUT_BYTES_MAX if self._is_output_full else INPUT_BYTES
         must_pause = not is_starved and len(self._parser.buffer) > limit
         if must_pause != self._is_input_paused and not self.transport.is_closing():

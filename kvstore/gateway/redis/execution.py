@@ -106,6 +106,7 @@ async def run_in_transaction(
             with timeout(TRANSACTION_S_MAX):
                 reply = await run(strategy)
         except KvError as error:
+            # Before the commit nothing can have been written, so even a timeout becomes a definite error.
             if isinstance(error, TransactionExpired) or (written is None and not error.definite):
                 raise TransactionConflict(f"the transaction did not reach its commit: {error}") from error
             raise
@@ -139,6 +140,7 @@ def is_blind_write(command: Command, words: list[bytes]) -> bool:
 
 def keys_to_read(commands: Sequence[tuple[Command, list[bytes]]]) -> list[bytes]:
     """Return the keys whose present values the commands of a transaction need."""
+    # The order is reversed, so that the first command of each key decides.
     is_read = {key: not is_blind_write(each, words) for each, words in reversed(commands) for key in words[each.keys]}
     return [key for key in is_read if is_read[key]]
 

@@ -1,6 +1,8 @@
 """The keys of a database, as commands see them: directly, or within a transaction.
 
 A database is a keyspace. Database N is `redis-N`, which is created at its first use.
+
+Commands use the methods of `Keys`, which `TransactionKeys` overrides. Both work on a `Database`.
 """
 
 import re
@@ -259,6 +261,7 @@ class Keys:
         """Delete all keys, in several steps."""
         route = await self.database.route()
         await self.database.delete_range(everything=True)
+        # Every partition may have been written, and WAIT needs some key of each.
         keys: dict[PartitionId, bytes] = {}
         numbers = count()
         while len(keys) < len(route.partition_ids):
@@ -282,7 +285,7 @@ class NoKeys(Keys):
 
 
 class _LocalKeys(Keys):
-    """Access for many commands, whose calls may need no request."""
+    """The base for calls that may be answered from memory, and so would never yield to the event loop."""
 
     def __init__(self, database: Database) -> None:
         super().__init__(database)

@@ -90,6 +90,7 @@ async def _run_together(session: Session, commands: Sequence[Pending], finish: F
         elif len(keys) > 1 and _hides_no_denial(session.caller, database.name, commands):  # one key is often contended
             async with database.transaction(strategy="optimistic") as transaction:
                 access = TransactionKeys(database, transaction, writes)
+                # This fetches the rows together, so that the commands find them cached.
                 await count_existing(access, keys_to_read([(each.command, each.words) for each in commands]))
                 replies = await _replies(Call(session, access), commands)
                 if access.may_hide_a_key:

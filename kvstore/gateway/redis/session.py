@@ -1,4 +1,4 @@
-"""Session: what a connection has chosen. Commands read and change it."""
+"""The state of a Redis connection: its login, database, MULTI block and watched keys. Commands read and change it."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
@@ -44,7 +44,7 @@ class Session:
         self.server = server
         self.id = number
         self.connection: Connection = proxy(connection)
-        """A cycle would keep a connection that has become old until one of the rare full garbage collections."""
+        """A weak reference: a cycle would keep a long-lived connection until one of the rare full collections."""
         self.origin = origin_of(connection.transport)
         self.caller = server.runtime.gate.anonymous
         self.is_admitted = False
@@ -55,9 +55,9 @@ class Session:
         self.database: Database | None = None
         """The selected database, once it was used."""
         self.databases: dict[str, Database] = {}
-        """All that were used since the login."""
+        """All databases that were used since the login."""
         self.delay: CommitDelay | None = None
-        """That of their client."""
+        """The delay of the client that these databases share (`gateway/commit_delay.py`)."""
         self.written: dict[str, dict[PartitionId, bytes]] = {}
         """`Database.written` of each keyspace."""
         self.waited_for: dict[str, None] = {}

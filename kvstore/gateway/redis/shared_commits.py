@@ -62,7 +62,8 @@ class _Queue:
     async def _attempt(self, call: Call) -> tuple[list[Reply], dict[PartitionId, bytes]]:
         assert isinstance(call.keys, TransactionKeys), "it has a transaction"
         self._tried = 1
-        count = 1 if self._suspects else len(self.waiting)  # later ones must not get the snapshot of this attempt
+        # Commands that arrive later must not join: the snapshot could lack a write that was acknowledged before them.
+        count = 1 if self._suspects else len(self.waiting)
         replies = [await self.waiting[0].work(call)]
         until = monotonic() + SHARED_S_MAX
         while self._tried < count and monotonic() < until:

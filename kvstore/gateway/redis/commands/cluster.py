@@ -222,6 +222,7 @@ async def wait(call: Call, replicas: bytes, timeout: bytes) -> Reply:
         raise RedisError("ERR timeout is negative")
     deadline = monotonic() + timeout_ms / 1000 if timeout_ms else inf
     databases = await _written_databases(call.session)
+    # Redis counts replicas without the primary, so there is one disk more.
     return min([await _disks_of(call, each, wanted + 1, deadline) for each in databases or [call.keys.database]]) - 1
 
 

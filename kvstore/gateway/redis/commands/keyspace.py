@@ -16,7 +16,7 @@ async def delete(call: Call, key: bytes, *keys: bytes) -> Reply:
     if not keys:
         return await call.keys.delete(key)
     names = list(dict.fromkeys((key, *keys)))
-    await count_existing(call.keys, names)  # together, not one by one
+    await count_existing(call.keys, names)  # fetches the rows together, so that each delete finds its own cached
     return sum([await call.keys.delete(name) for name in names])
 
 

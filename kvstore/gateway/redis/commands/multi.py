@@ -97,12 +97,13 @@ async def execute(call: Call) -> Reply:
     async def run_all(inner: Call) -> Reply:
         if not await _is_unchanged(inner, watched):
             return NullArray()
-        await count_existing(inner.keys, read)  # together, not one by one
+        await count_existing(inner.keys, read)  # fetches the rows together, so that the commands find them cached
         replies = bytearray(b"*%d\r\n" % len(commands))  # as objects, the members of sets would need much more memory
         for words in queued.commands:
             replies += encode(await run_nested(inner, words), session.protocol)
             check_bytes_read(len(replies))
         return replies
 
+    # WATCH compares timestamps, which the earlier writes of a shared transaction do not have yet.
     run = run_in_transaction if watched else session.server.commits.run
     return await run(session, run_all, keys, any(Flag.WRITE in each.flags for each, _ in commands))

@@ -88,7 +88,7 @@ async def _evaluate(call: Call, source: bytes, count: bytes, words: tuple[bytes,
 
 
 def _add_commands(suffix: str, flag: Flag) -> None:
-    """They name no keys in the table: a script may use any key, so it runs alone on its connection."""
+    """Add EVAL and EVALSHA. They declare no keys: a script may use any key, so it runs alone on its connection."""
 
     @command("EVAL" + suffix, flag, NO_KEYS)
     async def by_source(call: Call, source: bytes, count: bytes, *words: bytes) -> Reply:

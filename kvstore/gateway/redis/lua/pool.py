@@ -66,6 +66,7 @@ class Worker:
                 try:
                     reply = await run_command(content)
                 except Exception:
+                    # An empty message ends the script, so that the process can run another one.
                     kind, _ = await self._exchange(())
                     raise
                 kind, content = await self._exchange((reply,))
