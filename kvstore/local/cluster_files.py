@@ -64,7 +64,7 @@ class NodeRecord(msgspec.Struct):
     enter: list[str] = []
     """Command prefix for a node that runs in a separate environment (see `kvstore.local.cluster.NodeLocation`)."""
     join: list[str] = []
-    """The addresses at which it joined; empty for a founder."""
+    """The addresses at which it joined; empty for a node that bootstrapped the cluster."""
     is_removed: bool = False
     """Whether the cluster has removed it."""
     ca: str = ""
@@ -72,7 +72,7 @@ class NodeRecord(msgspec.Struct):
     redis: str = ""
     """The address for Redis clients; empty if the node has none."""
     root_password_file: str = ""
-    """Set if the cluster was founded locked."""
+    """Set if the cluster was created with authentication enabled."""
 
     def login(self) -> CallMetadata:
         """Return the credentials for requests to the node: those of the environment, else those of `root`."""
@@ -103,7 +103,7 @@ class ClusterRecord(msgspec.Struct):
     nodes: list[NodeRecord]
     format: int = FORMAT
     timeline: int = 0
-    """See RunningCluster."""
+    """The cluster's random id, by which clients notice another cluster at its addresses; 0: unknown."""
 
     @property
     def url(self) -> str:
@@ -139,7 +139,7 @@ def load(folder: Path) -> ClusterRecord:
 
 
 class _Manifest(msgspec.Struct):
-    """A part of a node's manifest. The module of the whole takes long to load."""
+    """One field of a node's `manifest.json`. The module that defines the whole file takes long to import."""
 
     member_list: MemberList | None = None
 

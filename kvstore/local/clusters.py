@@ -173,6 +173,7 @@ def unused_name(topology: Topology) -> Topology:
 def list_clusters() -> list[ClusterInfo]:
     """Return every registered cluster of this user, by name: running ones, and those whose data is kept."""
     registries = (cluster_files.runtime_folder(), cluster_files.state_folder())
+    # The runtime folder is read last, so its registration wins if both folders have the name.
     entries = {
         entry.name: entry for registry in reversed(registries) for entry in cluster_files.registrations(registry)
     }

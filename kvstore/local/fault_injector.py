@@ -1,4 +1,6 @@
-"""Applies the faults of `kvstore/faults` to real processes. Applying a fault twice has no further effect.
+"""Applies the faults of `kvstore/faults` to real processes. The entry point is `inject`.
+
+Repeating a fault that stops, starts, pauses or resumes a process has no further effect.
 
 Crash             SIGKILL. Unsynced writes survive in the kernel, so `torn` has no effect; nor has `in_step`, as the
                   process may be at any point
@@ -12,7 +14,7 @@ BitRot            one bit of one row in the data file is flipped; only while the
                   process may write to its data
 LeaderTransfer    an administration request
 MemberFault       new processes, and the administration requests of `member_changes.py`
-SplitFault        such requests, too
+SplitFault        administration requests, too
 all others        the node applies them itself (`injected_faults.py`), also after a restart
 
 The injector sends its requests to nodes with gRPC's synchronous API. That API has its own threads, so it also works
@@ -252,6 +254,7 @@ def _flip_bit(data: Path, tables: bytes, rng: Random) -> bytes | None:
     with locked(data):
         engine = LmdbEngine.open(data / ENGINE_FOLDER)
         try:
+            # The first byte of a key names its table. Rows with an empty value have no bit to flip.
             rows = [row for table in tables for row in engine.scan(bytes([table]), bytes([table + 1])) if row[1]]
             if not rows:
                 return None

@@ -40,7 +40,7 @@ NODE_FILE = "faults"
 REAL_DELAY_US = 1_000
 """Typical delay of real connections, in microseconds. Injected delays that are not longer are left out."""
 _REAL_FSYNC_US = 3_000
-"""Typical duration of a real fsync, in microseconds; treated likewise."""
+"""Typical duration of a real fsync, in microseconds. Injected durations that are not longer are left out."""
 
 _Condition = (
     Weather
@@ -75,6 +75,7 @@ class NodeFaults(msgspec.Struct):
     fsync_us: tuple[int, int] = (0, 0)
     is_full: bool = False
     failing_fsync: int = 0
+    """The number of the one-time fault that lets an fsync fail; 0: none."""
     wall_offset_ms: int = 0
     clock_rate: int = TRUE_RATE
     failpoints: list[Failpoint] = []
@@ -86,6 +87,7 @@ class InjectedFaults(msgspec.Struct):
     nodes: dict[NodeId, NodeFaults]
     partitions: list[Partition] = []
     weather: NetworkFaults = NetworkFaults()
+    """The delays, losses and other conditions of all links between nodes that are not in `links`."""
     links: list[tuple[Link, NetworkFaults]] = []
     """Links with their own network conditions."""
     number: int = 0
@@ -182,7 +184,7 @@ class InjectedFaults(msgspec.Struct):
                 self.change(Weather(change(self.conditions_of(link)), (link,)))
 
     def add_distance(self, distance: Distance, zone_of: dict[str, str]) -> None:
-        """Raises InvalidRequest."""
+        """Set a simulated round trip between zones. Raises InvalidRequest."""
         self.distances.zone_of = zone_of
         self.distances.add(distance)
 

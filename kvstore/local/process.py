@@ -130,7 +130,7 @@ def status_of(
 
 @contextmanager
 def _get(address: str, path: str, timeout_s: float, ca: str, login: CallMetadata = ()) -> Iterator[HTTPResponse]:
-    """`ca` is the file of the node's CA; empty if it has no TLS."""
+    """Send a GET request. `ca` is the file of the node's CA; empty if it has no TLS."""
     with closing(http_connection(address, TlsFiles(ca) if ca else None, timeout_s)) as connection:
         connection.request("GET", path, headers=dict(login))
         with connection.getresponse() as reply:

@@ -1,9 +1,13 @@
 """Hands the writes of a step to the disk, and tells the replicas when the disk has completed them.
 
 A step has up to two writes. Its *batch* has log entries and votes, and messages may wait for it. The other write has
-the rows of a flush. They are in the log already, so no message waits for them. Each write gets a number, its *ticket*,
-which comes back in the event `Persisted` or `RowsWritten`. The node completes the step for each replica that is
-notified. The `snapshot_groups` of a batch are the groups whose snapshots it changes.
+the rows of a flush. Their content is in the log already, so no message waits for them. Each write gets a number, its
+*ticket*, which comes back in the event `Persisted` or `RowsWritten`. A notified replica is fetched with `touch`, so
+that the node calls its `finish` at the end of the step. The `snapshot_groups` of a batch are the groups whose snapshots
+it changes.
+
+Peers remember how many batches this disk has written, its write sequence. With that they can prove later that it was
+restored from an older copy (`kvstore/storage/disk_history.py`).
 """
 
 from collections.abc import Iterable
@@ -111,7 +115,10 @@ class DiskWrites:
 
 
 def _groups_with_votes(out: StepOutput) -> list[ReplicaSetId]:
-    """Return the groups in which a vote leaves. After a rollback, any other voter could get a second one."""
+    """Return the groups in which this step sends a vote.
+
+    A rolled-back disk could vote again in that term, for any other voter. So each must be able to detect the rollback.
+    """
     return [
         replica_set_id
         for outbox in out.effects.send.values()

@@ -57,19 +57,19 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """Drawn at each start of the process, so that a restart is detected even if no heartbeat was missed."""
     wall: Millis
     formed: bool
-    """Whether the sender's disk has the founding members."""
+    """Whether the sender has recorded the first members of its cluster (`members/identity.py`)."""
     recorded: Incarnation
     """The receiver's incarnation on the sender's disk; 0 if it has none."""
     write_sequence: int = 0
-    """Write sequence up to which the sender's disk is written (`storage/disk_history.py`)."""
+    """The number of batches that the sender's disk has written (`storage/disk_history.py`)."""
     starts: list[tuple[int, int]] = []
-    """Starts of the sender that wrote it; empty if the sender's release keeps no history."""
+    """The boot and the first write sequence of the sender's latest starts; empty if its release keeps no history."""
     seen: DiskSeen | None = None
     """Last state of the receiver's disk that the sender knows; None if it knows none."""
     extra: bool = False
     """Whether this was sent between two heartbeats, because the sender's write sequence had advanced."""
     newest_level: int = FIRST_LEVEL
-    """The newest format level that the sender reads."""
+    """The newest version of the data formats that the sender reads (`core/format_levels.py`)."""
     holds_level: bool = False
     """Whether the format level of the cluster is held back at the sender."""
     members_epoch: int = 0
@@ -79,7 +79,7 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     has_recovered: bool = False
     """Whether all replicas on the sender's disk have recovered, or never had to."""
     timeline: TimelineId = TimelineId(0)
-    """The timeline of the sender's cluster; 0 if it is not known."""
+    """The id of the history of the sender's cluster, which a disaster recovery changes; 0 if it is not known."""
     disk_condition: DiskCondition = DiskCondition.GOOD
     monotonic: int = 0
     """The sender's monotonic clock, on which forwarded writes expire; 0 if its release does not send it."""
@@ -159,7 +159,7 @@ class LinkLost(msgspec.Struct, frozen=True, gc=False):
 
 
 class OfflineLeaderConnected(msgspec.Struct, frozen=True, gc=False):
-    """An offline leader connected; it is no node of this cluster (`partitioning/nodes.py`)."""
+    """An offline leader connected: an embedded database that synchronizes a keyspace (`partitioning/nodes.py`)."""
 
     peer: NodeId
 
@@ -280,7 +280,7 @@ class ClusterFormation(msgspec.Struct, frozen=True):
 
 
 class LostKey(msgspec.Struct, frozen=True, gc=False):
-    """A key as writes have left it that the cluster has lost."""
+    """The state of a key after committed writes that the cluster has lost."""
 
     key: bytes
     value: bytes | None
@@ -290,7 +290,7 @@ class LostKey(msgspec.Struct, frozen=True, gc=False):
 
 
 class SetAside(msgspec.Struct, frozen=True):
-    """A file with such keys (`storage/lost_writes.py`)."""
+    """A file that saves lost keys for the operator (`storage/lost_writes.py`)."""
 
     path: str
     """Relative to the data directory."""

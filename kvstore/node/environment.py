@@ -17,7 +17,7 @@ class Environment(Protocol):
     """The disk, network, clients and timer of one node."""
 
     def record_founding(self, founding: ClusterFormation) -> None:
-        """Write the manifest. It is on disk when this returns."""
+        """Write the cluster's members to the manifest. It is on disk when this returns."""
         ...
 
     def record_level(self, level: int) -> None:

@@ -64,7 +64,7 @@ class MultileaderSource(Source):
         return records, upto
 
     def log(self, after: bytes) -> BackupAnswer:
-        """Return the change sets that a vector does not cover, in causal order, and the vector with them."""
+        """Return the change sets that a vector does not cover, in causal order, and the vector that includes them."""
         log = self._partition.replica.log
         vector = decode_position(after)
 
@@ -116,7 +116,10 @@ class LeaderlessSource(Source):
         return BackupAnswer(b"", self._timestamp, encode(rows), len(rows))
 
     def _merged(self, key: bytes, theirs: Versions) -> bytes:
-        """Return a record without other attempts of writes that were replaced here. Nothing is stored."""
+        """Merge another replica's record with this one's, without storing the result.
+
+        The merge drops siblings that are retries of writes which this replica knows to be overwritten.
+        """
         if not self._partition.replica.row_repair.was_damaged(key):
             known = self._partition.state.known(key)
             theirs = merge_versions(self._partition.state, known, theirs, new_writes_in(theirs, known))

@@ -117,7 +117,7 @@ class ExecutedWrites(LogFeed):
     """Finds the commands of a log entry that were executed, and when they took effect.
 
     It inherits from the partition's change feed how to find entries, and how to tell that an answer may be forgotten.
-    Unlike that feed, it never returns a plain write in doubt.
+    Unlike that feed, it returns a plain write only if that was certainly executed.
     """
 
     def in_entry(self, logged: LoggedWrites | Entry) -> list[LoggedWrite]:

@@ -63,11 +63,11 @@ class LedgerEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class LedgerPage(msgspec.Struct, frozen=True, gc=False):
-    """Entries recorded before some timestamp, newest first."""
+    """Some entries: newest first from `read_page`, and oldest first from `read_after`."""
 
     noted: list[LedgerEntry]
     upto: int
-    """The page has all entries from this timestamp on; 0: all entries."""
+    """The timestamp at which the next page continues. From `read_page`, 0 means that there is no next page."""
 
 
 class ConflictLedger:

@@ -31,6 +31,7 @@ _TOTALS = Struct(">QQ")
 _INDEX_ROW_BYTES: Final = len(conflict_index_key(0, (0, 0))) + CHECKSUM_BYTES + _TIMESTAMP.size
 
 _Operation = tuple[int, int]
+"""The id of a client, and its sequence number."""
 
 
 class LedgerLog:
@@ -45,7 +46,7 @@ class LedgerLog:
         self._removed_up_to = 0
         """Rows up to this timestamp are removed, though the engine may still show them."""
         self._recent_rows: OrderedDict[_Operation, Row] = OrderedDict()
-        """Rows that the engine does not show yet. A dict would pass all removed rows to find its first one."""
+        """Rows that the engine does not show yet. A plain dict is slow to find its first item after removals."""
         self.evicted = 0
         """Values that were removed before their time, or not added, for lack of space; since the start."""
         self.entries, self.size_bytes = self._load_totals()

@@ -4,8 +4,8 @@ The hash of a key selects a leaf, and a leaf is the XOR of the digests of its re
 to its leaf. Leaderless anti-entropy and multileader state transfers compare such trees.
 
 The tree is kept in memory. Its user calls `count` repeatedly, which reads the records page by page in key order while
-the replica works, until the tree `is_complete`. The state reports every change before it happens: one before the cursor
-is counted at once, the others when the cursor gets there. The tree is stored only at an orderly stop
+the replica works, until the tree `is_complete`. The state reports every change before it happens: a key that `count`
+has passed is counted at once, and any other when `count` gets there. The tree is stored only at an orderly stop
 (`stop_summary.py`), because flushes would write its leaves about as often as the rows.
 
 A damaged row cannot be counted. It counts as nothing until another record replaces it. If it was counted when it could
@@ -91,7 +91,7 @@ class StateTree:
     def count(self, limit: int) -> int:
         """Count the next records, at most `limit`, and return how many were read.
 
-        That is 0 once `is_complete`, and while they are not in memory.
+        That is 0 once `is_complete`, and while the next page is still being loaded from the disk.
         """
         if self._cursor is None or not self.is_page_loaded(self, self._cursor, limit):
             return 0

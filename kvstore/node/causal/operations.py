@@ -2,7 +2,8 @@
 
 An *operation* is one write of a client, named by the client's id and a sequence number. The replication protocols
 record operations and look them up through `CausalState`, which also flushes them. They are stored in a `ClientTable`,
-as in leader mode.
+as in leader mode. If a caller of gRPC has chosen the id, a fingerprint (a hash of the write) is stored with it, which
+tells a retry from a reuse of the id.
 
 Writes of other replicas arrive in any order of their timestamps. So the age of an operation is counted from the largest
 timestamp that was ever recorded, and it is forgotten at the age of `WINDOW_TIMESTAMPS`.
@@ -40,7 +41,7 @@ class RecentOperations:
         elif timestamp < self.timestamp - WINDOW_TIMESTAMPS:
             return  # outdated already
         # It has arrived out of order. The table keeps answers in the order of their third field, the time of their
-        # decision, so that is the present.
+        # decision, so this answer gets the latest timestamp there.
         window.record_answer(sequence, (_WRITTEN, timestamp, self.timestamp))
 
     def remember_all(self, client: int, sequence: int, count: int, timestamp: int) -> None:

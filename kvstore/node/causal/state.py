@@ -14,9 +14,9 @@ The node's flush scheduler calls `begin_flush`, then `flush_slice` and `end_slic
 start no longer needs the log up to there.
 
 A flush writes the records first, then the recent operations of clients, and last the meta row, which has the log
-position. Operations must not go first, because the log may be found damaged after a crash. An operation that is
-recorded and is none of the siblings counts as replaced, so its value would be dropped everywhere when another replica
-sends it.
+position. Operations must not go first, because the log may be found damaged after a crash. The disk would then have an
+operation without its value. Such a write counts as overwritten, so its value would be dropped everywhere when another
+replica sends it.
 """
 
 from bisect import bisect_left
@@ -76,6 +76,7 @@ class CausalState:
     def __init__(self, engine: Engine, storage_id: int) -> None:
         self._engine = engine
         self.data = storage_id
+        """The storage id: the number in the keys of all rows of this state."""
         self._meta = load_meta(engine, storage_id)
         self.applied = self._meta.applied
         """The last log entry whose changes are here."""
@@ -235,6 +236,7 @@ class CausalState:
 
     @property
     def is_cold(self) -> bool:
+        """Whether reads of the engine often have to wait for the disk (`storage/prefetch.py`)."""
         return self._engine.prefetcher.is_cold
 
     def is_page_loaded(self, reader: object, start: bytes, limit: int, bytes_max: int) -> bool:

@@ -1,11 +1,16 @@
 """Holds requests and messages of peers back until the rows that they read are in memory.
 
-They wait before any replica has seen them, so for the protocols the wait is a delay in the network. Others pass them,
-except within a *lane*: the writes of one client to one key, and the change sets of one peer for one partition.
+A read from the disk would block the whole node, so `storage/prefetch.py` loads the rows in the background. Begin at
+`DiskWaits`.
+
+Work waits before any replica has seen it, so for the protocols the wait is a delay in the network. Later work may
+overtake it, except within a *lane*: the writes of one client to one key, and the change sets of one peer for one
+partition.
 
 The disk may be slower than the arrivals. A request that has waited for `WAIT_MS_MAX`, or finds too many waiting, is
-answered with Overloaded. Such a message is dropped, and its sender repeats it. The next attempt finds the pages that
-were loaded until then. Repetitions of a message that still waits are dropped, too: they would all be served at once.
+answered with Overloaded. A peer's message is dropped in these cases, and its sender repeats it. The next attempt finds
+the pages that were loaded until then. Repetitions of a message that still waits are dropped, too: they would all be
+served at once.
 """
 
 from collections.abc import Collection, Hashable, Iterator
@@ -145,13 +150,14 @@ class DiskWaits:
         return is_held
 
     def holds_message(self, now: Millis, frame: Frame, partition: PartitionId, message: PeerMessage) -> bool:
-        """The message is one of `READING_MESSAGES`."""
+        """Begin to load the rows of one of the `READING_MESSAGES`. Return whether it waits, or was dropped."""
         size = message_size(message)
         if not (self.waiting or self._prefetcher.is_worth_checking(size)):
             return False
         lanes: list[Hashable] = [(partition, frame.sender)] if type(message) is Commits else []
         if isinstance(message, Fetch | Store | FetchPage | ListLeaves | FetchState):
             lanes = [(partition, frame.sender, type(message), message.id)]
+            # The same message waits already, so this repetition is dropped.
             if self._frames.has_lane(lanes[0]):
                 return True
         load = None
@@ -174,6 +180,7 @@ class DiskWaits:
             if not can_run or self._open_requests.remaining_ms(held.request_id, now) <= 0:
                 out.reply(held.request_id, _OVERLOADED)
             elif type(held.request) is WriteRequest and held.request.age_ms:
+                # A retry states how long ago its first attempt was. The wait adds to that.
                 age_ms = held.request.age_ms + now - waiter.since
                 yield held._replace(request=msgspec.structs.replace(held.request, age_ms=age_ms))
             else:

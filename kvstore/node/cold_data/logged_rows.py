@@ -1,6 +1,7 @@
 """Names the rows that a watch or a backup reads when it is behind: old log entries, and the rows of their keys.
 
-The functions that decode entries run on the prefetcher's threads, so they get no state of a replica.
+`needed_rows.py` passes the ranges to the prefetcher (`storage/prefetch.py`). A range may come with a function that
+decodes each entry and names further rows. That runs on the prefetcher's threads, so it gets no state of a replica.
 """
 
 from collections.abc import Iterable, Iterator
@@ -83,6 +84,7 @@ def rows_of_raft_log(group: PartitionGroup, place: Place, position: Context) -> 
     partition = place.partition.id
     storage_id = group.data_of(partition)
     after = position.get(LOG, 0)
+    # A partition's position is the index in its group's log plus this offset.
     offset = group.offset_of(partition)
     evicted = group.raft.log.evicted
     if after - offset >= evicted or storage_id is None or group.state is None:

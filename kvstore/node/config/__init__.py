@@ -8,6 +8,8 @@ file, key and expected form:
 
 The tables are defined in `sections.py`, and `schema.py` checks their values. `founders.py` reads the first members,
 `peer_list.py` a list of peers, and `variables.py` the environment.
+
+A node's "line" is its item in the list `cluster.nodes`, with its id, zone and addresses.
 """
 
 import tomllib

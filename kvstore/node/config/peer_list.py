@@ -1,4 +1,4 @@
-"""Derives the lines of `cluster.nodes` from `cluster.peers`, a list of hosts that is the same on every node.
+"""Derives the items of `cluster.nodes` from `cluster.peers`, a list of hosts that is the same on every node.
 
 An entry is `[NAME=]HOST[:PORT]`. The name defaults to the first label of the host. The port is that for clients, and
 the ports for HTTP and for peers are 100 and 200 above it.

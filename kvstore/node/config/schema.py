@@ -116,6 +116,7 @@ def check_known(where: str, table: Mapping[str, Any], known: Sequence[str]) -> N
 
 
 def check_value(where: str, value: Any, form: Any) -> None:
+    """Raise ConfigError unless the value fits the annotated type `form`. `where` names its key in the message."""
     try:
         msgspec.convert(value, form)
         if form is Address and not 1 <= int(value.rpartition(":")[2]) <= 65_535:

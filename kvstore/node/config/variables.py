@@ -1,7 +1,7 @@
 """Reads settings from environment variables: `raft.heartbeat_ms` is KVSTORE_NODE_RAFT_HEARTBEAT_MS.
 
-The shorter prefix KVSTORE_ is taken twice. Clients read KVSTORE_TLS_CERT and others, also in the container of a node.
-And Kubernetes gives every pod KVSTORE_PORT, KVSTORE_SERVICE_HOST and more if a service has the name `kvstore`.
+The shorter prefix KVSTORE_ already has two uses. Clients read KVSTORE_TLS_CERT and others, also in the container of a
+node. And Kubernetes gives every pod KVSTORE_PORT, KVSTORE_SERVICE_HOST and more if a service has the name `kvstore`.
 """
 
 import re

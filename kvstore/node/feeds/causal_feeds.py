@@ -4,9 +4,9 @@ In these modes each replica has a log of its own, and its feed has the changes i
 with `after`, from the position of their last answer. The subclasses define the form of positions, and decode the log.
 
 When a replica moves, the log of the new one does not reach back to the positions of running watches. So its feed begins
-with the inherited feed that `FeedCopies` has fetched, and continues in its own log. A watch that has read the old feed
-beyond that end continues there too, and gets some changes again. The child of a split has an inherited feed as well,
-from the feed of its parent.
+with an inherited feed, the last changes of an old replica (`feed_copy.py`), and continues in its own log. A watch that
+has read the old feed beyond that end continues there too, and gets some changes again. A partition that a split has
+created inherits a feed in the same way, from the partition that was divided.
 """
 
 from abc import ABC, abstractmethod
@@ -85,6 +85,7 @@ class CausalFeed(ABC, Generic[P]):
     def newest_first(self) -> Iterator[ChangeBatch]:
         """Yield the feed backwards. A batch without rows marks the end of each entry. Raises Corruption."""
         inherited = self.usable_inherited_feed()
+        # The entry of this log after which it continues the inherited feed; -1 without one.
         joins_at = -1 if inherited is None or inherited.continues_at is None else inherited.continues_at[LOG]
         first = max(joins_at, self._complete_after)
         yield from self._log_back_to(first)

@@ -61,7 +61,7 @@ class FoundChanges:
 
 
 class ChangeSearch:
-    """The searches in one feed. They skip the parts in which an earlier one has seen no key of theirs."""
+    """The searches in one feed. They skip the parts in which an earlier search has seen no matching key."""
 
     _write_cost = 1
     _search_cost = 0
@@ -143,6 +143,7 @@ class ChangeSearch:
             )
 
     def _expirations_between(self, position: Context, reached: Context) -> ExpiryRange | None:
+        """Return the expirations that a search has passed. Only `ExpirySearch` has any."""
         return None
 
 

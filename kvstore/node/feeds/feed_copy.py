@@ -1,11 +1,12 @@
 """Copies the end of a change feed to a new leaderless or multileader replica, so that cursors outlive the old replicas.
 
-This is the end of the step "copying" of a move. The new replica fetches the feed of one old replica page by page
-(`inherited_feed.py`), until its own log has the rest (the feed's `continuation`). A copy that fails does not stop the
-move: the replica then has no inherited feed, and answers older cursors with FeedCompacted.
+This ends the step "copying" when a replica moves to another node (`partitioning/replica_change.py`). The new replica
+fetches the feed of one old replica page by page (`inherited_feed.py`), until its own log has the rest (the feed's
+`continuation`). A copy that fails does not stop the move: the replica then has no inherited feed, and answers older
+cursors with FeedCompacted.
 
-The reports on moves call `waits_for` at each heartbeat of the new replica's node. The request router calls `on_request`
-at that old replica, and `on_page` with its answer.
+`members/change_reports.py` calls `waits_for` at each heartbeat of the new replica's node. The request router calls
+`on_request` at that old replica, and `on_page` with its answer.
 """
 
 from itertools import chain

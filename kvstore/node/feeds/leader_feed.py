@@ -2,7 +2,7 @@
 
 The writes are in the log of the partition's Raft group, which it may share with others; older ones are in the feed
 archive. The timestamp of each command is one more than that of the command before. For positions, see
-`data_model/change_feed.py`.
+`data_model/change_feed.py`. Begin at `LogFeed.after`.
 
 A log entry has the writes that clients requested. Whether they were executed is recorded in the client table
 (`kvstore/node/storage/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
@@ -171,6 +171,7 @@ class LogFeed:
             yield from self._reader.entries_of(raft_group.raft.log, partition, first, last - offset)
 
     def position_of(self, logged: LoggedWrites | Entry) -> int:
+        """Return the number of an entry as its partition counts them. That count continues in another Raft group."""
         if isinstance(logged, LoggedWrites):
             return logged.position
         return logged.index + self.partition.raft_group.offset_of(self.partition.id)
@@ -285,6 +286,7 @@ class LogFeed:
             yield self.position_of(each.entry) if isinstance(each, StretchEnd) else self._writes_in(each)
 
     def _was_committed(self, branch: PrepareRequest, timestamp: int) -> bool:
+        """Return whether the transaction was committed at this timestamp. Raises FeedCompacted if that is forgotten."""
         answer = self._state.client_table.recorded(branch.client, branch.sequence)
         if self._may_be_forgotten(answer, timestamp):
             raise FeedCompacted("it is not known any more whether a transaction was committed")
@@ -294,6 +296,7 @@ class LogFeed:
         """Return whether the result recorded at this timestamp, if there was one, may have left the client table."""
         if answer is None:
             return timestamp < self._state.timestamp - WINDOW_TIMESTAMPS
+        # An answer that is more than a window younger may have replaced one that was forgotten by then.
         return answer[DECIDED] - WINDOW_TIMESTAMPS > timestamp
 
     def _may_have_version(self, key: bytes, timestamp: int) -> bool:

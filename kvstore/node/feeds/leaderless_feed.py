@@ -3,9 +3,10 @@
 Each replica has its own order, and each record reaches all replicas. A client that watches queries all of them, and
 skips the changes that another one has sent. The entries come from `leaderless/retained_log.py`.
 
-The position of a watch has an entry, the number of records of the next entry that were sent, and the id that the log
-had when the last of these was written. A client adds {log id: entry} for the other replicas that it reads. A batch
-without records marks where a log id begins, so that an inherited feed can place each position with that id.
+The position of a watch has an entry, the number of records of the next entry that were sent, and the log id under which
+the last sent record was written. Each start of the replica has a new log id. A client adds {log id: entry} for the
+other replicas that it reads. A batch without records marks where a log id begins, so that an inherited feed can place
+each position with that id.
 
 After a move, the feed begins with what it inherits from an old replica, its source (`inherited_feed.py`). The new
 replica has compared its records with those of the source, so its own log is needed only from that comparison on.
@@ -67,8 +68,10 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         return [source]
 
     def continuation(self, inherited: InheritedFeed) -> Context | None:
-        """Return the position in the log that follows an inherited feed; None if that may still lack records that the
-        source had in the comparison (`replication/leaderless/catch_up.py`).
+        """Return the position in the log that follows an inherited feed.
+
+        None if the inherited feed may still lack records that the source had in the comparison
+        (`replication/leaderless/catch_up.py`).
         """
         compared = self.partition.replica.compared_source
         end = decode_context(inherited.position)
@@ -90,6 +93,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
 
     def offset_in_log(self, position: Context) -> LogOffset | None:
         log = self.partition.log
+        # The position may name an id of this log as its own, or among those of the other replicas that it reads.
         for log_id in (position.get(ACTOR_KEY, 0), *position):
             read = _offset_at_actor(position, log_id)
             if read is not None and (log.begins, 0) <= read <= (log.last_of(log_id), 0):

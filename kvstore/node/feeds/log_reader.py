@@ -30,7 +30,7 @@ LAGGING_FRACTION: Final = 8
 """A request *lags* if it reads more than this fraction of a stretch."""
 MANY_PARTITIONS: Final = 32
 LAGGING_KEPT_MS: Final = 5_000
-"""If the requests of so many partitions lag, the entries are kept until none has lagged for this time."""
+"""If the requests of `MANY_PARTITIONS` lag, the entries are kept until none has lagged for this time."""
 
 
 class StretchEnd(NamedTuple):
@@ -50,7 +50,7 @@ class _Block(NamedTuple):
 
 
 class LogReader:
-    """Finds the entries of a partition in the log of a group, and splits them."""
+    """Finds the entries of a partition in the log of a group, and splits their writes by partition."""
 
     def __init__(self, group: RaftGroupId) -> None:
         self._group = group

@@ -1,8 +1,9 @@
 """Divides the end of a parent's change feed among its children, so that watches continue after a split.
 
-A child begins with the rows of its sealed parent on the same node. So the parent's feed, reduced to the child's keys
-and followed by the child's own log, has every change of these keys. The first part becomes the child's inherited feed
-(`inherited_feed.py`), with the parent's positions.
+A split (`partitioning/split.py`) divides each partition, the parent, into children. A child begins with the final rows
+of its parent on the same node. So the parent's feed, reduced to the child's keys and followed by the child's own log,
+has every change of these keys. The first part becomes the child's inherited feed (`inherited_feed.py`), with the
+parent's positions.
 
 Safety does not depend on this module. A child's log has an id of its own, and a multileader one begins at the parent's
 last vector. Without an inherited feed, as after a restart, a position that lacks a change therefore gets FeedCompacted.

@@ -42,13 +42,13 @@ class WatchedPartition:
         self.majority_at = now
         """When this node last reached a majority of the replicas."""
         self.cut_off_notified_at = now
-        """When it last notified the waiting clients that it does not."""
+        """When it last notified the waiting clients that it reaches no majority."""
 
         self.end = feed.end
         self.position = feed.end_position
         """Up to where the log was examined for all waiting requests."""
         self.cursors: deque[OldestCursor] = deque(maxlen=2)
-        """For the last two periods that had a request. A move takes the writes after them to the new replica."""
+        """The oldest cursors of the last two periods with a request. A new replica gets the writes after them."""
         self.search = ExpirySearch(feed) if isinstance(feed, ExpiryFeed) else ChangeSearch(feed)
 
         self.waiting: dict[KeyFilter, set[int]] = {}

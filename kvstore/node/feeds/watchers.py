@@ -57,7 +57,7 @@ CUT_OFF_NOTICE_MS = 10_000
 """While this node reaches no majority of the partition's replicas, waiting clients are notified at this interval."""
 CHECKED_AT_ONCE_MIN = 256
 CHECK_HEARTBEATS_MAX = 20
-"""A heartbeat checks that many watched partitions in turn, or so many that a round takes that many heartbeats."""
+"""Each heartbeat checks `CHECKED_AT_ONCE_MIN` watched partitions, or more to pass all in this many heartbeats."""
 
 EMPTY_FEED: Final = encode_feed([])
 
@@ -213,7 +213,8 @@ class Feeds:
     def _advance_cursors_at_fence(self, out: StepOutput, metadata: Metadata) -> None:
         """Give the present position to the polls of a keyspace that is about to be split.
 
-        A poll that no write has matched may have a position of a minute ago, and children get only the last changes.
+        A poll that no write has matched may have a position of a minute ago, and the new partitions inherit only the
+        last changes (`split_feeds.py`). Its watch could end with FeedCompacted.
         """
         split = metadata.split
         if split is None or split.stage is SplitStage.COPYING:

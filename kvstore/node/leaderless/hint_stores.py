@@ -71,7 +71,7 @@ class HintStores:
         return partition in self._drivers or partition in self.unopened
 
     def hints(self) -> dict[NodeId, int]:
-        """Return the number of hints by target."""
+        """Return the number of hints for each owner."""
         return dict(sorted(Counter(self.budget.records).items()))
 
     # ── opening and closing ──────────────────────────────────────────────────────────────────────────────────────

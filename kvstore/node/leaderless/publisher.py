@@ -1,6 +1,8 @@
 """Publishes committed intents to the replicas of their leaderless keyspace, and then deletes them.
 
-The leader of a partition of intents (`transactions/intents.py`) does so on three occasions:
+A transaction commits each write to a leaderless keyspace as an intent, a row in a hidden keyspace in leader mode
+(`transactions/intents.py`). Publishing merges it into a majority of the leaderless replicas. The leader of the hidden
+partition does so on three occasions:
 
 * A commit is answered when its intents are published, or after a short wait.
 * A linearizable read of an intent is answered only when it is published. Clients send one after such a wait.
@@ -195,6 +197,7 @@ class Publisher:
             sweep.empty_timestamp = None
         elif not sweep.cursor:
             sweep.empty_timestamp = state.timestamp
+        # An intent is overdue if it was committed before the previous page was read.
         overdue = [row.key for each in page if (row := StoredRow(*each[:3])).stamp <= sweep.last_page_timestamp]
         sweep.cursor = resume
         sweep.last_page_timestamp = state.timestamp
@@ -228,7 +231,10 @@ class Publisher:
         self._requests.ask_all(out, publications, on_published)
 
     def _deletes(self, intents: Keyspace, rows: list[StoredRow]) -> list[WriteRequest]:
-        """Leave out the keys that a transaction has locked: it replaces their intents, or a sweep finds them."""
+        """Return the requests that delete published intents.
+
+        Keys that a transaction has locked are left out: it replaces their intents, or a sweep finds them.
+        """
         requests = []
         for partition_id, batch in _in_batches(intents, rows):
             partition = self._replicas.partition(partition_id)
@@ -244,7 +250,7 @@ class Publisher:
 
 
 def check_in_time(request: WriteRequest, now: Instant, level: int) -> None:
-    """Raise NotReady if a publication has expired, or has lost its time on the way to a node with an unknown clock."""
+    """Raise NotReady if a publication has expired, or its deadline could not be translated to this clock."""
     if Feature.PUBLICATION_DEADLINES.is_at(level) and request.expires_at <= now.monotonic:
         raise NotReady("the publication of a commit was delayed for too long")
 

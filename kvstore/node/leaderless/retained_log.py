@@ -62,7 +62,7 @@ class RetainedLog:
         self.hold = ReaderHold(self.begins)
 
     def _load(self, row: tuple[LogSegment, ...]) -> None:
-        """Adopt the stored segments, and add the entries that the previous start has written after them."""
+        """Take the stored segments, and add the entries that the previous start has written after them."""
         self._segments = list(row)
         log_id, stored, _ = row[-1]
         if stored < self.last:
@@ -133,7 +133,8 @@ class RetainedLog:
     def shorten(self, now: Millis, flushed: int, *, is_disk_full: bool = False) -> bool:
         """Give up flushed entries beyond the limits. Return whether there were any; the caller deletes them.
 
-        Within the limit of held entries a call cuts one segment, so that the end of a hold does not stall the disk.
+        Running readers may hold up to `HELD_FACTOR` times the limit. Below that size a call cuts only one segment, so
+        that the end of a hold does not stall the disk.
         """
         if not self._segments:
             return False
@@ -157,6 +158,7 @@ class RetainedLog:
         return self.size_bytes - oldest.size_bytes >= kept_bytes or len(self._segments) > SEGMENTS_MAX
 
     def _cut(self) -> None:
+        """Drop the oldest segment with entries. Its end becomes the empty segment that marks the beginning."""
         self._segments[:2] = [self._segments[1]._replace(size_bytes=0)]
 
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────────

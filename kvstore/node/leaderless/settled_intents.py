@@ -1,8 +1,12 @@
 """Finds out which intents can never be published again, so that the tombstones of their keys may be collected.
 
-A publication has no GC epoch that would stop it (`replication/leaderless/tombstone_gc.py`). Without the tombstone, a
-late one would bring back a deleted value. So the node of a collector scans the keyspace of intents from time to time.
-For each partition, that gives the timestamp up to which all its intents are deleted.
+An intent is a transaction's write that waits in a hidden keyspace until it is published to the leaderless replicas
+(`transactions/intents.py`). Other messages name their round of tombstone collection, so that late ones can be refused
+(`replication/leaderless/tombstone_gc.py`). A publication does not, and without the tombstone a late one would bring
+back a deleted value.
+
+So a node that collects tombstones scans the keyspace of intents from time to time. For each partition, that gives the
+timestamp up to which all its intents are deleted.
 
 The collectors get these timestamps `SETTLING_MS` later. By then, every publication of such an intent has expired
 (`publisher.py`). Every transaction that needs the tombstone to notice a later commit has ended, too. This depends on
@@ -37,10 +41,10 @@ class _Scan:
 
     intents: Keyspace
     by_partition: list[int] = field(default_factory=list)
-    """Of the partitions that it has passed."""
+    """For each partition that it has passed, the timestamp up to which all intents are deleted."""
     cursor: bytes = b""
     deleted_up_to: int = TIMESTAMP_MAX
-    """Of the present partition, so far."""
+    """That timestamp for the present partition, so far."""
     is_reading: bool = False
     ended_at: int | None = None
 

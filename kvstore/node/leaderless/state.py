@@ -33,7 +33,7 @@ class LeaderlessState(CausalState):
         super().__init__(engine, storage_id)
         self._lww = lww
         self.gc_rounds = _load_rounds(engine, storage_id)
-        """(voted, completed)."""
+        """The last round of tombstone collection in which this replica has voted, and the last that it completed."""
         self._rounds_flushing = self.gc_rounds
 
     @staticmethod

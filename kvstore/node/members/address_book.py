@@ -121,6 +121,7 @@ class AddressBook:
     def _for_clients(self, node: NodeInfo) -> NodeInfo:
         if node.id == self._own.id or node.id in self.record.former:
             return self._as_configured(node)
+        # `boot` is 0 until a peer's first heartbeat. Without any, this node may be a copy, and hides the addresses.
         if self._has_moved and not any(peer.boot for peer in self._peers.values()):
             return _with_addresses(node, NodeInfo(node.id))
         is_outdated = self._stored.get(node.id) not in (None, node.peer_address)  # the list may be ahead of the ring

@@ -6,12 +6,13 @@ replicas that continue. In a Raft group, one replica is made the only voter.
 `server/admin/recovery.py` sends the requests in this order. An interrupted recovery can be repeated.
 
 1. `InventoryRequest` to every node.
-2. If group 0 has no quorum: `ForceVoterRequest` to its newest replica, which then leads it.
+2. If the metadata group (group 0) has no quorum: `ForceVoterRequest` to its newest replica, which then leads it.
 3. `RecoverRequest` to the leader of group 0. It logs the replicas that continue; the nodes close all others.
 4. `ForceVoterRequest` to the one replica that each of these Raft groups has then, and to those that begin empty.
-5. Steps 1, 3 and 4 again, if a replica set had to wait for the end of a hand-over.
+5. Steps 1, 3 and 4 again, if a replica set had to wait for a hand-over, a partition's move between Raft groups.
 
-No replica becomes a voter because of the metadata alone: a node that loses its disk later reads that metadata again.
+No replica becomes a voter because of the metadata alone: a node that loses its disk later reads that metadata again,
+and its empty replica would become the only voter.
 """
 
 from collections.abc import Mapping
@@ -87,8 +88,10 @@ def on_recover_request(out: StepOutput, request_id: int, group: MetadataGroup, r
 def _without_source(
     plan: RecoveryPlan, hand_over: HandOver | None, inventories: Mapping[NodeId, Inventory]
 ) -> RecoveryPlan:
-    """Leave the source of a decided hand-over for another round, if that would delete the rows that the target has to
-    adopt: they are in the replica of the source on the target's own node.
+    """Put off the recovery of a group that a partition is just leaving, if it would delete rows that are needed.
+
+    The partition's new group takes its rows from the old group's replica on the same node. A recovery that keeps the
+    old group only on another node would remove that replica.
     """
     after = {each.group: each.after for each in plan.groups}
     if hand_over is None or hand_over.stage != Stage.ADOPTING or hand_over.source not in after:
@@ -124,6 +127,7 @@ class ReplicaRecovery:
         if replica is None:
             raise NotReady(f"{self._me} has not opened group {request.target} yet")
 
+        # `request.change` numbers this recovery among all replica changes. `lineage` has the set's latest one.
         version = configuration_version(request.change, is_last_step=True)
         if isinstance(replica, MetadataGroup):
             if replica.raft.last != request.last and not replica.raft.is_only_voter:

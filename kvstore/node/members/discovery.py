@@ -93,6 +93,7 @@ def decide(own: NodeState, answers: Answers, *, listened_ms: int, may_bootstrap:
 
 
 def _enter_cluster(name: str, members: list[NodeState]) -> Bootstrap | Join | Wait:
+    # A timeline identifies a cluster's history. Clusters that were bootstrapped separately differ in its origin.
     timelines = [member.timeline for member in members if member.timeline]
     if not all(has_same_origin(timelines[0], timeline) for timeline in timelines):
         return Wait(f"{', '.join(member.line.id for member in members)} belong to different clusters with the same id")

@@ -54,9 +54,7 @@ class PhiAccrualDetector:
         self._message_at = now
 
     def reset_interval(self) -> None:
-        """Discard the time of the last heartbeat, because the node failed or restarted: that gap must not count as an
-        interval.
-        """
+        """Forget the last heartbeat after a failure or restart, so that the gap does not count as an interval."""
         self._heartbeat_at = None
 
     def _add(self, interval: int) -> None:

@@ -1,4 +1,4 @@
-"""The ids of a node, and how one with an empty disk finds out whether it founds a cluster or has lost its data.
+"""The ids of a node, and how one with an empty disk finds out whether it bootstraps a cluster or has lost its data.
 
 A *boot* is the random id of one start of the process; that of the data directory is an `Incarnation`. A node is
 *founded* once the manifest in its directory has the incarnations of the members. `Liveness` calls `next_manifest` with
@@ -20,8 +20,8 @@ So the first start of a cluster needs all its nodes; afterwards none of them is 
 incarnation of a peer only when that peer reports that it is founded with it: then its own disk has recorded that it was
 wiped. Once the members have changed, the member list decides instead (`member_tracker.py`).
 
-If all nodes start with empty disks, they found a second cluster with the same id. Its timeline has another origin, so
-its nodes and those with the first disks ignore each other.
+If all nodes start with empty disks, they found a second cluster with the same id. Heartbeats have a random id of the
+cluster's history, its timeline. That differs, so the new nodes and those with the first disks ignore each other.
 """
 
 from collections.abc import Mapping

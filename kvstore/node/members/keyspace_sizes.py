@@ -4,7 +4,8 @@
 Their rows are read a few at a time, so that no step takes long. Another pass over all keyspaces begins when the disk
 has grown or shrunk by an eighth, a node has joined, a split has ended, or an operator has staged a change.
 
-In a keyspace with hash tags every partition is read, because one tag can make it far larger than the others.
+In a keyspace with hash tags, where keys with the same tag share a partition, every partition is read, because one tag
+can make it far larger than the others.
 """
 
 from collections.abc import Generator, Iterator
@@ -24,7 +25,7 @@ from kvstore.storage.keys import HISTORY, VALUE
 
 SAMPLE_PARTITIONS: Final = 8
 SAMPLE_ROWS: Final = 1_000
-"""A keyspace is measured when this many of its partitions are read, or whole partitions with this many rows."""
+"""A keyspace is measured when `SAMPLE_PARTITIONS` are read, or whole partitions with this many rows."""
 PAUSE_FACTOR: Final = 10
 """The pause after a pass, in multiples of its duration."""
 HURRIED_SLICES: Final = 10

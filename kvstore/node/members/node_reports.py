@@ -1,8 +1,9 @@
 """Reports this node's free disk space, and the sizes and load of its keyspaces, to the leader of the metadata group.
 
-That leader plans moves of replicas with them. A report also says what the node still keeps for others, hints and
-entries of the conflict ledger, because it must not leave the cluster before these are transferred. A node reports after
-every measurement of its CPU, and each second while the cluster changes or an outage may lead to a replacement.
+That leader plans moves of replicas with them. A report also says what the node still keeps for others: hints, and
+values that lost a conflict. That matters because it must not leave the cluster before these are transferred. A node
+reports after every measurement of its CPU, and each second while the cluster changes or an outage may lead to a
+replacement.
 
 Peers do not answer a node that was removed. So a leaving node that keeps nothing forwards no further write, and reports
 that it may go only when the earlier ones are answered.
@@ -32,11 +33,11 @@ from kvstore.planning.spreading import NodeUsage, UsageCounter
 REPORT_INTERVAL_MS: Final = 1_000
 LOAD_SMOOTHING: Final = 0.1
 CALLS_HALF_LIFE_MS: Final = 86_400_000
-"""A node may join at night, when the present calls say little about those of the day."""
+"""Counts of calls fade this slowly because a node may join at night, when calls say little about the day."""
 
 
 class NodeReporter:
-    """Measures only while its reports are needed."""
+    """Builds and sends the reports of one node. It measures sizes only while reports are needed."""
 
     def __init__(
         self,

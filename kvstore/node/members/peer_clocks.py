@@ -2,12 +2,12 @@
 
 `Liveness` passes on the time in each heartbeat, and the node takes the time for each step from `begin_step`.
 
-Timestamps never go back, and expired values never return. So not even one step may use such a clock, and each step is
-checked: a peer's clock is kept as its offset from this node's monotonic clock, which stays valid when the wall clock
-jumps and while the peer is down.
+Timestamps never go back, and expired values never return. So not even one step may use a clock that is far ahead, and
+each step is checked: a peer's clock is kept as its offset from this node's monotonic clock, which stays valid when the
+wall clock jumps and while the peer is down.
 
-Values that are written with a clock that is behind expire early on the other nodes. But a step ahead cannot be undone,
-so such a clock is replaced only by a time that a majority of the whole cluster has reached.
+Values that are written with a clock that is behind expire early on the other nodes. But a jump forward cannot be
+undone, so a clock that is behind is replaced only by a time that a majority of the whole cluster has reached.
 """
 
 from bisect import bisect_right

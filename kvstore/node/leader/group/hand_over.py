@@ -1,6 +1,7 @@
 """Does this node's part in each stage of a hand-over, and reports it to the metadata group (group 0).
 
-`partitioning/hand_over.py` describes how a partition is sealed and adopted. No rows are copied. Group 0 begins the next
+A hand-over moves a partition between two Raft groups on the same nodes (`partitioning/hand_over.py`). The source group
+seals it, which ends its writes there, and the target group adopts its rows without a copy. Group 0 begins the next
 stage when the replicas have reported:
 
     preparing   the source has flushed most writes, and has copied the partition's log to its archive, for watches
@@ -25,7 +26,7 @@ from kvstore.node.storage.pacer import SlicePacer
 from kvstore.partitioning.hand_over import HandOver, Stage
 
 CALM_ROUNDS: Final = 3
-"""Flushes that keep their pauses. If the writers outrun these, the later ones slow them down."""
+"""This many flushes pause between their slices. If writers outrun them, later flushes are urgent and slow writers."""
 ROUNDS_MAX: Final = 6
 """A replica is prepared after this many flushes, even if many writes are left for the one that closes the partition."""
 CALM_MS_MAX: Final = 15_000
@@ -60,7 +61,10 @@ class HandOverMember:
         """When the pause before the next slice of the archive ends."""
 
     def step(self, out: StepOutput, hand_over: HandOver, *, repeat: bool) -> None:
-        """`repeat`: report again, because a report may be lost, or the leader of group 0 may have changed."""
+        """Continue the work of the present stage, and report when it is done.
+
+        `repeat`: report again, because a report may be lost, or the leader of group 0 may have changed.
+        """
         if self._stage != (hand_over.number, hand_over.stage):
             self._stage = (hand_over.number, hand_over.stage)
             self._is_reported = False
@@ -145,6 +149,7 @@ class HandOverMember:
         return archive_next_slice(out.batch, source, partition, upto)
 
     def _flushed_seal(self, out: StepOutput, hand_over: HandOver, source: PartitionGroup) -> Seal | None:
+        """Archive and flush the partition up to its seal. Return the seal once both are done, and None until then."""
         seal = source.seals().get(hand_over.partition)
         if seal is None or seal.hand_over != hand_over.number or source.state is None:
             return None

@@ -3,15 +3,15 @@
 The base class decides after each flush where to cut, and calls `cut`.
 
 The change feed of a partition is in the log of the group, and before that in the archive of the partition
-(`storage/feed_archive.py`). Entries go to the archive when the log is cut, and before a hand-over. A keyspace that
-still fills a large part of the log needs no archive. So the writes of the busiest keyspaces, which cause the cuts, are
-not written a second time; only those of quiet keyspaces are.
+(`storage/feed_archive.py`). Entries go to the archive when the log is cut, and before a hand-over moves the partition
+to another group. A keyspace that still fills a large part of the log needs no archive. So the writes of the busiest
+keyspaces, which cause the cuts, are not written a second time; only those of quiet keyspaces are.
 
 Most keyspaces never have a reader of their past writes. So a shared group retains the feed of a partition only after
 the entry `RetainFeeds`. Its leader proposes that for the first watch or backup of the keyspace, and returns no cursor
-before it is committed. A cut archives no writes of other partitions. Hand-overs and snapshots may; such an archive is
-discarded when a cut drops later writes. If the group retains no feed at all, its log is short, unless a replica lags or
-is down.
+before it is committed. A cut archives no writes of partitions without a retained feed. Hand-overs and snapshots may do
+so; such an archive is discarded when a cut drops later writes. If the group retains no feed at all, its log is short,
+unless a replica lags or is down.
 """
 
 from bisect import bisect_left
@@ -73,11 +73,14 @@ class SharedLogCompaction(LogCompaction):
         return self.limits.bytes_max * max(1, min(len(self._rows), LOG_FACTOR_MAX))
 
     def _needed_after(self) -> Index | None:
-        """A snapshot of all partitions takes long, also for a voter."""
+        """Keep the entries that voters lack, too, because a snapshot of all partitions takes long."""
         return self._needed_by_followers()
 
     def _surplus_upto(self) -> int:
-        """Followers, too, keep the long log for a replica that is down: one of them may lead when it returns."""
+        """Return the index up to which entries are cut even within `_log_bytes_max`.
+
+        Followers, too, keep the long log for a replica that is down: one of them may lead when it returns.
+        """
         raft = self._raft
         upto = super()._surplus_upto()
         if self._retained or not raft.down.isdisjoint(raft.configuration.members):
@@ -144,7 +147,10 @@ class SharedLogCompaction(LogCompaction):
         return [each for each, row in rows if row and row.storage_id != NO_DATA and row.settings.keyspace == keyspace]
 
     def _count_retained(self, keyspace: int) -> int:
-        """All its partitions count if one has a retained feed, because `LogUsage` has the writes of all."""
+        """Return the number of a keyspace's partitions in this group; 0 if none retains its feed.
+
+        All count if one has a retained feed, because `LogUsage` has the writes of all.
+        """
         if self._find_keyspace(keyspace) is None:
             return LOG_FACTOR_MAX  # `_stored_of` would search all rows for each dropped keyspace
         if not self._retained:

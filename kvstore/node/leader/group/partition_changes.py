@@ -3,8 +3,8 @@
 Replicas learn of new metadata at different times, so it takes effect through the group's own log. The node passes it to
 `follow`, and the leader calls `propose` before the writes of a step.
 
-`partitioning/hand_over.py` describes how a partition is sealed and adopted. The leader proposes no writes after the
-seal, and a replica that has applied it serves no reads.
+A seal closes a partition in this group, so that another group can adopt its rows (`partitioning/hand_over.py`). The
+leader proposes no writes after the seal, and a replica that has applied it serves no reads.
 """
 
 from collections.abc import Iterable
@@ -92,6 +92,7 @@ class PartitionChanges:
 
     @property
     def _is_unapplied(self) -> bool:
+        """Whether this leader's last entry with control commands is not applied yet, or the group has no state."""
         state = self._group.state
         return state is None or state.applied.index < self.end
 

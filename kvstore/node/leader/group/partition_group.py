@@ -113,7 +113,7 @@ class PartitionGroup(RaftGroup):
 
     @abstractmethod
     def state_of(self, partition: PartitionId) -> PartitionState | None:
-        """Return the state of a partition; None while it is not open, or sealed."""
+        """Return the state of a partition; None while it is not open, or is sealed for a move to another group."""
 
     def with_open_transactions(self) -> list[PartitionId]:
         """Return the partitions that have open transactions and are not sealed."""
@@ -126,7 +126,7 @@ class PartitionGroup(RaftGroup):
 
     @abstractmethod
     def offset_of(self, partition: PartitionId) -> int:
-        """Return the difference between the positions of a partition and the indexes of this log."""
+        """Return a partition's position minus the index in this log. It is 0 unless it came from another group."""
 
     @abstractmethod
     def log_start_of(self, partition: PartitionId) -> Index:
@@ -162,10 +162,13 @@ class PartitionGroup(RaftGroup):
         """Return the seal of a partition if its rows are complete, so that another group can take them over."""
 
     def discard_outdated_archive(self, batch: DiskBatch) -> None:
-        """Before writes are archived: discard an archive that the log does not continue, if a cut may leave one."""
+        """A hook before writes are archived: discard an archive that ends before the log begins.
+
+        Only `level1/group.py` needs this hook and the next one, because its cuts ignore the archive.
+        """
 
     def check_archive(self, position: int) -> None:
-        """Before archived writes are read after this position: raise FeedCompacted if the archive is such a one."""
+        """A hook before archived writes are read: raise FeedCompacted if the archive ends before the log begins."""
 
     def _drop_state(self) -> None:
         self._state = None
@@ -252,6 +255,7 @@ class PartitionGroup(RaftGroup):
 
     @property
     def _is_catching_up(self) -> bool:
+        """Whether this replica has not applied an entry of the present term yet."""
         return self._state is None or self._state.applied.term != self.raft.term
 
     # ── effects of the Raft replica ──────────────────────────────────────────────────────────────────────────────
@@ -376,7 +380,9 @@ class PartitionGroup(RaftGroup):
     def _on_contradiction(self, out: StepOutput, lost: list[Entry] | None) -> None:
         """Report the keys of committed entries that the cluster has `lost`; all keys if those are unknown (None).
 
-        The whole log is applied first: its last entries may have been acknowledged, too, unknown to this replica.
+        The leader's log contradicts entries that this replica knows to be committed, as may happen after a node ran on
+        an older copy of its disk (`node/storage/lost_writes.py`). The whole log is applied first: its last entries may
+        have been acknowledged, too, unknown to this replica.
         """
         end = self.raft.last
         if self._state is not None:

@@ -4,10 +4,11 @@
 `acks=leader` may be answered earlier, when this disk has it, and one with `acks=all` later. A write with request id 0
 needs no answer. A write with `partition_runs` spans several partitions, and one with `commit` is part of a transaction.
 
-Values expire by the log's time, which stands still without writes. So a leader proposes an entry without commands when
-a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a linearizable or snapshot
-read finds such a value. The read waits for that entry. So no client gets a value that has expired by the leader's
-clock, and none gets the answer that it has expired before all replicas agree.
+Values expire by the log's time: the timestamp of the last applied entry, which stands still without writes. So a leader
+proposes an entry without commands when a value expires by its clock: one entry for all expiries within
+`TIME_ENTRY_INTERVAL_MS`, and at once if a linearizable or snapshot read finds such a value. The read waits for that
+entry. So no client gets a value that has expired by the leader's clock, and none gets the answer that it has expired
+before all replicas agree.
 """
 
 from collections import deque
@@ -137,6 +138,7 @@ class Proposals:
         self.time = Millis(0)
         """The log's time after this leader's latest entry."""
         self._clock_offset: int | None = None
+        """The wall clock minus the monotonic clock at this process's last proposal; None before the first."""
         self._budget = ApplyBudget(self.entries)
 
     def is_writing(self, partition: LeaderPartition, keys: KeySet | None, until: int) -> bool:
@@ -314,9 +316,10 @@ class Proposals:
     def _answer_early(self, out: StepOutput, entries: list[tuple[Index, ProposedEntry]]) -> None:
         """Answer writes with `acks=leader`, since they are on this disk. The receipt counts one replica.
 
-        A write that may be a retry waits until it is applied, because its answer is that of the first attempt. That one
-        was applied, or is in an earlier entry: a leader proposes only when it has applied everything that it found in
-        its log. A write also waits if the state is damaged, or if it has transactions that an earlier leader prepared.
+        A write that may be a retry waits until it is applied, because its answer is that of the first attempt. The
+        first attempt was applied, or is in an earlier entry: a leader proposes only when it has applied everything that
+        it found in its log. A write also waits if the state is damaged, or if it has transactions that an earlier
+        leader prepared.
         """
         seen: dict[tuple[PartitionId, int], int] = {}
         """The largest operation number of each client in a partition's entries that are not applied yet."""

@@ -48,21 +48,22 @@ class RollingSender:
         self._next_chunk_at: dict[NodeId, float] = {}
         self.delayed: dict[NodeId, SnapshotChunkRequest] = {}
         self._readers = 0
+        """The number of snapshots begun here. With the term it makes the cursors of each one unique."""
         self._restarts: dict[NodeId, str] = {}
         """Why the snapshot for each learner last began again."""
         self._installed: dict[NodeId, Index] = {}
         """The last included entry of each learner's snapshot if its last chunk was sent, otherwise 0."""
         self._change = 0
         self._copied_bytes = 0
-        """What this replica has sent to the learners of that change."""
+        """What this replica has sent to the learners of the replica change with the number `_change`."""
         self._copied_upto: dict[NodeId, Index] = {}
-        """Up to which entry that includes the log of each."""
+        """For each learner, the last entry that `_copied_bytes` has counted."""
 
     def prepare(self, out: StepOutput, change: ReplicaChange) -> bool:
-        """Before the learners are logged: cut the first entry off a long log, because entries are not throttled.
+        """Before learners are added: cut the first entry off a long log, so that they get a snapshot.
 
-        The same holds if the group has adopted a partition, whose rows are not in the log and need a snapshot anyway.
-        Return False while that has to wait for a flush.
+        Snapshots are throttled, and entries are not. A short log is cut, too, if a partition came from another group,
+        because its rows are not in this log. Return False while the cut has to wait for a flush.
         """
         if self._change != change.number:
             self._change = change.number

@@ -1,8 +1,9 @@
 """Proposes the log entries that give a group the partitions which the cluster's metadata assigns to it.
 
-The leader compares the metadata with its log, and proposes entries that open or adopt the missing partitions and drop
-the others; a new leader continues. Writes to a new partition follow in the log. The leader's metadata may be older than
-its log, so it drops only what its metadata knows to have left.
+The leader compares the metadata with its log, and proposes entries that open new partitions, adopt those that come from
+another group (`partitioning/hand_over.py`), and drop those that have left. A new leader continues this work. Writes to
+a new partition follow in the log. The leader's metadata may be older than its log, so it drops only what its metadata
+knows to have left.
 
 The base class calls `_missing` whenever `is_outdated` is set, and proposes the result as one entry. For the retention
 of feeds, see `log_retention.py`.
@@ -56,8 +57,10 @@ class SharedPartitionChanges(PartitionChanges):
         """When the clock of this leader has passed the closed timestamp of the partition that it has to adopt."""
 
     def accepts_writes(self, partition: PartitionId, state: PartitionState | None) -> bool:
-        """A new partition accepts writes as soon as the entry that opens it is proposed, an adopted one when its entry
-        is applied: the leader has to check them against its state.
+        """Return whether this leader may propose writes for a partition.
+
+        A new partition accepts writes as soon as the entry that opens it is proposed, an adopted one when its entry is
+        applied: the leader has to check them against its state.
         """
         if partition in self._rows:
             return super().accepts_writes(partition, state)
@@ -92,6 +95,7 @@ class SharedPartitionChanges(PartitionChanges):
         super().follow(metadata)
 
     def _carried(self, keyspaces: Iterable[Keyspace]) -> set[PartitionId]:
+        """Return the partitions that these keyspaces assign to this group."""
         return {
             each.id for keyspace in keyspaces for each in keyspace.partitions if each.shared_group == self._group.id
         }
@@ -168,7 +172,7 @@ class SharedPartitionChanges(PartitionChanges):
 def _ranges(
     partition_ids: Iterable[PartitionId], kind: Callable[[PartitionId], object] = bool
 ) -> Iterator[tuple[int, int]]:
-    """Yield the first number and the length of each run of consecutive numbers of the same kind.
+    """Yield the first id and the length of each run of consecutive ids of the same kind.
 
     >>> list(_ranges([1, 2, 3, 7, 8]))
     [(1, 3), (7, 2)]

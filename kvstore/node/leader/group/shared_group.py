@@ -6,8 +6,8 @@ stores `rows`: a record for each partition with its settings and the storage id 
 A snapshot is stored beside the old rows. If the disk has no room for both, the replica deletes the old rows first, and
 from then on behaves like a damaged one: it votes and appends entries, but applies none until the snapshot is complete.
 It does so only if a quorum of other replicas has a state, and has reached a position beyond its log. The first
-condition keeps the group safe from the loss of a node. The second one makes a late chunk harmless: two replicas never
-rely on each other.
+condition keeps the group safe from the loss of a node. The second one makes a delayed chunk harmless: two replicas
+never both discard their rows because each counts on those of the other.
 """
 
 from collections.abc import Sequence
@@ -43,7 +43,7 @@ CUT_INTERVAL_MS = 10
 LOAD_POLL_MS = 2
 CUT_LOAD_BYTES = 4 << 20
 LARGE_ENTRY_BYTES = 64 << 10
-"""Deleting an entry reads only its first page. So a cut loads no more than this, and nothing if entries are large."""
+"""Deleting an entry reads only its first page. So a cut loads nothing if the mean entry has this size."""
 
 
 class SharedGroup(PartitionGroup):
@@ -231,6 +231,7 @@ class SharedGroup(PartitionGroup):
     # ── rows of partitions ───────────────────────────────────────────────────────────────────────────────────────
 
     def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
+        # A follower first loads the rows that the entries read. A leader has loaded them before it proposed.
         if not (self.raft.is_leader or self.proposals.entries):
             entries = self._apply_waits.pop_ready(out.now.monotonic, entries)
         elif self._apply_waits.entries:
@@ -292,7 +293,10 @@ class SharedGroup(PartitionGroup):
     # ── damage ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_damaged_read(self, out: StepOutput, error: Corruption) -> None:
-        """Keep the last state of the group, because all its other partitions depend on it. Reads of the row fail."""
+        """Handle a damaged row. The state stays open if a follower needs a snapshot that only this replica can send.
+
+        Dropping it would stop all partitions of the group. This way only reads of that row fail.
+        """
         if self.raft.is_only_snapshot_source:
             out.damaged.append((self.id, str(error)))
         else:

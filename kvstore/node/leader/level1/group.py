@@ -1,11 +1,11 @@
 """The Raft group of format level 1: it has a single partition, and both have the same id.
 
 The replica factory creates it for a partition that no shared group carries yet. Its entries and snapshots are those
-that the first release reads. Once the cluster is at level 2, it seals its partition, and a shared group adopts the
-rows.
+that the first release reads. Once all nodes read level 2 (`core/format_levels.py`), it closes its partition with a
+seal, and a shared group takes over the rows (`partitioning/hand_over.py`).
 
 Before that move, its log is copied to the feed archive for watches. It cuts its log without regard to the archive, so a
-cancelled move may leave one that the log does not continue.
+cancelled move may leave an archive that ends before the log begins.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,9 @@
 """The state machine of a group of format level 1, which is the state of its only partition.
 
-`SinglePartitionGroup` gives it the committed entries, and lets it flush them. An entry with writes has only batches,
-and names no partition. Entries in the format of shared groups appear once the cluster is at level 2. They alter the
-settings, or seal the partition for its hand-over to a shared group.
+Level 1 is the format of the first release (`core/format_levels.py`). `SinglePartitionGroup` gives this state the
+committed entries, and lets it flush them. An entry with writes has only batches, and names no partition. Entries in the
+format of shared groups appear once the cluster is at level 2. They alter the settings, or seal the partition for its
+hand-over to a shared group.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """Finds the next time at which a value expires, without reading the values.
 
-Values expire by the time of the log, so the leader needs this time to propose an entry then. Times are milliseconds
-since 1970.
+Values expire by the timestamp of the last applied entry, so the leader has to propose an entry when the next expiry is
+due. Times are milliseconds since 1970.
 
 `TtlIndex` has the times of one partition: in a heap for values in memory, and in rows of table `e` (storage id, time,
 key) for those on disk. These rows are exact, since a flush writes them together with the values, and snapshots have
@@ -31,7 +31,7 @@ class TtlIndex:
         self._in_memory: list[int] = []
         self._flushing: list[int] = []
         self._on_disk = Millis(0)
-        """The first time on disk that is later than at the last search. It is never later than the actual one."""
+        """The next expiry on disk, as of the last search. It may be too early, but never too late."""
         self.passed_in_memory = 0
         """The latest time of a value in memory that `next_after` has passed."""
 
@@ -79,6 +79,7 @@ class TtlIndex:
 
 def expiry_of_row(row_key: bytes) -> Millis:
     """Return the time of expiry in the key of a row of table `e`."""
+    # The key has the table (1 byte), the storage id (4), the time (8), and then the key of the value.
     return Millis(int.from_bytes(row_key[5:13], "big"))
 
 
@@ -94,7 +95,7 @@ def expiry_span(storage_id: int, start: bytes, end: bytes, rows_max: int, bytes_
 
 
 class ExpiryQueue:
-    """The partitions with values that expire, in the order of a time before which none of theirs does."""
+    """The partitions with values that expire, ordered by a lower bound of their next expiry."""
 
     def __init__(self) -> None:
         self.times: dict[PartitionId, Millis] = {}

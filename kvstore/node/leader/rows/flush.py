@@ -3,11 +3,11 @@
 `PartitionFlusher` asks for the slices. `row_format.py` describes the current and superseded rows. A *place* is the
 number of a write in the memory table.
 
-A slice touches few pages, because its rows are close together: first the answers (`client_table.py`), then the
-superseded versions in the order of their timestamps, then the current values in the order of their keys. The price is
-that between the first and the last slice the rows are neither the old state nor the new one. After a crash in between,
-the applied index is still the old one, and the log still has all entries from there. What the slices wrote too early
-does no harm:
+A slice touches few pages, because its rows are close together: first the answers that are kept for retries
+(`client_table.py`), then the superseded versions in the order of their timestamps, then the current values in the order
+of their keys. The price is that between the first and the last slice the rows are neither the old state nor the new
+one. After a crash in between, the applied index is still the old one, and the log still has all entries from there.
+What the slices wrote too early does no harm:
 
 * Answers: an answer that was decided at or after the timestamp of the command that looks it up does not count
   (`ClientTable.find`).

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from kvstore.node.leader.rows.memtable import MemoryTable
 
 GAP_KEYS_MIN: Final = 32
-"""Fewer keys are examined about as fast as a scan begins again behind them."""
+"""A smaller gap is not worth keeping: reading its keys is about as fast as a new seek behind them."""
 GAPS_MAX: Final = 128
 _START = attrgetter("start")
 _END = attrgetter("end")

@@ -45,7 +45,7 @@ class MemoryTable:
         self.expiries: dict[int, int] = {}
         """Times of expiry by place, for values that expire."""
         self.committed: dict[int, int] = {}
-        """When writes took effect, by place, if that was earlier than their own timestamps (`row_format.py`)."""
+        """When writes took effect, by place, if their transaction committed at an earlier timestamp."""
 
         self.timestamps = array("Q")
         self.older = array("I")

@@ -1,6 +1,6 @@
 """The keys of one partition with their versions: takes writes, and reads the present state or an earlier one.
 
-The state machine writes here, and requests and change feeds read.
+The state machine writes to `PartitionRows`, and requests and change feeds read it. `row_format.py` has the layout.
 
 Newest first, a key's versions are in the memory table `dirty`, in the table `flushing` that is being written, and on
 disk, where each row leads to the one that it has replaced. A read of the past gets the newest version that had taken
@@ -84,7 +84,7 @@ def _key_of(row: PageRow | bytes) -> bytes:
 def _merged_rows(partitions: Sequence["PartitionRows"], start: bytes, end: bytes) -> Iterator[PageRow | bytes]:
     """Yield the present rows of several partitions in key order, in the form of `PartitionRows._rows`.
 
-    The flat merge is two to three times as fast, but it neither skips gaps nor finds new ones.
+    The merge of `flat_merge.py` is two to three times as fast, but it neither skips gaps nor finds new ones.
     """
     if any(each.has_gap_in(start, end) for each in partitions):
         yield from _merged_around_gaps(partitions, start, end)
@@ -256,7 +256,7 @@ class PartitionRows:
         return current[TIMESTAMP]
 
     def lasting_timestamp(self, key: bytes) -> int | None:
-        """Return the same for any later time of the log; None if the value expires, or its row is damaged."""
+        """Return `timestamp_of` if it does not depend on the time; None if the value expires or its row is damaged."""
         try:
             row = self.read(key)
         except Corruption:
@@ -542,8 +542,9 @@ class PartitionRows:
     def changed_after(self, key: bytes, timestamp: int) -> bool:
         """Return whether the key was written or deleted after that timestamp, or may have been. Raises Corruption.
 
-        Part of the state machine. Replicas drop deletions at different times. So for a missing key only the time counts
-        from which on all replicas certainly have its deletion. An expired value counts as if it had never existed.
+        All replicas must get the same result, although they drop tombstones at different times. So a missing key counts
+        as changed if `timestamp` is so old that some replica may have dropped a later tombstone. An expired value
+        counts as if it had never existed.
         """
         happened, (_, value, expires) = next(self._versions_with_times(key), (0, (0, None, 0)))
         if value is not None and not 0 < expires <= self.log_time:

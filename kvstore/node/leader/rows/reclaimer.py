@@ -39,7 +39,7 @@ COLLECTED_ROWS_MIN = 256
 COLLECTED_BYTES_MIN = 4 << 20
 """Outdated rows are read to remove them. One call reads this much, and more to keep up with a flush."""
 IDLE_MS = 10_000
-"""After this time without entries, a leader proposes one if outdated rows wait for the log's time."""
+"""After this time without entries, a leader proposes one if its timestamp would let rows be removed."""
 
 
 class Reclaimer:
@@ -126,6 +126,7 @@ class Reclaimer:
                 batch.delete(row)
                 continue
 
+            # The key of a history row ends with the timestamp of the write that replaced the version.
             timestamp = int.from_bytes(row[-8:], "big")
             if version.by_tombstone and row >= late_enough:  # every replica has to keep the deletion for the same time
                 if version.record != DROPPED:
@@ -150,7 +151,7 @@ class Reclaimer:
         return COLLECTED_BYTES_MIN + 2 * self._rows.flushing.size_bytes
 
     def waits_for_time(self, wall: Millis) -> bool:
-        """Return whether rows are outdated by the wall clock, but not yet by the log's time."""
+        """Return whether rows are outdated by the wall clock, but not yet by the last applied timestamp."""
         history = self._rows.history
         log_time = self._rows.log_time
         if wall < log_time + IDLE_MS:
@@ -169,6 +170,7 @@ class Reclaimer:
         return any(True for start, end in ranges if start < end for _ in self._engine.scan(start, end))
 
     def _collect_tombstone(self, batch: DiskBatch, key: bytes, timestamp: int) -> None:
+        """Delete the key's current row if it is still the tombstone with this timestamp."""
         if key in self._rows.flushing.newest or key in self._rows.dirty.newest:
             return
         record = self._engine.get(self._prefix + key)

@@ -91,8 +91,7 @@ def pack_currents(
 ) -> list[bytes]:
     """Pack many versions.
 
-    It takes three quarters of the time if there are surely no tombstones, and nothing expires or took effect earlier
-    (None).
+    It is a quarter faster without tombstones, if `expiries` and `committed` are None because no version has them.
     """
     if with_tombstones or expiries is not None or committed is not None:
         return list(map(pack_current, timestamps, values, behind, expiries or repeat(0), committed or repeat(0)))
@@ -111,6 +110,7 @@ def read_current(record: bytes) -> Version:
     if flags & _TOMBSTONE:
         return timestamp, None, 0
     expires = _U64.unpack_from(body, _CURRENT.size)[0] if flags & _EXPIRING else 0
+    # The value follows those of the two optional fields that the flags announce.
     return timestamp, body[_CURRENT.size + _U64.size * ((flags & _EXPIRING > 0) + (flags & _COMMITTED > 0)) :], expires
 
 

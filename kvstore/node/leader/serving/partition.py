@@ -91,7 +91,8 @@ def _with_writes(write: QueuedWrite, state: PartitionState, wall: Millis) -> Que
 def _check_retry(state: PartitionState, batch: WriteBatch, timestamp: int) -> None:
     """Raise OperationExpired or OperationReused.
 
-    The log refuses a reused id, too. But once the answers are forgotten, a change feed cannot tell that it has.
+    The log refuses a reused id, too. But once the answers are forgotten, a change feed could take the refused write for
+    an executed one.
     """
     state.client_table.check_retry(batch.client, batch.first, timestamp)
     with suppress(Corruption):  # found again when the batch is applied
@@ -199,7 +200,7 @@ class LeaderPartition(LeaderPartitionReads):
         """Return the collected writes for a log entry, and refuse those that it must not have.
 
         These are retries that are older than all kept answers, spanning writes that not all their partitions accept,
-        and commits during a drop.
+        and commits while the keyspace is being dropped.
 
         Called when everything in the log is applied.
         """
@@ -271,8 +272,7 @@ class LeaderPartition(LeaderPartitionReads):
 
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
         """
-        # The batch's timestamp must exceed that of its snapshot, its participants or its commit. `observe` ensures
-        # that.
+        # `observe` below gives the batch a timestamp after that of its snapshot, its participants or its commit.
         before = Timestamp(latest_earlier_timestamp(batch))
         if isinstance(batch, PrepareRequest):
             if (state := self.state) is not None:
@@ -285,9 +285,10 @@ class LeaderPartition(LeaderPartitionReads):
         self._clock.observe(before)
 
     def abort(self, out: StepOutput, request_id: int, branch: PrepareRequest, acks: int = Acks.MAJORITY) -> None:
-        """Refuse a commit because of locks. This is its primary partition.
+        """Refuse a commit because of locks. This is its primary partition, whose log decides it.
 
-        The log answers, because another copy of the request may have committed, or may still arrive.
+        Another copy of the request may have committed, or may still arrive. So a `DecisionQuery` is logged, which
+        returns an earlier decision, or else aborts the transaction for good.
         """
         query = DecisionQuery(branch.client, branch.sequence, branch.fingerprint)
         self.write(out, request_id, WriteRequest(self.id, encode(query), acks), query)
@@ -390,7 +391,7 @@ class LeaderPartition(LeaderPartitionReads):
     def will_write(self, keys: KeySet) -> bool:
         if self.is_writing(keys, TIMESTAMP_MAX):
             return True
-        # spanning ones are checked later
+        # A write to several partitions has not passed the locks yet: `take_writes` checks it.
         passed = (write.batch for write in self._collected_writes if not write.partition_runs)
         return bool(self._collected_writes) and any(not keys.isdisjoint(keys_written(batch)) for batch in passed)
 
@@ -401,8 +402,9 @@ class LeaderPartition(LeaderPartitionReads):
     # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def receipt(self, index: Index = Index(0), replicas: int = 0) -> Receipt:  # noqa: B008
-        """Return the receipt for the entry at this index (0: a request that is not logged), and the number of
-        `replicas` that have it, if the caller knows that.
+        """Return the receipt for the entry at this index; 0: a request that is not logged.
+
+        `replicas` is the number of replicas that have the entry, if the caller knows it.
         """
         raft_group = self.raft_group
         raft = raft_group.raft

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 ON_PROPOSAL: Final = -1
-"""In place of `acks`: the write is answered as soon as it is in an entry, with only the timestamp of that."""
+"""In place of `acks`: the write is answered as soon as it is in an entry, with only that entry's last timestamp."""
 
 
 class QueuedWrite(NamedTuple):
@@ -117,7 +117,7 @@ class BlockedWrites:
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> None:
         """Drop the writes whose clients have given up.
 
-        Refuse the divisible ones of which only some keys were released, so that these wait no longer.
+        Refuse the divisible ones of which only some keys were released, so that the free keys wait no longer.
         """
         held = [write for write in self._writes if is_open(write.request_id)]
         self._writes = []

@@ -2,7 +2,7 @@
 
 `reads.py` and `spanning.py` call this once the replica may serve the read. It has to wait for a key that a prepared
 transaction may have changed. It also waits for a value that has expired by the node's clock (`wall`) but not yet by the
-time of the log, on which all replicas agree.
+log's time, the timestamp of the last applied entry, on which all replicas agree.
 
 The *effort* of each read, counted in bytes, is added to `out.read_effort`, which limits the reads of one step.
 """
@@ -68,8 +68,10 @@ def finds_unlogged_expiry(state: PartitionState, keys: Iterable[bytes] | None, t
 def finds_undecided(
     state: PartitionState, request: ReadRequest | PageRequest | HistoryRequest, as_of: int = TIMESTAMP_MAX
 ) -> bool:
-    """Return whether a prepared transaction may have changed what the request reads, at a timestamp up to `as_of`, or
-    depends on one of its values that has expired.
+    """Return whether the request has to wait for the decision of a prepared transaction.
+
+    That is so if the transaction may have changed what the request reads, at a timestamp up to `as_of`, or has itself
+    read one of these values, which has expired since.
     """
     holds = state.open.locks
     if not holds.prepared:
@@ -117,6 +119,7 @@ def read_page(
 
     page = PageFound(encode_rows(out, rows), bool(upto), receipt, b"" if rows else upto)
     is_due = any(state.rows.is_expiring and state.rows.next_expiry() <= wall for state in states)
+    # Only the row of a value that expires has a fourth field.
     is_late = is_due and any(has_expired(row[PAGE_EXPIRES], wall) for row in rows if len(row) > 3)
     return None if is_late else page
 

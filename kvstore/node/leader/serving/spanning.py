@@ -9,9 +9,9 @@ It is an optimization for the usual case. If a partition is elsewhere or closed,
 with WrongPartition, and the client sends one request for each partition. If transactions have locked keys of a write,
 the refusal marks these, and the client sends them apart from the others. So a free key waits for no lock.
 
-A spanning read with locks has one for each key, and these belong to any transactions. It never waits, because each key
-would delay all. A key whose lock is taken, or whose value is about to change, gets no result and no lock, and its
-client sends it again alone.
+A spanning read with locks has a lock request for each key, possibly of different transactions. It never waits, because
+each key would delay all. A key whose lock is taken, or whose value is about to change, gets no result and no lock, and
+its client sends it again alone.
 
 A merged page has the rows of all partitions of the keyspace, or of those that the request names `beside` its own. It
 never waits either: if it cannot be served at once, the answer says so, and the client scans each partition.
@@ -71,13 +71,13 @@ def _states_of(group: "PartitionGroup", partitions: Iterable[PartitionId]) -> di
 
 
 def partition_ids_of(keyspace: Keyspace, keys: list[bytes]) -> list[PartitionId]:
-    """Return the number by which clients address the partition of each key."""
+    """Return the id of each key's partition."""
     partitions = keyspace.partitions
     return [partitions[number].id for number in keyspace.partitions_of(keys)]
 
 
 def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[PartitionRun, ...]:
-    """Return the partitions of adjacent keys."""
+    """Return (partition id, count) for each run of adjacent keys in the same partition."""
     return tuple([(partition, len([*same])) for partition, same in groupby(partition_ids_of(keyspace, keys))])
 
 
@@ -130,7 +130,7 @@ def check_spanning_write(
 def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> bytes:
     """Lock and read the keys that need not wait. Return a `LockGrant` or None for each, encoded.
 
-    Only partitions that are `active` take locks, because the heartbeat expires those.
+    Only partitions that are `active` take locks, because the heartbeat expires abandoned locks only there.
     """
     partition_ids = partition_ids_of(keyspace, request.keys)
     locks = decode_lock_batch(request.lock)
@@ -188,11 +188,11 @@ def merged_page(
 
 
 def covers_keyspace(group: "PartitionGroup", keyspace: Keyspace) -> bool:
-    """Return whether a new timestamp of this leader is later than all finished writes of the keyspace, and earlier than
-    all that begin afterwards. A snapshot at it is then one instant in real time.
+    """Return whether a snapshot at a new timestamp of this leader is one instant in real time for the keyspace.
 
-    One log orders these writes, unless another clock takes part: that of a partition's next group, or that of the
-    primary partition of a two-phase commit.
+    The timestamp must be later than all finished writes, and earlier than all that begin afterwards. One log orders
+    these writes, unless another clock takes part: that of a partition's next group, or that of the primary partition of
+    a two-phase commit.
     """
     partition_ids = [each.id for each in keyspace.partitions[: MERGED_PARTITIONS_MAX + 1]]
     if (

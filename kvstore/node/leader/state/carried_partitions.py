@@ -6,8 +6,9 @@ the storage id of its rows.
 Entries of the log open, adopt and drop partitions. A state is opened at its first use, so that idle partitions cost
 nothing. Only those with values that expire, open transactions or a seal are opened at the start.
 
-The row's `offset` lets the positions of a state continue after a hand-over. For retained feeds, see
-`group/log_retention.py`.
+In a hand-over, one group closes a partition with a seal, and another adopts its rows (`partitioning/hand_over.py`). The
+row's `offset` is added to the new group's log indexes, so that the partition's positions continue. For retained feeds,
+see `group/log_retention.py`.
 """
 
 from collections.abc import Callable
@@ -158,7 +159,7 @@ class CarriedPartitions:
             self._with_transactions[partition] = state
 
     def retain_feed(self, partition: PartitionId) -> None:
-        """The state must be in use, and the caller has to store it."""
+        """Keep a partition's past writes for watches. Its state must be in use, and the caller has to store it."""
         self.states[partition].retain_feed()
         self.retained.add(partition)
 
@@ -232,7 +233,7 @@ class CarriedPartitions:
             state.adopt(position, timestamp, closed_timestamp)
             self.states[partition] = state
             self.rows[partition] = self.changed_rows[partition] = row
-            # A group of format level 1 has not recorded its readers.
+            # A group in the first release's format has not recorded whether it was watched, so assume that it was.
             if state.retains_feed or command.source == level1_group(partition):
                 self.retain_feed(partition)
             self.adoptions.append((command, state))

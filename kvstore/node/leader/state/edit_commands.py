@@ -1,7 +1,7 @@
 """Checks and executes *edits*: commands that compute a key's value from its present one, such as an increment.
 
-The node calls `check_edits` when a request arrives, and `write_batches.py` calls the others for committed entries. An
-edit has a *reply*, such as the new number, which is kept for retries.
+The node calls `check_edits` when a request arrives, and `write_batches.py` calls the other functions for committed
+entries. An edit has a *reply*, such as the new number, which is kept for retries.
 
 The time of an edit is that of its own timestamp, so a redo after a crash (`rows/flush.py`) and a restore compute the
 same expiry.
@@ -100,8 +100,9 @@ def _kept_reply(state: PartitionState, timestamp: int, key: bytes) -> KeptReply 
 
 
 def _execute(state: PartitionState, command: Command, timestamp: int) -> edits.Edited | bytes:
-    """Write the value after an edit. Return it, or the reply that refuses the edit: the frames of an error would keep
-    the value in memory.
+    """Write the value after an edit. Return it, or the encoded reply that refuses the edit.
+
+    The error itself is not returned, because its stack frames would keep the value in memory.
     """
     try:
         row = state.rows.read(command.key)

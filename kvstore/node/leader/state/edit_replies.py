@@ -7,7 +7,8 @@ and the partition's flush writes them.
 
 A reply is dropped when a later batch of its client shows that it has arrived (`answered_below`). So most replies never
 get a row. The others are flushed before the values of their entries, and removed when the client table has forgotten
-their operations. That an edit has deleted its key is always flushed, because a redo needs it (`write_batches.py`).
+their operations. That an edit has deleted its key is always flushed, because the replay after a crash needs it
+(`write_batches.py`).
 
 The rows differ between replicas, as their flushes do. The state machine does not depend on these differences.
 """
@@ -76,7 +77,7 @@ class EditReplies:
     def find(self, timestamp: int, key: bytes) -> KeptReply | None:
         """Return the reply to the edit at this timestamp, if it was for this key. Raises Corruption.
 
-        So the operation id of another client does not reveal the value of another key.
+        Without the check of the key, a client could send another's operation id and learn the value of another key.
         """
         kept = self._recent.get(timestamp) or self._flushing.get(timestamp)
         if kept is None and (row := self._engine.get(edit_reply_key(self._storage_id, timestamp))) is not None:

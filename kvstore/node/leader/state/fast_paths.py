@@ -13,10 +13,11 @@ kind with 64 puts of 100 bytes. Applying is only a part of what a write costs.
 The state machine tries these first. They take only *new* puts without a ttl: their sequence numbers exceed all
 that the partition knows of the client, so they are no retries.
 
-For partitions that are ahead or redoing after a crash, see `shared_state.py` and `rows/flush.py`.
+After a crash a partition may have an entry in its rows already: wholly if it is ahead (`shared_state.py`), or partly if
+it is redoing (`rows/flush.py`). No shortcut applies then.
 
 The simulator switches the shortcuts off on some replicas (`uses_fast_paths`), so that the replicas check each other. A
-further one has to gain 10 % end to end.
+new shortcut has to gain 10 % end to end.
 """
 
 from kvstore.core.ids import Index

@@ -1,7 +1,7 @@
 """Writes the applied entries of all partitions of a group to disk.
 
-`SharedState` creates a `GroupFlush`, and asks it for one slice after the other. It flushes the changed partitions in
-turn, and finally writes the group's own meta row.
+`SharedState` creates a `GroupFlush`, and asks it for one slice after the other: the rows for one commit of the engine.
+It flushes the changed partitions in turn, and finally writes the group's own meta row.
 
 That row records that all partitions are on disk up to some index. The log may be cut there, and a restart applies the
 entries from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries
@@ -89,6 +89,7 @@ class GroupFlush:
         return max(1, rows)
 
     def _is_loaded(self, partition: PartitionId, state: PartitionState, prefetcher: Prefetcher, rows_max: int) -> bool:
+        """Begin a partition's flush if it has not begun. Return whether its next slice can be built from memory."""
         if partition in self.waiting:
             self.begin_partition(partition)
         return state.flusher.is_loaded(prefetcher, rows_max)

@@ -3,7 +3,7 @@
 The node's periodic clean-up calls this through `SharedState.reclaim`. A group may have thousands of partitions, so one
 call serves only a few. On a full disk it asks for `everything`, which includes history that is not outdated yet.
 
-Rows age by the time of the log, which only entries advance. So the result tells an idle leader whether to propose an
+Rows age by the timestamps of log entries, not by a clock. So the result tells an idle leader whether to propose an
 entry without writes.
 """
 

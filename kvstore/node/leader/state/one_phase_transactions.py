@@ -1,6 +1,6 @@
 """Applies a one-phase commit: all partitions of the transaction are in one group, so a single entry decides it.
 
-`SharedEntry` calls `apply_together` on every replica.
+`SharedEntry` calls `apply_together` on every replica, with the transaction's branch for each partition.
 
 Partitions are flushed one after the other. So when a restart applies the entry again, a partition may have all of it
 (it is ahead), its answer and perhaps some of its writes (`rows/flush.py`), or no trace of it.

@@ -5,8 +5,8 @@ reports with `end_slice` that they are on disk. Entries are applied meanwhile.
 
 The replies to edits and the answers to writes come first, because a restart needs them to repeat writes whose values
 are only partly on disk. The values follow. The last slice has what must match the new applied index: the open
-transactions, and the seal of a hand-over. Each slice also deletes some outdated rows, so that their removal keeps up
-with the writes.
+transactions, and the seal that closes the partition for a move to another group. Each slice also deletes some outdated
+rows, so that their removal keeps up with the writes.
 """
 
 from itertools import chain

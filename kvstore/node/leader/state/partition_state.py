@@ -8,8 +8,9 @@ The group's state machine changes it through `apply_batches.py`, and requests re
 same entries give the same answers and the same visible state on every replica. Applied values can be read from memory
 at once. They reach the engine later, in a flush; until then the log makes them durable.
 
-Once a seal is flushed, nothing changes the rows. The state counts in *positions*: the index of an entry plus `offset`,
-which is not 0 only after a hand-over. Methods take indexes of the log.
+In a hand-over, a seal closes the partition, and another Raft group adopts it (`partitioning/hand_over.py`). Once the
+seal is flushed, nothing changes the rows. The state counts in *positions*: the index of an entry plus `offset`, which
+is not 0 only after a hand-over. Methods take indexes of the log.
 """
 
 from kvstore.clocks.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
@@ -36,7 +37,8 @@ class PartitionState:
 
     `alone`: there is no other replica to repair it. Reads of a damaged row fail all the same, but a write that depends
     on it takes it for an unknown version: the key can be deleted and overwritten. `is_shared`: its group carries many
-    partitions, so its rows may need format level 2. These share one `deferred_free`, which frees flushed memory.
+    partitions, so its rows may need format level 2. The group's partitions share one `deferred_free`, which frees
+    flushed memory.
     """
 
     def __init__(
@@ -201,8 +203,9 @@ class PartitionState:
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def reclaim(self, batch: DiskBatch, *, everything: bool, wall: Millis | None = None) -> bool:
-        """Remove some outdated rows; `everything`: also history that is not outdated. Return whether an entry with the
-        time `wall` would make more rows outdated.
+        """Remove some outdated rows; `everything`: also history that is not outdated.
+
+        Return whether an entry with the time `wall` would make more rows outdated.
         """
         if self.seal is not None:
             return False

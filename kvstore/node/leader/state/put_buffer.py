@@ -104,6 +104,7 @@ class PutBuffer:
         puts = self.puts
         header = (timestamp, batch.first, batch.client, index)
         partitions: Iterable[PartitionId] = map(_PARTITION_OF, runs)
+        # A run is (partition, count). Unless all counts are 1, its partition is repeated for each of its puts.
         if len(runs) < len(batch):
             partitions = chain.from_iterable(starmap(repeat, runs))
         for partition, put in zip(partitions, zip(batch.keys, batch.values, repeat(header), count()), strict=True):

@@ -1,6 +1,7 @@
 """Applies one committed log entry to the partitions of a group. `SharedState.apply` creates an object for each.
 
-An entry has control commands, and then subentries with writes. A subentry is one of these:
+An entry has control commands, which open, alter or close partitions, and then subentries with writes. A subentry is one
+of these:
 
     plain       batches of one partition
     spanning    one batch for several partitions, which its `partition_runs` name
@@ -216,7 +217,7 @@ class SharedEntry:
         self.touched[partition] = self._shared.partitions.dirty[partition] = state
 
     def _count(self, subentry: Subentry) -> None:
-        """Count a subentry for its keyspace."""
+        """Count a subentry for its keyspace, so that a cut of the log knows which keyspaces are quiet."""
         row = self._shared.partitions.rows.get(subentry.partition)
         if row is not None:
             logged = self._shared.logged[row.settings.keyspace]

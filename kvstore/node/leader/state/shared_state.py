@@ -120,14 +120,14 @@ class SharedState:
         return state
 
     def to_change(self, partition: PartitionId) -> PartitionState | None:
-        """Return the same for an entry, which must not skip a damaged partition. Raises Corruption."""
+        """Like `partition`, but for applying an entry, which must not skip a damaged partition. Raises Corruption."""
         self._buffer.uncheck(partition)  # the entry may invalidate what `can_buffer` has found
         if partition not in self._states:
             self.partitions.open(partition, self.applied.index)
         return self.partition(partition)
 
     def to_append(self, partition: PartitionId) -> PartitionState | None:
-        """Return the same if it is in use, without advancing it."""
+        """Like `to_change`, but neither open the state nor advance it. None if it is not in use."""
         if partition in self._buffer.clients_of:
             self._buffer.uncheck(partition)
         if self._flush is not None or partition in self._buffer.puts:
@@ -199,6 +199,7 @@ class SharedState:
 
         Raises Corruption.
         """
+        # Puts count as scattered if a run has fewer than two on average.
         if len(runs) < 2 or 2 * len(runs) <= len(batch) or not self.partitions.uses_fast_paths:
             return False
         for partition in self._buffer.unchecked(batch.client, runs):

@@ -1,6 +1,7 @@
 """Applies the log entries of transactions to the state of one partition.
 
-On every replica, `apply_batches.py` calls the function for each kind of entry:
+A transaction has a branch in each of its partitions, and the log of its primary partition decides it
+(`kvstore/transactions/messages.py`). On every replica, `apply_batches.py` calls the function for each kind of entry:
 
     PrepareRequest     validate a branch; write it in a single partition or at the primary, elsewhere lock its keys
     Decision           write or discard the prepared branch, and unlock its keys

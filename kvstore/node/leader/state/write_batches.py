@@ -4,7 +4,7 @@ Every replica does so for each committed batch, through `apply_batches.py`.
 
 Each command is executed at most once. The partition records each answer by its sequence number in the client's window
 (`node/storage/client_table.py`), and a retry gets the recorded one. An answer is a tuple of the status, perhaps a
-detail, and the command's timestamp.
+detail, and the command's timestamp. Status 0 is `Status.WRITTEN`.
 """
 
 from kvstore.core.write_status import Status
@@ -130,6 +130,7 @@ def _apply_command(state: PartitionState, command: Command, timestamp: int) -> A
 
 
 def _refusal(state: PartitionState, command: Command, timestamp: int) -> Answer | None:
+    """Return the answer to a command whose condition fails; None if it may be executed."""
     if not command.condition:
         return None
     found = state.rows.timestamp_of(command.key)

@@ -168,6 +168,7 @@ class OnePhaseCommit:
             if status == _WRITTEN:
                 result = result or Result(status, answer[TIMESTAMP])
             elif result is None or result.status == _WRITTEN or (result.status == _ABORTED and status != _ABORTED):
+                # In a refusal, the field `TIMESTAMP` has the number of the check or command that failed.
                 key = b"" if status == _ABORTED else branch.key_at(answer[TIMESTAMP])
                 result = Result(status, answer[TIMESTAMP], answer[DECIDED], key)
             is_first = False
@@ -177,13 +178,13 @@ class OnePhaseCommit:
 def _admit(out: StepOutput, branches: Branches, partitions: Partitions) -> None:
     """Check a transaction before it waits for its entry.
 
-    As with two-phase commit, it is refused if a running transaction has locked a key that it writes: that one may need
-    a lock of this one in another partition.
+    As with two-phase commit, it is refused if a running transaction has locked a key that it writes: the lock's holder
+    may need a lock of this transaction in another partition, so waiting could deadlock.
 
     Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
     """
     for partition_id, branch in branches.items():
-        # first: the log would abort a commit that it has forgotten
+        # This check comes first. A conflict would report an old retry as aborted, although it may have committed.
         partitions[partition_id].admit_transaction(out, branch)
         if partitions[partition_id].admission.is_locked_by_others(branch):
             raise TransactionConflict(KEY_IS_LOCKED)

@@ -2,9 +2,10 @@
 
 The request router calls `begin`; the node calls `step` and `on_heartbeat`.
 
-The leader of the primary partition's group coordinates (`transactions/coordinator.py`). It sends its requests to the
-participants' logs like a client, but from inside this node. They reach the leader of their partition, here or on
-another node, and are repeated if they fail with a retryable error.
+One partition of a transaction is its primary, whose log decides it. The leader of that partition's group coordinates
+(`transactions/coordinator.py`). It sends its requests to the participants' logs like a client, but from inside this
+node. They reach the leader of their partition, here or on another node, and are repeated if they fail with a retryable
+error.
 
 Coordinators are in memory, and are lost with their node. So at every heartbeat each leader checks its logs for
 transactions that should be finished by now: a participant queries the primary and writes the decision to its own log;
@@ -64,7 +65,7 @@ FORGOTTEN_PER_ENTRY: Final = 64
 BRANCHES_AT_ONCE = 256
 """Another transaction begins while the running ones have fewer branches."""
 COUNTED_MS: Final = 100
-"""How long they count at most: one that waits for a distant group, or for one without a leader, causes no work."""
+"""How long a transaction counts toward that limit. Waiting for a distant group, or for an election, causes no work."""
 
 
 OnAnswer = Callable[[StepOutput, Answer], None]
@@ -169,7 +170,8 @@ class TransactionCoordinators:
     def _raise_revision(self, out: StepOutput, keyspace: Keyspace, applied: int) -> None:
         """Repeat a keyspace's settings until its revision exceeds the primary's, which `drop_fence.py` waits for.
 
-        A recovery of group 0 may have lost revisions. If this node's ring is merely outdated, group 0 refuses.
+        A recovery of the metadata group (group 0) may have lost revisions. If this node's ring is merely outdated,
+        group 0 refuses.
         """
 
         def repeat(out: StepOutput) -> None:
@@ -356,6 +358,7 @@ class TransactionCoordinators:
             self._repeat_or_fail(out, request, error)
 
     def _on_weighed(self, request: InternalRequest, keyspace: str, out: StepOutput, error: KvError | None) -> None:
+        """Send a branch again, exempt from the quota, if its transaction as a whole passes it (`error` is None)."""
         if error is None:
             exempt = replace(request.request, quota_exemptions=(keyspace,))
             self._send(out, request._replace(request=exempt, weigh=None))

@@ -3,8 +3,9 @@
 The state machine of every node calls `apply_command` for each committed entry, so the result must depend on nothing but
 its two arguments. The leader also calls it to try a command before it proposes it.
 
-An encoded command is marked with the format level that is needed to read it. To add a command, define it with its
-function in a module of this package, and name it in `MetadataCommand` and in `_after_command`.
+An encoded command is marked with the format level that is needed to read it, so that an older release refuses it
+(`core/format_levels.py`). To add a command, define it with its function in a module of this package, and name it in
+`MetadataCommand` and in `_after_command`.
 """
 
 from functools import reduce
@@ -140,6 +141,7 @@ def apply_command(state: Metadata, command: MetadataCommand) -> Metadata:
 def _after_command(state: Metadata, command: MetadataCommand) -> Metadata:
     match command:
         case FormCluster():
+            # The epoch is 0 until the cluster is formed, so only the first such command counts.
             return state if state.epoch else formed(command)
         case SetNode(node=node):
             return with_node(state, node)
@@ -192,7 +194,7 @@ def _after_command(state: Metadata, command: MetadataCommand) -> Metadata:
                 state = with_replicas(state, replica_set_id, replicas)
             return state
 
-        # Offline leaders.
+        # Offline leaders, which are embedded databases that synchronize a keyspace.
         case AdmitLeader():
             return with_leader(state, command)
         case ForgetLeader():
