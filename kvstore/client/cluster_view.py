@@ -1,4 +1,8 @@
-"""Combines the status reports of all nodes: which nodes are up, the state of each partition, replication lag (pure)."""
+"""Combines the status reports of all nodes: which nodes are up, the state of each partition, replication lag (pure).
+
+Begin at `combine_reports`. `node/status/document.py` defines a report. Its `groups` have an entry for each listed
+replica on the node. A report without `groups` is a stub for a node that did not answer.
+"""
 
 import re
 from collections import Counter
@@ -139,7 +143,7 @@ class PartitionView:
 
 @dataclass(frozen=True, slots=True)
 class OfflineLeaderView:
-    """State of an offline leader, combined from all nodes."""
+    """State of an offline leader, an embedded database that synchronizes a keyspace, combined from all nodes."""
 
     name: str
     keyspace: str
@@ -328,6 +332,7 @@ def _with_named_links(reports: Sequence[Report]) -> list[Report]:
 
 
 def _is_cut_off(stub: Report, reports: Iterable[Report]) -> bool:
+    """Return whether a node without a report still runs, for example because only some peers miss its heartbeats."""
     name = stub.get("node", "?")
     opinions = {gets_heartbeats(report, name) for report in reports if name in report.get("peers", ())}
     return bool(stub.get("cut_off")) or opinions == {True, False}
@@ -438,6 +443,7 @@ def _partitions(reports: Sequence[Report]) -> list[PartitionView]:
         _partition(members, by_node) if _has_leader_mode(members[0][1]) else _replicas(members)
         for members in seen.values()
     ]
+    # Reports may list only some partitions of a Raft group. The first listed one stands for the unlisted ones.
     for index, members in enumerate(seen.values()):
         if rest := unlisted.pop(str(members[0][1].get("raft_group")), 0):
             found[index] = replace(found[index], stands_for=1 + rest)
@@ -451,6 +457,7 @@ def _has_leader_mode(entry: Mapping[str, Any]) -> bool:
 
 
 def _partition(members: Sequence[tuple[str, Mapping[str, Any]]], reports: Mapping[str, Report]) -> PartitionView:
+    """Return a partition of leader mode. `members` has the node and the report's entry of each replica."""
     leaders = [member for member in members if member[1]["role"] == "leader"]
     name, leading = max(leaders or members, key=lambda member: int(member[1]["term"]))
     down = [follower["node"] for follower in leading["followers"] if follower["down"]] if leaders else []
@@ -502,9 +509,7 @@ def _topology(members: Sequence[tuple[str, Mapping[str, Any]]]) -> str | None:
 
 
 def _offline_leaders(reports: Iterable[Report]) -> list[OfflineLeaderView]:
-    """Combine the reports on offline leaders. Each node holds some partitions and has had contact at a different
-    time.
-    """
+    """Combine the reports on offline leaders. Each node knows only its own partitions and its own last contact."""
     by_name: dict[str, list[Mapping[str, Any]]] = {}
     for report in reports:
         for leader in report.get("outside", ()):

@@ -191,6 +191,7 @@ def unreadable_value(key: bytes, error: CodecError) -> CodecError:
 
 
 def _check_unchanged(written: Any, read: Any, kind: Any) -> None:
+    """Raise ValueError if a value would lose a field, or otherwise come back changed (`round_trip.py`)."""
     if field := next(undeclared_fields(written, read), None):
         raise ValueError(f"{field} is not declared and would be lost. Add the field to the type, or leave it out")
     if change := change_of(written, read, kind):

@@ -1,4 +1,11 @@
-"""Stored form of documents and their indexes (pure). `docs/guides/documents.md` lists the keys."""
+"""Stored form of documents and their indexes (pure). `docs/guides/documents.md` lists the keys.
+
+    doc/KEY                   a document, as JSON
+    indexes                   the catalog of the indexes (`Index`)
+    index/ ID TERM [KEY]      an entry; TERM is the hash of a field's value, and a unique entry has no KEY
+
+`replacement` keeps the stored fields that the writer's type lacks, so that an older program does not erase them.
+"""
 
 from collections.abc import Callable, Iterator
 from hashlib import blake2b
@@ -49,6 +56,7 @@ class Index(Struct, forbid_unknown_fields=True):
         return ENTRIES + self.id.encode() + term + (b"" if self.is_unique(term) else key)
 
     def is_unique(self, term: bytes) -> bool:
+        """Return whether only one document may have this term. Any number may have null."""
         return self.unique and [term] != terms_of(None)
 
     def has_all(self, term: bytes, default: Any) -> bool:
@@ -165,6 +173,7 @@ _TakenField = tuple[dict[str, Any], str, Any]
 
 
 def _take_unknown(merged: Any, new: Any) -> Iterator[_TakenField]:
+    """Remove the fields that `new` lacks from `merged`, in place, and yield them."""
     if isinstance(merged, dict):
         for name in list(merged):
             if name in new:

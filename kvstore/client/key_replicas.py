@@ -106,6 +106,7 @@ class KeyReplicas(Generic[V]):
         return [*self._conflicts(), *stale, *unknown]
 
     def _why_stale(self, copy: ReplicaCopy[V]) -> str:
+        # Compare it with the most current of the copies that are ahead, preferably the leader's.
         ahead = min((self[node] for node in copy.behind), key=lambda other: (len(other.behind), not other.is_leader))
         if copy.clock is None:
             why = f"it has applied the log up to {copy.position}, and {ahead.node} up to {ahead.position}"

@@ -74,12 +74,12 @@ def write_condition_of(
             )
         return WriteCondition(context=b"" if context is None else context_of(route, key, context), ttl_ms=ttl_ms)
     if context is not None:
-        context_of(route, key, context)
+        context_of(route, key, context)  # raises WrongMode
     return WriteCondition(*_condition_of(route, key, if_absent, if_version), ttl_ms=ttl_ms)
 
 
 def delete_condition_of(route: Route, key: bytes, if_version: Token | None, context: Token | None) -> WriteCondition:
-    """Do the same for a delete. A context that covers nothing is sent, too: without one, a node deletes all it has."""
+    """Convert the options of a delete. Even an empty context is sent: without one, a node deletes all siblings."""
     terms = write_condition_of(route, key, False, if_version, context)
     return WriteCondition(context=NOTHING_SEEN) if context is not None and not terms.context else terms
 
@@ -100,8 +100,7 @@ def _condition_of(route: Route, key: bytes, if_absent: bool, if_version: Token |
 
 
 def context_of(route: Route, key: bytes, token: Token) -> bytes:
-    """Return the context that a version contains; empty if it covers no writes. Raises the errors of
-    `write_condition_of`."""
+    """Return the context in a version; empty if it covers no writes. Raises the errors of `write_condition_of`."""
     if not route.is_causal:
         raise WrongMode(f"keyspace {route.info.name!r} is in mode {route.info.mode}: use if_version, not context")
     version = token if isinstance(token, CausalVersion) else version_of(token, "context")
@@ -129,6 +128,7 @@ def is_newer_than(route: Route, context: Token) -> bool:
     if not route.is_causal:
         return False
     version = context if isinstance(context, CausalVersion) else version_of(context, "context")
+    # `group` is the id of the version's partition, and a split creates partitions with higher ids.
     return version.group > route.partition_ids[-1] and version.group > route.latest.partition_ids[-1]
 
 

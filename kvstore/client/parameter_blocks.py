@@ -1,4 +1,7 @@
-"""Layout: how a numpy array of parameters is divided into blocks, each of which is one key with a vector."""
+"""Layout: how a numpy array of parameters is divided into blocks, each of which is one key with a vector.
+
+It serves the parameter server in `aio/parameters.py`. Position p of the flattened array is in block `p // block`.
+"""
 
 from collections.abc import Iterator, Mapping
 from functools import partial
@@ -91,6 +94,7 @@ class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def _array_of(given: Any, kinds: str, what: str) -> Array:
+    """Convert to an array whose `dtype.kind` is one of the letters in `kinds`. Raises InvalidRequest."""
     try:
         array = import_numpy().asarray(given)
     except (TypeError, ValueError) as error:

@@ -147,6 +147,7 @@ def validate_dataclasses(value: Any) -> None:
     for part in value if isinstance(value, list | tuple | set | frozenset) else fields.values():
         validate_dataclasses(part)
     if declared := declared_fields(type(value)):
+        # msgspec has filled a missing field with its `Field(…)`. Calling `__init__` without it sets the real default.
         missing = sys.modules["pydantic.fields"].FieldInfo
         names = (each.name for each in dataclasses.fields(value) if each.init)
         given = (name for name in names if not isinstance(fields[name], missing))

@@ -2,6 +2,8 @@
 
 Two differences are no change. pydantic does not store excluded fields and private attributes. And a part whose class
 the type does not declare is converted: a tuple becomes the declared list, and a date becomes text under `Any`.
+
+Begin at `change_of`. `kind` is the declared type of a value, and `place` its path for messages, such as `value.tags`.
 """
 
 from collections import deque
@@ -87,6 +89,7 @@ def _class_of(value: Any) -> type:
 
 
 def _is_conversion(written: Any, read: Any, kind: Any) -> bool:
+    """Return whether a value comes back with another class only because the type does not declare its own."""
     if hasattr(written, "get_secret_value") or (isinstance(written, float) and read is None):
         return False  # pydantic writes placeholders for secrets and for nan
     if fields_in(written) is not None and fields_in(read) is not None:
@@ -114,7 +117,7 @@ def _element_types(collection: Any, kind: Any) -> list[Any]:
 
 
 def _parts(written: Any, read: Any, kind: Any) -> list[tuple[str, Any, Any, Any]] | None:
-    """Return the position, both values and the type of each part. Raises ValueError if their numbers differ."""
+    """Return the path, both values and type of each part; None without parts. Raises ValueError if counts differ."""
     if (fields := fields_in(written)) is not None:
         found = fields | read if isinstance(read, dict) else fields_in(read) or fields
         types = {name: field.annotation for name, field in declared_fields(type(written)).items()}

@@ -6,13 +6,13 @@ The state is stored in the keyspace `watch-groups`, which is created on first us
     KEYSPACE_ID/GROUP/partition/ID     PartitionLease: the owner of the partition and its position
 
 The partitions are assigned in turn to the consumers in the order of their names. So all consumers compute the same
-assignment, and partitions are handed over when a consumer joins. An owner renews its rows regularly, with conditional
-writes. If a row does not change for the duration of a lease, measured by the clock of the observer, its owner is
-considered dead. An owner that could not renew a row for as long has given up the partition by then. Clocks of different
-machines are never compared.
+assignment, and owners release partitions when a consumer joins. `PartitionAssignment.renew` is one round of this. An
+owner renews its rows regularly, with conditional writes. If a row does not change for the duration of a lease, measured
+by the clock of the observer, its owner is considered dead. An owner that could not renew a row for as long has given up
+the partition by then. Clocks of different machines are never compared.
 
-A split gives the keyspace a new id and new partitions. Until one of these has a row, the row of its parent counts
-in its place. So it is claimed when the parent's owner has released it or is dead, and begins at the parent's position.
+A split gives the keyspace a new id and new partitions. Until a new partition has a row, the row of its parent counts in
+its place. So it is claimed when the parent's owner has released it or is dead, and begins at the parent's position.
 """
 
 from collections.abc import Awaitable, Callable
@@ -41,8 +41,10 @@ SCANNED: Final = "/scanned"
 
 
 class PartitionLease(msgspec.Struct, array_like=True, frozen=True):
-    """Owner and position of a partition. `owner` is empty if the partition is free. `beat` changes with every
-    renewal. The positions are valid only on their `timeline`; 0: an older client has written them.
+    """The owner of a partition (empty: it is free), and the position up to which its changes were handled.
+
+    `beat` changes with every renewal. `timeline` is the id of the cluster's history, which a disaster recovery changes
+    (0: an older client wrote the row). The positions are valid only in that history.
     """
 
     owner: str
@@ -92,8 +94,10 @@ async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float
 
 
 class PartitionAssignment:
-    """The partitions of one consumer. `handled` returns the positions of the owned partitions, `here` the start of a
-    new one, and `present` its end. `rows_of` returns the group's rows under an id that the keyspace has or had.
+    """The partitions that one consumer, named `me`, owns.
+
+    `handled` returns the positions of the owned partitions. `here` returns where to begin a partition without a stored
+    position, and `present` the end of its log. `rows_of` returns the group's rows under an id of the keyspace.
     """
 
     def __init__(
@@ -116,7 +120,7 @@ class PartitionAssignment:
         self.restarted: set[PartitionId] = set()
         """Partitions that were taken at their end, because their positions were from before a recovery."""
         self.unreported: dict[PartitionId, int] = {}
-        """Their rows keep the old timeline until the event about that is handled, so that a successor gets it again."""
+        """Their old timelines. The rows keep these until the gap's event is handled, or a successor would miss it."""
         self._clock = clock
         self._partition_ids = partition_ids
         self._consumer = me
@@ -129,10 +133,10 @@ class PartitionAssignment:
         """Partitions that were given up, with their positions and the version of the row, until the row is written."""
 
     async def renew(self, take: Callable[[ByPartition], None], leave: Callable[[set[PartitionId]], None]) -> None:
-        """Renew the owned partitions, hand over those assigned to others, and take those assigned to this consumer.
-        Raises KvError.
+        """Renew the owned partitions, release those assigned to others, and take those assigned to this consumer.
 
-        All rows are written at the same time: thousands, one after the other, would take longer than a lease.
+        All rows are written at the same time: thousands, one after the other, would take longer than a lease. `take` is
+        called with the partitions that were gained, and `leave` with those that were lost. Raises KvError.
         """
         await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
         found = await _read_rows(self._rows)
@@ -255,6 +259,7 @@ class PartitionAssignment:
         return record.version if record is not None and self._owner(record) == self._consumer else None
 
     def _is_free(self, partition_id: PartitionId, record: Record[bytes] | None) -> bool:
+        """Return whether a partition may be claimed. Also note when this version of its row was first seen."""
         if record is None or self._owner(record) in ("", self._consumer):
             return True
         seen = self._observed.get(partition_id)

@@ -1,4 +1,4 @@
-"""Keeps the consumers of a group to the same keys.
+"""Ensures that all consumers of a consumer group watch the same keys.
 
 A group has one position in each partition. A consumer moves it past the changes of all keys, also of those that it does
 not watch. So consumers with different subscriptions would each miss the events in the partitions of the other.
@@ -73,7 +73,11 @@ class SubscriptionGuard:
         await self._rows.delete(self._own_key)
 
     async def _store(self) -> None:
-        """An unchanged subscription is written, too. That fails the write of a consumer that has not seen this one."""
+        """Write the group's subscription. Raises PreconditionFailed if another consumer has written it meanwhile.
+
+        An unchanged one is written, too. The new version fails the conditional write of a consumer that has another
+        subscription and has not seen this consumer yet.
+        """
         stored = await self._rows.read("subscription")
         if stored.value is None:
             await self._rows.put("subscription", self._encoded, if_absent=True)

@@ -1,7 +1,8 @@
 """AsyncGroupWatch: a watch whose partitions are shared by a group of consumers, for asyncio.
 
-`group_leases.py` assigns the partitions to the consumers, and stores their positions. `group_subscription.py` keeps
-them to the same keys.
+`group_leases.py` assigns the partitions to the consumers, and stores their positions. `group_subscription.py` ensures
+that they watch the same keys. `begin` joins the group, and a heartbeat then repeats `_renew`, which adds partitions to
+the watch (`watch.py`) and removes them.
 
 With `snapshot=True`, each partition has a snapshot of its own. Its last handled key is stored with the position, so the
 next owner continues it. A consumer scans one partition at a time.
@@ -68,6 +69,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._recovery: tuple[Event[V], list[PartitionId]] | None = None
         """The last event about a recovery, and its partitions."""
         self._base_positions: Positions = {}
+        """Positions up to which all changes are handled. Those of `_last_handled` take precedence."""
         self._scanned: dict[PartitionId, bytes] = {}
         """The last handled key of each owned partition whose snapshot is unfinished; empty before the first."""
         self._since_positions: ByPartition = {}
@@ -165,6 +167,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._keep_renewing(self._assignment, renewed_at=-inf)
 
     async def _renew(self, claims: PartitionAssignment) -> None:
+        """Write the leases in a task that outlives a cancellation. Queue a COMPACTED event after a recovery."""
         heartbeat = self._heartbeat
         self._renewal = asyncio.create_task(self._write_leases(claims, after=self._renewal))
         await asyncio.shield(asyncio.gather(self._renewal, return_exceptions=True))
@@ -177,7 +180,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
             self._recovery = self._events[-1], list(claims.unreported)
 
-        self._renewal.result()
+        self._renewal.result()  # raises the error of the renewal
 
     async def _write_leases(self, claims: PartitionAssignment, after: asyncio.Task[None] | None) -> None:
         if after is not None and not after.done():  # it releases the partitions from before a split
@@ -365,6 +368,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         return super().pop_event()
 
     def _mark_handled(self) -> None:
+        """Record that the application is done with the event that it got last."""
         self._last_handled = self._last_event or self._last_handled
         if (event := self._last_event) is not None and (event.raw or event).kind == EventKind.SNAPSHOT:
             key = self._view.prefix + event.key

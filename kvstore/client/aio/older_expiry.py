@@ -1,7 +1,7 @@
-"""Changes the expiry of plain values as version 0.5 does, while a keyspace is below format level 6.
+"""Changes the expiry of plain values as version 0.5 does, until the upgrade to format level 6 is complete.
 
 The client reads the key, and writes the values again with their new expiry. That can undo a concurrent delete or put.
-In a keyspace with transactions, one of them reads and writes.
+In a keyspace with transactions, the read and the write form one transaction.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 async def rewrite_with_expiry(
     view: KeyspaceView[Any], plain: "AsyncDataSpace[bytes]", route: Route, key: bytes, edit: Expire, deadline: float
 ) -> EditResult:
+    """Apply an `Expire` to a key of a leaderless or multi-leader keyspace by writing its values again."""
     if route.info.has_intents and view.options.session is None:
         with view.time_limit(view.seconds_until(deadline)):
             committed = await plain.run_transaction(_expire_in, route, key, edit, deadline)
@@ -68,6 +69,7 @@ async def _expire_in(
     ((value, expires, _),) = edited
     ttl_ms = edit.ttl_ms or None
     if edit.expires:
+        # Expiry follows the clock of the hidden keyspace with a leader in which these transactions commit.
         intents = await leaderless.intents_route(attempt, route, deadline)
         ttl_ms = max(1, expires - await attempt.now_ms(intents, key, deadline))
     await leaderless.write(attempt, route, key, value, ttl_ms, deadline)

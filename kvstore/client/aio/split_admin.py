@@ -1,7 +1,7 @@
 """AsyncSplitAdmin: plans, begins, follows and cancels a split, which gives a keyspace more partitions.
 
-The cluster runs a split by itself. Each call here is short and may go to any node, so a wait outlasts the loss of a
-node or of the metadata leader.
+The cluster runs a split by itself (`partitioning/split.py`), up to the switch, from which on the new partitions serve.
+Each call here is short and may go to any node, so a wait outlasts the loss of a node or of the metadata leader.
 """
 
 from asyncio import sleep
@@ -148,6 +148,7 @@ class AsyncSplitAdmin:
         if view.last is not None and view.last.split.number == number:
             _check_switched(view.last)
         elif self._runtime.cluster_map.route(known.name).info.partitions < known.split.partitions:
+            # The cluster keeps only its last split. This one was cancelled, because the partitions are still too few.
             _check_switched(EndedSplit(known.split, known.name, "the logs of the nodes have the reason"))
         return None
 
@@ -162,5 +163,6 @@ def _split_request(name: str, partitions: int, hash_tags: bool | None, force: bo
 
 
 def _check_switched(ended: EndedSplit) -> None:
+    """Raise SplitCancelled if the split has ended without the switch to its new partitions."""
     if not ended.has_switched:
         raise SplitCancelled(str(ended), keyspace=ended.name)

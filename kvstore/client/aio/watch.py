@@ -8,8 +8,11 @@ It reads one chunk ahead, so that the cursor of its last row can mark the end of
 When the keyspace is split, the new partitions inherit the positions of the former ones (`data_model.change_feed`). The
 same happens to a stored cursor from before a split.
 
-During a snapshot, a cursor also has the last key that was `scanned`. The `place` of an event computes its cursor on
-demand, because most events never need one.
+During a snapshot, a cursor also has the last key that was `scanned`: empty at first, and None outside a snapshot. The
+`place` of an event computes its cursor on demand, because most events never need one.
+
+`wait_for_event` is the main loop. It turns the responses of long polls (`rpc/long_polls.py`) into events. The cursor
+has a position for each source: a partition's log, or in leaderless mode that of one replica.
 """
 
 from asyncio import get_running_loop
@@ -216,7 +219,7 @@ class AsyncWatch(ViewHolder[V]):
         self._polls = polls
 
     def _fitted(self, cursor: Cursor, route: Route) -> Cursor:
-        """Return a cursor for the partitions of a route. Raises WrongTimeline or InvalidRequest."""
+        """Return a cursor, perhaps from before a split, for a route. Raises WrongTimeline or InvalidRequest."""
         partition_ids = self._watched_partitions(route)
         for generation, ancestor in enumerate(route.ancestors):
             if ancestor.id == cursor.keyspace:
@@ -337,6 +340,7 @@ class AsyncWatch(ViewHolder[V]):
             self._events.extend(events)
 
     async def _on_compacted(self, polls: LongPolls, cursor: Cursor, error: FeedCompacted) -> None:
+        """Handle that a log no longer has the changes after the cursor. The message says if a split is the cause."""
         unchanged = cursor.positions.items() & self._inherited_positions.items()
         if any(partition_id == error.facts["group"] for (partition_id, _), _ in unchanged):
             problem = "was split, and its new partitions do not have all changes since this cursor"
@@ -477,7 +481,10 @@ class AsyncWatch(ViewHolder[V]):
             self._events.append(_in_snapshot(event))
 
     def _end_snapshot(self, cursor: Cursor) -> None:
-        """Mark the end in the last row, or else by the next event. The watch of a missing key only waits for it."""
+        """Show the end of the snapshot in the cursor of its last event, or else by a PROGRESS event.
+
+        The watch of a single key that does not exist gets no such event: it just waits for the key.
+        """
         self._stop_scan()
         self._cursor = cursor
         if self._events:

@@ -1,7 +1,9 @@
-"""The columns of values: derived from the type of a codec, or from all values if it has none.
+"""Derives the Arrow columns of stored values from the type of their codec, or from all values if it has no type.
 
 A field that Arrow has no exact type for, such as a union, is a column of JSON text. A value that does not fit its
 column raises CodecError.
+
+Begin at `columns_of`. Its `shape` is the codec's type, or the result of `infer`. `rows_of` is the reverse, for writes.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -153,6 +155,7 @@ def rows_of(batch: Any) -> Any:
 def _cells_of(array: Any) -> list[Any]:
     """Return the cells of an array. Only the times themselves are cast: pyarrow's cast of a list view loses items."""
     kind = array.type
+    # The text of a type shows nanoseconds at any depth, as in `list<item: timestamp[ns]>`.
     if "[ns" not in str(kind):
         return list(array.to_pylist(maps_as_pydicts="strict"))
     if pa.types.is_struct(kind):
@@ -198,7 +201,7 @@ def infer(chunks: Iterable[list[Any]], chosen: Sequence[str] | None) -> Any:
             if len(kinds) > COLUMNS_MAX:
                 raise InvalidRequest(f"the values have more than {COLUMNS_MAX:,} different fields: choose columns")
 
-    if has_fields and (chosen is not None or list(kinds) != [VALUE]):  # `write_arrow` takes that one as the whole value
+    if has_fields and (chosen is not None or list(kinds) != [VALUE]):  # `write_arrow` would unwrap a lone `value`
         return Inferred(kinds, chosen is None)
     return Inferred({None: whole}, False)
 

@@ -1,10 +1,11 @@
-"""Reads partitions as of one instant, from any replica.
+"""Reads the partitions of a keyspace as of one instant, from any replica: `plan_read`, and then `read_chunks`.
 
 1. Each leader returns a timestamp that is not before any write it has acknowledged. The largest one is the instant.
 2. Each leader serves a snapshot read of the range at the instant. It first waits until all writes up to the instant are
    applied and no further one can come (`group/closed_timestamps.py`). The receipt has its position in the log.
 3. Pages are follower reads as of the instant. A replica serves them once it has applied the log up to that position,
-   and otherwise forwards them to the leader. Below format level 2 the leader serves all pages.
+   and otherwise forwards them to the leader. In a cluster that is not yet upgraded to format level 2
+   (`core/format_levels.py`), the leader serves all pages.
 """
 
 from asyncio import gather
@@ -100,7 +101,7 @@ async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool
     with _explained():
         if not as_of:
             await _probe(view, route, what, 0)
-            as_of = view.runtime.latest_timestamp
+            as_of = view.runtime.latest_timestamp  # the receipts of the probe have raised it
         positions = await _probe(view, route, what, as_of)
     return ReadPlan(what, positions, Version(route.timeline, route.partition_ids[0], Timestamp(as_of)))
 
@@ -127,6 +128,7 @@ def read_records(space: Space[bytes], prefix: bytes, snapshot: bool | None) -> I
 
 @contextmanager
 def _explained() -> Iterator[None]:
+    """Add to a HistoryGone how to read without a snapshot."""
     try:
         yield
     except HistoryGone as error:

@@ -1,4 +1,4 @@
-"""ArrowSource: the keys of a space as a table that is read in batches."""
+"""ArrowSource: the keys of a space as a table that is read in batches. `open_source` creates it."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -80,7 +80,7 @@ class ArrowSource:
                 place = f"column {field.name!r} of type {field.type}: "
                 arrays[field.name] = pa.array(cells_of(values), field.type)
         except (ValueError, TypeError, OverflowError) as error:
-            if len(keys) > 1:  # find the key
+            if len(keys) > 1:  # convert the values one by one, so that the error names the right key
                 for key, value in zip(keys, values, strict=True):
                     self._batch(columns, [key], [value])
             raise _at_key(keys[0], f"{place}{error}") from None

@@ -26,7 +26,7 @@ BATCH_ROWS: Final = 2_000
 
 def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None) -> int:
     """See `write_arrow`."""
-    if hasattr(table, "to_delayed"):
+    if hasattr(table, "to_delayed"):  # a Dask DataFrame: one task writes each of its partitions
         dask = require("dask")
         portable = PortableSpace(space)
         space.info()  # the tasks get the addresses of all nodes
@@ -76,6 +76,7 @@ def _pair_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[st
     if lost := [field.name for field in given if field.name not in names]:
         raise InvalidRequest(f"the codec has no field for the column {format_names(lost)}; nothing was written")
 
+    # Whether one column has the whole value, as opposed to one column for each field.
     is_whole = names == [VALUE] if kind is Any else fields_of(kind) is None
     if is_whole and not names:
         raise InvalidRequest(f"the table needs a column {VALUE!r}; nothing was written")
@@ -92,7 +93,7 @@ def _pair_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[st
             cells |= {name: codecs.json.decode(row[name].encode()) for name in texts if isinstance(row[name], str)}
             value = cells[VALUE] if is_whole else cells
             value = value.encode() if kind is bytes and isinstance(value, str) else value
-            # `builtin_types`: text is no base64
+            # Without `builtin_types`, msgspec would decode text as base64 for a field of bytes.
             value = msgspec.convert(value, kind, builtin_types=(bytes,), str_keys=True, dec_hook=convert_model)
             if needs_validation:
                 validate_dataclasses(value)

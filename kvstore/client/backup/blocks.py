@@ -1,6 +1,8 @@
-"""Data files: blocks of all partitions, in the order in which they arrived. The manifest has their checksums.
+"""Writes and reads the data files of a backup: blocks of all partitions, in the order in which they arrived.
 
 NAME/000001.data := "kvstore backup NAME 1\\n" block …
+
+A block is a page of rows (`pages.py`) or a part of a log (`replay.py`). The manifest has its place and checksum.
 """
 
 from asyncio import Future, get_running_loop, wait
@@ -122,9 +124,9 @@ def check_file_sizes(target: Target, manifest: Manifest) -> None:
 
 
 def check_readable(target: Target, manifest: Manifest) -> None:
-    """Read a byte of the largest data file, because lifecycle rules may skip small ones. Raises BackupError.
+    """Raise BackupError if an object store has archived the backup. An archived file still shows its size.
 
-    An archived file still has its size.
+    This reads a byte of the largest data file, because lifecycle rules may skip small ones.
     """
     if manifest.files:
         largest = manifest.files.index(max(manifest.files))

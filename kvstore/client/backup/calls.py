@@ -1,4 +1,7 @@
-"""The calls of a backup or restore to the replicas of a partition: retries, concurrency, and the throttle."""
+"""The calls of a backup or restore to the replicas of a partition: retries, concurrency, and the throttle.
+
+Begin at `Calls.at_any` and `Calls.at_each`. Each reply has its node's boot number, which is drawn anew at every start.
+"""
 
 from asyncio import FIRST_EXCEPTION, Task, create_task, gather, sleep, wait
 from collections import deque
@@ -130,10 +133,10 @@ class Calls:
         return node in self._failing_since
 
     def replicas_of(self, partition_id: PartitionId) -> list[str]:
-        """Return the replicas of a partition: those that fail last, and before them the leader, which has most work.
+        """Return the replicas of a partition in the order to try: followers, the busier leader, then failing nodes.
 
-        The others take turns by partition, so that all their cores read. While clients are busy only one reads, and the
-        leader commits with the rest.
+        The followers take turns by partition, so that all their cores read. While clients are busy only one reads, and
+        the leader commits with the rest.
         """
         cluster_map = self.runtime.cluster_map
         now = self.runtime.clock()
@@ -196,10 +199,11 @@ class Calls:
         )
 
     def has_run_since(self, reply: pb.BackupReply | KvError, since: float) -> bool:
-        """Return whether the node of a reply has run since this time, or since the parent was taken.
+        """Return whether the node of a reply has run since this time, or since the parent backup was taken.
 
-        Otherwise all nodes may have started on older copies of their directories. No clocks of nodes are compared.
-        Of the errors, only those of a replica that is behind are checked.
+        Otherwise all nodes may have started on older copies of their directories, so that their logs do not continue
+        what was read. No clocks of nodes are compared. Of the errors, only those of a replica that is behind are
+        checked.
         """
         if not isinstance(reply, KvError):
             boot = reply.boot

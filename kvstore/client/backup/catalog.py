@@ -1,4 +1,7 @@
-"""Finds the backups in a target and those that they need; lists and verifies them. Needs no cluster."""
+"""Finds, lists and verifies the backups in a target, which is a folder or a URL. Needs no cluster.
+
+An incremental backup needs its parent, and so on back to a full one: its chain.
+"""
 
 import re
 from collections.abc import Iterator
@@ -62,7 +65,7 @@ class Catalog:
         """Complete or not, oldest first."""
         stems = (name.removesuffix(SUFFIX) for name in listed if name.endswith(SUFFIX))
         self.marked = set(filter(_NAME.fullmatch, stems))
-        """The backups with a marker (`markers.py`). They may have no folder yet."""
+        """The backups with the marker file of a running backup (`markers.py`). They may have no folder yet."""
         self._manifests: dict[str, Manifest] = {}
 
     def check_not_empty(self) -> None:
@@ -108,7 +111,7 @@ class Catalog:
             yield (manifest := parent)
 
     def layers(self, manifest: Manifest, keyspace_id: int, partition: int) -> list[Layer]:
-        """Return what a partition consists of, newest first. The last layer has whole pages."""
+        """Return the copies of a partition that a restore needs, newest first. The last one has all rows."""
         layers = []
         for each in self.chain(manifest):
             keyspace = each.keyspace(keyspace_id)
@@ -177,7 +180,7 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
     catalog = Catalog(open_target(target))
     catalog.check_not_empty()
     if backup and backup not in catalog.names:
-        catalog.get(backup)
+        catalog.get(backup)  # raises the error for an unknown name
 
     # From the newest to the oldest, so that `backup` can follow the chain of its parents.
     infos: dict[str, BackupInfo] = {}

@@ -1,7 +1,8 @@
 """The keyspaces into which a restore writes: creates them, puts them into service, or drops them after a failure.
 
-They are staged (`core/staged_names.py`), so the present keyspaces serve until all rows are written. Methods take the
-final names, and raise KvError.
+They are filled under hidden, staged names (`core/staged_names.py`), so the present keyspaces serve until all rows are
+written. A switch in the metadata then drops each present keyspace and gives its name to the staged one. Methods take
+the final names, and raise KvError.
 """
 
 from abc import ABC, abstractmethod
@@ -112,7 +113,8 @@ class StagedDestination(Destination):
 
     async def create(self, requests: Sequence[pb.CreateKeyspaceRequest]) -> None:
         names = {request.name for request in requests}
-        # At first these are of other restores, which were killed or will now fail.
+        # Drop the staged keyspaces of the previous attempt. The first attempt drops those of other restores, which
+        # were killed or will now fail.
         for staged in self._staged.values() or self._runtime.cluster_map.staged_names:
             if final_name(staged) in names:
                 await self.drop(pb.DropKeyspaceRequest(name=staged, force=True))
@@ -136,7 +138,7 @@ class StagedDestination(Destination):
         await fetch_ring(self._runtime, self._deadline, latest=True)
 
     async def _switch(self, ids: dict[str, int]) -> None:
-        """Try until the patience ends, because a failure discards all restored rows."""
+        """Give staged keyspaces their final names. Retry until the timeout, because a failure discards all rows."""
         deadline = self._deadline
         while True:
             await fetch_ring(self._runtime, self._deadline, latest=True)

@@ -60,6 +60,7 @@ class EarlierRows:
         rows = self._rows
         pages = 0
         del rows[: bisect_left(rows, start, key=_KEY)]
+        # Read pages until they reach `end`. An empty `_upto` or `end` is the end of the partition.
         while self._upto is None or (self._upto and (not end or self._upto < end)):
             if pages == pages_max:
                 return None
@@ -98,7 +99,8 @@ def read_pages(target: Target, layers: Sequence[Layer]) -> Iterator[Page]:
     for block in newest.copy.pages:
         upto, position, is_difference, rows = _PAGE.decode(read_block(target, newest.manifest, block))
         if is_difference:
-            before = earlier.between(start, upto)  # the backup may have read its first page for the range before
+            # No limit of pages applies: the backup may have read one of them already, for the range before.
+            before = earlier.between(start, upto)
             assert before is not None, "there is no limit"
             by_key = {row[0]: row for row in before + rows}
             rows = sorted([row for row in by_key.values() if len(row) > 1], key=_KEY)

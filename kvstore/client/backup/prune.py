@@ -1,7 +1,8 @@
 """Removes old and interrupted backups from a target. Needs no cluster. `retention.py` decides which ones.
 
-One listing of the target shows the backups and their markers. A backup that begins later continues the newest of those,
-or one that was running, and both are kept. So a prune needs no lock, and may run beside backups and other prunes.
+One listing of the target shows the backups and the marker files of running ones (`markers.py`). A backup that begins
+later continues the newest listed backup, or one that was running, and both are kept. So a prune needs no lock, and may
+run beside backups and other prunes.
 """
 
 import re
@@ -52,8 +53,8 @@ def prune_backups(target: Location, *, keep: Duration, dry_run: bool = False) ->
 class Prune:
     """One prune. Its methods block.
 
-    That of a schedule has an `origin`, and removes no complete backup of another cluster. It follows every backup, so
-    it reads and reports the recent ones only if something is due.
+    A scheduled prune has an `origin`, the id of its cluster, and removes no complete backup of another cluster. It runs
+    after every backup, so it reads and reports the recent backups only if there is something to remove.
     """
 
     def __init__(
@@ -75,6 +76,7 @@ class Prune:
 
     def run(self, *, dry_run: bool = False) -> PruneResult:
         """Raises BackupError."""
+        # A backup that fails the verification replaces no older one, so the decision is made again.
         while True:
             backups = list(self._backups.values())
             kept = retention.kept_backups(backups, self._now_ms, self._keep_ms, self._origin)
@@ -104,7 +106,10 @@ class Prune:
         return False
 
     def _is_any_due(self, names: list[str]) -> bool:
-        """Describe the marked backups, and all up to the first recent one that replaces those before it."""
+        """Return whether any backup could be removed.
+
+        This reads only the marked backups, and all up to the first recent one that replaces those before it.
+        """
         is_replaced = False
         for name in names:
             if not is_replaced or name in self._catalog.marked:

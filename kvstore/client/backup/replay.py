@@ -3,6 +3,9 @@
     log block := MessagePack [[item …] …]          the answers of nodes; `data_model/backup_data.py` has the items
 
 The log may be larger than the memory, so its writes are sorted by key in a temporary SQLite database.
+
+Begin at `rows_at`. A row is (key, timestamp, value, expires) in leader mode, where `expires` may be missing, and (key,
+encoded siblings) in the other modes.
 """
 
 import sqlite3
@@ -82,6 +85,7 @@ class LeaderReplay(Replay):
             return _edited_row(row, write)
         if write.kind in (Kind.PUT, Kind.PUT_UNTIL):
             return (write.key, write.timestamp, write.value, write.expires)
+        # The write updates a CRDT. Without its counter bits, its timestamp is in milliseconds, like an expiry.
         exists = row is not None and not 0 < expiry_of(row) <= write.timestamp >> COUNTER_BITS
         value = value_after(row[2] if row and exists else None, write.value, write.timestamp, RECORD_BYTES_MAX)
         if isinstance(value, Refusal):  # a transaction removed an element that did not exist
@@ -108,8 +112,10 @@ def expiry_of(row: Row) -> int:
 
 
 class MultileaderReplay(Replay):
-    """A leader's clock is beyond the timestamps of all that it has applied. So the change sets up to a timestamp
-    contain everything that they depend on.
+    """Applies the change sets up to the instant. Each has the writes that a leader replicated together.
+
+    A leader's clock is beyond the timestamps of all that it has applied. So the change sets up to a timestamp contain
+    everything that they depend on.
     """
 
     _BLOCK: Final = msgspec.msgpack.Decoder(list[list[bytes]])
@@ -132,8 +138,10 @@ class MultileaderReplay(Replay):
 
 
 class LeaderlessReplay(Replay):
-    """Merges the records of all replicas. Of a record with writes after the instant only the earlier siblings count,
-    and not its context: the later writes must not replace anything.
+    """Merges the records of all replicas.
+
+    Of a record with writes after the instant only the earlier siblings count, and not its context: the later writes
+    must not replace anything.
     """
 
     _BLOCK: Final = msgspec.msgpack.Decoder(list[list[tuple[bytes, bytes]]])
@@ -167,6 +175,7 @@ class LeaderlessReplay(Replay):
         if len(versions.siblings) < 2 or self._conflicts.startswith("crdt"):
             return versions
         present = {each.dot for each in versions.siblings}
+        # An operation is (client, sequence). Client 0 means that the write has no operation id.
         replaced = {operation for dot, operation in operations.items() if dot not in present and operation[0]}
         return Versions(versions.context, tuple(each for each in versions.siblings if each.operation not in replaced))
 
@@ -185,6 +194,7 @@ def rows_at(
     target: Target, keyspace: KeyspaceCopy, layers: Sequence[Layer], instant: int
 ) -> Iterator[tuple[list[Row], int]]:
     """Yield the rows of a partition in chunks, each with the number of pages that it completes. Raises BackupError."""
+    # The logs that matter are those of the newest backup with pages, and of all later ones.
     logs = layers[: 1 + len(list(takewhile(lambda layer: layer.copy.kind == "log", layers)))]
     blocks = [(layer.manifest, block) for layer in reversed(logs) for block in layer.copy.log]
     if not blocks:

@@ -1,7 +1,7 @@
 """Restores a backup: creates its keyspaces, and writes their rows as they were at one instant.
 
-`destination.py` keeps them hidden meanwhile. Only a restore that drops the present keyspaces first needs to verify the
-backup beforehand.
+`restore_backup` selects the backup, and `RestoreRun.run` has the steps. `destination.py` keeps the new keyspaces hidden
+until they are complete. Only a restore that drops the present keyspaces first needs to verify the backup beforehand.
 """
 
 from asyncio import Lock, create_task, to_thread
@@ -147,6 +147,7 @@ def _newest_first(catalog: Catalog, instant: int | None) -> Iterator[Manifest]:
 
 
 def _earliest(selection: Selection) -> int:
+    """Return the earliest instant to which all selected keyspaces can be restored."""
     keyspaces = selection.keyspaces + selection.manifest.intents_of(selection.keyspaces)
     timestamps = [copy.earliest for keyspace in keyspaces for copy in keyspace.partitions]
     return min(max(timestamps, default=0), selection.manifest.instant)
@@ -165,7 +166,7 @@ def _left_out(catalog: Catalog, manifest: Manifest) -> list[str]:
     known = {each.name for each in manifest.named_keyspaces}
     with suppress(BackupError):  # a damaged backup must not prevent the restore of another one
         for before in catalog.newest_first(before=manifest.name):
-            if before.timeline != manifest.timeline:
+            if before.timeline != manifest.timeline:  # of another cluster, or from before a disaster recovery
                 break
             if names := {each.name for each in before.named_keyspaces} - known:
                 known |= names
@@ -253,7 +254,7 @@ class RestoreRun:
         kind = StagedDestination if Feature.STAGED_RESTORES.is_at(runtime.cluster_map.level) else InPlaceDestination
         self._destination = kind(runtime, options.patience_s, may_replace=options.replace)
         self._beside: list[str] = []
-        """The keyspaces with keys that stay in service until the switch."""
+        """The keyspaces with keys that stay in service until the restored ones replace them."""
         self._lost: set[int] = set()
         """The keyspaces that have to begin again, by their ids in the backup."""
         self._keys = Counter[int]()
@@ -270,7 +271,7 @@ class RestoreRun:
 
     @cached_property
     def _actor(self) -> int:
-        """The actor that the restored writes of transactions get."""
+        """The writer that vector clocks name for the restored writes of leaderless transactions."""
         return draw_node_actor(self._runtime.rng, "")
 
     async def run(self, location: Location) -> RestoreResult:
@@ -353,7 +354,7 @@ class RestoreRun:
             remaining = [each for each in remaining if each.id in self._lost]
 
     async def _check_room(self, keyspaces: Sequence[KeyspaceCopy]) -> None:
-        """Estimate the rows by their last whole copy. Later writes may only have replaced them."""
+        """Wait for disk space. The size is that of the last whole copy, because later writes may only replace rows."""
         sizes: dict[PartitionId, int] = {}
         for keyspace in keyspaces:
             copies = [self._layers[keyspace.id, number][-1].copy for number in range(len(keyspace.partitions))]
@@ -435,7 +436,7 @@ class RestoreRun:
             self._warnings.append(f"{name}: hash tags are now {state}, as in the backup")
 
     def _check_repetition(self) -> None:
-        """Raise BackupError if the newest backup was taken after an interrupted restore, and cannot repeat it."""
+        """Raise BackupError if the newest backup lacks a keyspace whose interrupted restore needs to be repeated."""
         manifest = self._selection.manifest
         cluster_map = self._runtime.cluster_map
         present = [name for name in manifest.incomplete if name in cluster_map.names]
@@ -449,6 +450,7 @@ class RestoreRun:
     async def _check_existing(self) -> list[str]:
         """Return the keyspaces of the same names that have keys. Raises KeyspaceExists unless they may be replaced."""
         existing = sorted(set(self._names.values()) & set(self._runtime.cluster_map.names))
+        # An offline leader is an embedded database that synchronizes a keyspace with a cluster.
         if joined := [name for name in existing if self._runtime.cluster_map.route(name).is_offline_leader]:
             raise InvalidRequest(
                 f"a restore would end the synchronization of {format_names(joined)} with its cluster; nothing was "
@@ -488,7 +490,7 @@ class RestoreRun:
             self._lost.add(keyspace.id)
 
     async def _write_intents(self, owner: KeyspaceCopy) -> None:
-        """Complete the transactions that were committed at the instant, and perhaps not published."""
+        """Write the leaderless transactions that were committed at the instant, but perhaps not yet on the replicas."""
         manifest, instant, _ = self._selection
         name = self._names[owner.id]
         route = self._destination.route(name)
@@ -508,7 +510,7 @@ class RestoreRun:
         name = self._names[keyspace.id]
         route = self._destination.route(name)
         layers = self._layers[keyspace.id, number]
-        # it has the first of the hashes
+        # If the number of partitions differs, take the one in which the saved partition's range of hashes begins.
         partition_id = route.partition_ids[number * len(route.partition_ids) // len(keyspace.partitions)]
         loader = LOADERS[route.info.mode](self._calls, route, partition_id, self._wall_offset_ms)
 
@@ -521,6 +523,7 @@ class RestoreRun:
                 rows = with_actor(rows, self._actor, self._began)
             if max(self._selection.instant, layers[0].copy.earliest) > self._began:
                 rows = _fitted_to_clock(rows, route, self._selection.instant, self._began)
+            # In leader mode `row[2]` is the value.
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
                 await self._lift_value_limit(name, keyspace.settings["value_bytes_max"])
 
@@ -564,7 +567,7 @@ def _fitted_to_clock(rows: list[Row], route: Route, instant: int, timestamp_max:
 
 
 def _without_expired_values(versions: Versions, wall: Millis) -> Versions:
-    """Beside a live value they stay as tombstones, so that the resolver `lww` does not return an older sibling."""
+    """Drop expired values. Beside a live one they become tombstones, or `lww` would return an older sibling."""
     alive = causality.without_expired(versions, wall)
     if alive.is_deleted:
         return alive

@@ -1,4 +1,7 @@
-"""Decides which backups of a target may be removed (pure). `prune.py` collects the facts and removes the files."""
+"""Decides which backups of a target may be removed (pure). `prune.py` collects the facts and removes the files.
+
+Begin at `kept_backups`. A running backup has a marker file that expires (`markers.py`), and writes its manifest last.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -86,6 +89,7 @@ def _not_replaced(backups: Sequence[Stored]) -> Iterator[str]:
 
 
 def _own_reason(backup: Stored, age_ms: int, keep_ms: int, origin: int | None) -> Reason | None:
+    """Return why a backup is kept, whatever the other backups are; None if there is no such reason."""
     match backup.state:
         case State.RUNNING:
             return Reason.RUNNING

@@ -1,4 +1,7 @@
-"""Sets and reads the backup schedule of a cluster. The nodes carry it out: see `kvstore/gateway/backups`."""
+"""Sets and reads the backup schedule of a cluster. The nodes carry it out: see `kvstore/gateway/backups`.
+
+The schedule is one key (`schedule_state.py`) in a keyspace of its own.
+"""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -31,7 +34,7 @@ EVERY_MS_MIN: Final = 1_000
 TARGET_CHARACTERS_MAX: Final = 1_000
 CHAINS_KEPT: Final = 7
 CHAIN_BACKUPS_MAX: Final = 500
-"""By default the kept backups form seven chains, or more if a chain would be longer than this."""
+"""By default the kept backups include seven full ones, or more if so many incremental ones would follow each."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,6 +97,7 @@ def _checked_target(location: str) -> str:
 
 async def set_schedule(runtime: ClientRuntime, settings: Settings, deadline: float) -> BackupSchedule:
     """See `AsyncClient.schedule_backups`."""
+    # Without a partition, this request only returns the cluster's time.
     mark = await call_admin(runtime, pb.BackupMarkRequest(), deadline, repeatable=True)
     await _check_nodes(runtime, deadline)
     create = pb.CreateKeyspaceRequest(name=BACKUP_SCHEDULE, mode="leader", partitions=1, if_absent=True)
@@ -133,6 +137,7 @@ async def _check_nodes(runtime: ClientRuntime, deadline: float) -> None:
 
 
 def _other_writers(access: Access) -> set[str]:
+    """Return the users who are no administrators, but whose grants cover writes to the schedule's keyspace."""
     return {
         user
         for user in access.users

@@ -1,4 +1,4 @@
-"""Targets at URLs. fsspec finds the client of the storage and its settings, and connects.
+"""Stores backups at URLs; begin at `open_url`. fsspec finds the client of the storage and its settings, and connects.
 
 For SFTP and FTP the calls then go to the client itself. fsspec would show files in part, and can report a lost
 connection as a missing file or a shorter listing, after which a prune would remove an intact backup.
@@ -154,7 +154,7 @@ class FtpTarget(SessionTarget):
     def _using(self, full_path: str) -> Iterator[ftplib.FTP]:
         """FTP refuses a missing file like a forbidden one. Raise FileNotFoundError only if its folder lacks it."""
         try:
-            self._files.ftp.voidcmd("TYPE I")
+            self._files.ftp.voidcmd("TYPE I")  # binary mode
             yield self._files.ftp
         except ftplib.error_perm:
             folder, name = posixpath.split(full_path)
@@ -232,7 +232,7 @@ def _timeout_of(protocol: str) -> float:
 
 
 def open_url(url: str) -> Target:
-    """Raises InvalidRequest, or BackupError if the storage does not accept a connection."""
+    """Connect to a storage. Raises InvalidRequest, or BackupError if the storage does not accept a connection."""
     shown = without_secrets(url, url)
     try:
         import fsspec

@@ -41,7 +41,7 @@ class Leader(Generic[V]):
 
 
 class _Announcement(msgspec.Struct):
-    """The JSON in the key. `value` has one character for each byte of the encoded value."""
+    """The JSON in the key. `value` is the encoded value as Latin-1 text: one character for each byte."""
 
     token: int
     value: str

@@ -1,6 +1,8 @@
 """HeldJob: the key of a job that a worker has taken, and the writes that move or delete it.
 
-Each write succeeds only if the key still exists. So a worker never changes a job that another one has taken from it.
+The key contains the time at which the job is due again (`job_store.py`), so a renewal renames it. Durations are
+differences of hybrid timestamps. Each write succeeds only if the key still exists. So a worker never changes a job that
+another one has taken from it.
 """
 
 import asyncio
@@ -16,7 +18,7 @@ TRANSACTION_MAX: Final = round(DURATION_S_MAX * TIMESTAMPS_PER_S)
 
 
 class HeldJob:
-    """Its writes wait for each other, because the application's may meet a renewal. They raise LockLost."""
+    """A taken job. Its writes take turns, because the application and the renewal both write. They raise LockLost."""
 
     def __init__(self, store: JobStore, claim: Claim) -> None:
         self._store = store
@@ -43,7 +45,7 @@ class HeldJob:
     # --- keeping the job ----------------------------------------------------------------------------------------------
 
     async def extend(self, duration: int) -> None:
-        """Hide the job for this many timestamps from now on, even beyond the time limit."""
+        """Hide the job for this duration from now on, even beyond the time limit."""
         async with self._exclusive():
             await self._hide_until(await self._store.now() + duration)
 
@@ -95,7 +97,7 @@ class HeldJob:
             self._finishing = keys
 
     async def retry(self, delay: int) -> None:
-        """Return the job to the queue, due after this many timestamps."""
+        """Return the job to the queue, due after this delay."""
         entry = self._claim.entry
         async with self._exclusive():
             due = await self._store.now() + delay

@@ -126,7 +126,7 @@ class AsyncJob(Generic[V]):
         visibility_s = self._store.visibility / TIMESTAMPS_PER_S
         self._heartbeat = Heartbeat(self._runtime, visibility_s, self._renew, self._on_renewal_ended)
         self._heartbeat.start(self._taken_at)
-        self._runtime.last_calls[self._release] = None
+        self._runtime.last_calls[self._release] = None  # closing the client then returns the job
 
     async def _end_block(self, kind: type[BaseException] | None) -> None:
         self._stop_renewal()
@@ -171,7 +171,7 @@ class AsyncJob(Generic[V]):
 
         visibility_s = self._store.visibility / TIMESTAMPS_PER_S
         attempts = Heartbeat(self._runtime, visibility_s, finish, on_end=lambda reason: None)
-        attempts.start(renewed_at=-inf)
+        attempts.start(renewed_at=-inf)  # the first attempt is due at once
 
     async def _release(self) -> None:
         """Return the job after a shutdown. It goes behind the due jobs, in case that it has caused the shutdown."""
@@ -185,6 +185,7 @@ class AsyncJob(Generic[V]):
 
     @property
     def _is_inherited(self) -> bool:
+        """Whether the job belongs to the parent of this forked process."""
         return self._client != self._runtime.operation_ids.client
 
     async def _renew(self, timeout_s: float) -> None:

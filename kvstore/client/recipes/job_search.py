@@ -23,7 +23,7 @@ SCAN_VALID_S: Final = 1.0
 
 
 class Delivery:
-    """The way of a job to one caller of `take`. If that caller is interrupted, `close` returns the job."""
+    """Takes a job for one caller of `take`. If that caller is interrupted, `close` returns the job to the queue."""
 
     def __init__(self, store: JobStore) -> None:
         self._store = store
@@ -92,7 +92,7 @@ class JobSearch:
         search = asyncio.timeout(None)
         try:
             async with search:
-                # `stop` sets the flag and then reads the set. In the reverse order, one of the two notices the other.
+                # `stop` sets the flag and then reads the set. This does the reverse, so no stop is missed.
                 self._searches.add(search)
                 return None if self.is_stopped else await self._take_with_retries(delivery, wait_s)
         except TimeoutError:

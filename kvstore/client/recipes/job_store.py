@@ -122,7 +122,7 @@ class JobStore:
         """Return the time of the cluster, which is that of a new snapshot. Raises WrongMode."""
         await self.check_mode()
         async with self.transaction() as tx:
-            await tx.get(DUE)
+            await tx.get(DUE)  # any read begins the snapshot
             return tx.started
 
     def new_id(self) -> str:
@@ -135,7 +135,7 @@ class JobStore:
         return TTL_MS_MAX / 1000 if (await self.keys.info()).ttl_ms else None
 
     def transaction(self) -> AsyncTransaction[bytes]:
-        """Begin a transaction without locks, which a worker could leave behind when it dies."""
+        """Begin a transaction that takes no locks, because a worker that dies would leave them behind."""
         return self.keys.transaction(strategy="optimistic", level="snapshot")
 
     def keys_in(self, tx: AsyncTransactionSpace[Any]) -> AsyncTransactionSpace[bytes]:

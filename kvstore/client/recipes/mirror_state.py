@@ -1,4 +1,8 @@
-"""The keys of a mirror, their expiry times, and the changes that the application has not read. No I/O and no clock."""
+"""The keys of a mirror, their expiry times, and the changes that the application has not read. No I/O and no clock.
+
+A mirror (`mirror.py`) is a local copy of some keys that a watch keeps current. After a gap in the events it loads a new
+snapshot. `wall` is the local time in seconds since 1970.
+"""
 
 import logging
 from collections import deque
@@ -82,7 +86,7 @@ class MirrorState(Generic[V]):
         return bool(self._unconfirmed)
 
     def apply(self, record: Record[bytes], wall: float = 0) -> None:
-        """Adopt a state from the watch, unless a later one is known. After a gap, versions may have begun again."""
+        """Store a record from the watch, unless a later one is known. After a gap, versions may have begun again."""
         held = self.records.get(record.key) if self.has_ordered_versions else None
         if held is None or record.key in self._unconfirmed or not _is_older(record.version, held.version):
             self._unconfirmed.discard(record.key)
@@ -95,6 +99,7 @@ class MirrorState(Generic[V]):
         return held is not None and not any(_outlives(each, wall) for each in held.siblings)
 
     def _store(self, record: Record[bytes], removal: EventKind) -> None:
+        """Replace a record, and queue a change if its value differs. `removal` is the kind if the value is gone."""
         key = record.key
         if record.exists:
             self.records[key] = record

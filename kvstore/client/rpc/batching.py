@@ -3,7 +3,8 @@
 There is one batcher for each keyspace and mode (`options.ReadMode`, `WriteMode`); callers look it up once and keep it.
 Adding an operation costs a hash, a future and five list entries; all other costs arise once per batch.
 
-`submit` is the entry for calls of one operation. On a calling thread it sends a batch of its own (`direct_calls.py`).
+`submit` is the entry for calls of one operation. On the application's thread of a synchronous client, it sends a batch
+of its own (`direct_calls.py`).
 
 A batch takes operations until it reaches its size limit or is sent (`seal`). The *weight* of an operation is its
 estimated size in bytes, which counts towards the in-flight limit. With `full`, each result comes with its receipt.
@@ -73,8 +74,9 @@ class Batcher:
         self._direct = runtime.direct_calls
 
     def make_room(self, operations: int, bytes_max: int) -> None:
-        """Seal the batches that have no room for this many operations, or this size already. So the keys of one
-        partition that are added next get into the same call, and no reader sees only a part of them.
+        """Seal the batches that have no room for this many operations, or already have `bytes_max`.
+
+        So the keys of one partition that are added next get into the same call, and no reader sees only a part of them.
         """
         for batch in list(self._open_batches.values()):
             if len(batch.keys) + operations >= CALL_OPERATIONS_MAX or batch.size >= bytes_max:
@@ -295,9 +297,10 @@ class Batchers:
         return batcher
 
     def snapshot_reads(self, route: Route, as_of: int, is_validated: bool = False) -> ReadBatcher[FullRow]:
-        """Return a batcher with `full` responses for a snapshot (0: a new one). Of a receipt only `timestamp`,
-        `covers_keyspace` and `covers_partition` apply to every key. Transactions that began with the same response have
-        the same snapshot, and share batches. `is_validated` is as in `ReadMode`.
+        """Return a batcher with `full` responses for a snapshot (0: a new one).
+
+        Of a receipt only `stamp`, `covers_keyspace` and `covers_partition` apply to every key. Transactions that began
+        with the same response have the same snapshot, and share batches. `is_validated` is as in `ReadMode`.
         """
         key = (route, as_of, is_validated)
         batcher = self._snapshot_reads.get(key)

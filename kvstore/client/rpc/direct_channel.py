@@ -1,7 +1,8 @@
-"""Direct channel: a second framed connection of a session, on which a calling thread blocks (`direct_calls.py`).
+"""Direct channel: a second TCP connection to a node, on which a synchronous caller blocks (`direct_calls.py`).
 
-It carries one call at a time, and no rings. The event loop opens it, and reads the replies for which the calling thread
-has stopped waiting. `FramedOffer` in kv.proto has the protocol.
+It has the frames of `framed_transport.py`, but carries one call at a time, and no updates of the ring. The event loop
+opens it, and reads the replies for which the calling thread has stopped waiting. `FramedOffer` in kv.proto has the
+protocol.
 
 One thread at a time owns the socket: the one that has taken it out of a list, which is atomic. Only the owner closes
 it, so no thread can use a descriptor that belongs to another file by now.
@@ -62,6 +63,7 @@ class SocketChannel:
         self.endpoint: DirectEndpoint | None = None
         """None until the session has a framed connection, and with a node that offers no direct one."""
         self._idle: list[_Socket] = []
+        """The socket, while it is free for the next call."""
         self._unanswered: list[_Socket] = []
         """The socket, from the end of `exchange` until `read_late_reply`."""
         self._newest: _Socket | None = None
@@ -279,11 +281,13 @@ class _Socket:
             return message
 
         answer = pb.Reply(id=self._call.id, failure=message.refused)
+        # A stopping node names the last call that it has accepted. A call up to that one may have been executed.
         if last_call is not None and self._call.id <= last_call:
             answer.failure.CopyFrom(_UNANSWERED)
         return pb.SessionReply(replies=[answer], clock_ms=message.clock_ms)
 
     def _check_open(self) -> None:
+        """Raise OSError if the idle socket is closed, or has input, which is taken as the node's notice of closing."""
         self.socket.setblocking(False)
         try:
             self.receive()

@@ -30,6 +30,7 @@ class InFlightLimit:
         self.operations_free = self._operations_max
         self.bytes_free = self._bytes_max
         self._waiters: deque[tuple[int, int, float, Future[None]]] = deque()
+        """The operations, bytes, deadline and future of each waiting caller."""
 
     def try_acquire(self, operations: int, size: int) -> bool:
         """Acquire capacity if it is available without waiting. Returns whether it was."""
@@ -47,8 +48,9 @@ class InFlightLimit:
         self.bytes_free -= size
 
     def try_acquire_reserve(self, operations: int, size: int) -> bool:
-        """Acquire capacity ahead of waiting callers, up to twice the limit: for operations that must not wait for
-        those in flight. Returns whether it was acquired.
+        """Acquire capacity ahead of waiting callers, up to twice the limit. Returns whether it was acquired.
+
+        This is for operations that must not wait for those in flight.
         """
         if self.operations_free - operations < -self._operations_max or self.bytes_free - size < -self._bytes_max:
             return False
@@ -155,8 +157,8 @@ async def wait_for_capacity(
 def _may_pass(runtime: "ClientRuntime", route: Route) -> bool:
     """Return whether a keyspace may use the reserve, because another one, which may be unavailable, fills the limit.
 
-    That one has the oldest call. But so may any keyspace when a burst begins: the first that has to wait is therefore
-    the one that has most of the limit.
+    The keyspace with the oldest call counts as the one that fills it. But when a burst begins, any keyspace may have
+    that call. So while no caller waits yet, a keyspace that uses more than half of the limit may not pass either.
     """
     calls = (each for each in runtime.dispatcher.pending if each.counts_towards_limit)
     if route.waiting_callers or (oldest := next(calls, None)) is None or oldest.route is route:

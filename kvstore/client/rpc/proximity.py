@@ -92,6 +92,7 @@ class Proximity:
         if self._cluster_map.ranks or any(self._round_trips_s.get(node, 0.0) > NEAR_S for node in slow_nodes):
             await self._measure(sorted(self._replicas), ping)
             ranks = ranks_of(self._round_trips_s)
+            # A node that was busy meanwhile would seem distant, so the measurements are discarded.
             if self._clock() < self._busy_until:
                 self._round_trips_s = earlier_round_trips_s
             elif ranks != self._cluster_map.ranks:

@@ -112,9 +112,7 @@ def backoff_s(doublings: int, first_s: float, last_s: float, rng: Random) -> flo
 
 
 def as_unknown_outcome(error: KvError, maybe_applied: bool) -> KvError:
-    """Return the error to raise. A definite failure of the last attempt becomes OutcomeUnknown if an earlier one may
-    have been executed.
-    """
+    """Return the error to raise: a definite one becomes OutcomeUnknown if an earlier attempt may have been executed."""
     if not maybe_applied or not error.definite:
         return error
     message = f"an earlier attempt may have been executed; the last one failed: {reason_of(error)}"
@@ -124,9 +122,7 @@ def as_unknown_outcome(error: KvError, maybe_applied: bool) -> KvError:
 
 
 def more_informative(before: KvError | None, error: KvError) -> KvError:
-    """Choose the more informative of the last two errors. A replica that reports an unreachable quorum or a missing
-    leader knows more than a failed connection shows.
-    """
+    """Choose one of the last two errors. A missing quorum or leader says more than a failed connection."""
     return before if isinstance(before, QuorumUnreachable | NoLeader) and isinstance(error, NotConnected) else error
 
 
@@ -145,9 +141,7 @@ def for_caller(error: KvError) -> KvError:
 
 
 def interrupted_error(is_write: bool, why: str, node: str) -> KvError:
-    """Return the error for a response that will not come: OutcomeUnknown for a write, which may have been executed,
-    else NotConnected.
-    """
+    """Return the error for a response that will not come: OutcomeUnknown for a write, else NotConnected."""
     return OutcomeUnknown(why, node=node) if is_write else NotConnected(why, node=node)
 
 

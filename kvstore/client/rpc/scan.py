@@ -1,10 +1,12 @@
 """Scans: return the keys of all partitions in order. Pages are fetched while the caller processes earlier ones.
 
-A scan is not a snapshot of the cluster: each page shows its partition at the time when the page is read.
+Begin at `ScanCursor.chunk`. A scan is not a snapshot of the cluster: each page shows its partition at the time when the
+page is read.
 
 Most scans are short. So the leader of each Raft group merges the first page of the partitions that it carries, and only
 the rest of the range is read from each partition. A range within one hash tag is read only from that tag's partition.
-A synchronous client gets the first page of a scan with a small limit by a direct call, if one request is enough.
+A synchronous client gets the first page of a scan with a small limit on the caller's thread (`direct_calls.py`), if one
+request is enough.
 
 After a split of the keyspace, the scan continues in the new partitions after the last key that it has passed.
 
@@ -58,7 +60,7 @@ def next_page_bytes(size: int, waited_s: float, size_max: int) -> int:
 
 
 def joined(pages: Sequence[Page]) -> Page:
-    """Return one page from pages of different partitions that have the same start. It ends with the first of them.
+    """Return one page from pages of different partitions that have the same start. It ends at the earliest end.
 
     >>> joined([([(b"a", 1), (b"d", 2)], b""), ([(b"b", 3)], b"c")])
     ([(b'a', 1), (b'b', 3)], b'c')
@@ -142,6 +144,7 @@ class ScanCursor:
         self._deadline = until
         self.options = options
         self._left = what.limit
+        """The number of rows that the limit still allows; always 0 without a limit."""
         self._last_key = b""
         """The last key that was merged; empty before the first."""
         self._client = runtime.operation_ids.client
@@ -154,7 +157,10 @@ class ScanCursor:
 
     @property
     def may_begin_directly(self) -> bool:
-        """Whether one page is likely to be enough. The later pages of a session would change it on another thread."""
+        """Whether the caller's thread may read the first page, which is likely to be the only one.
+
+        A session may not: the event loop would change it with the later pages, while the caller's thread uses it.
+        """
         return 0 < self._range.limit <= MERGED_PAGE_ROWS and self.options.session is None
 
     @property
@@ -210,13 +216,13 @@ class ScanCursor:
             page.spans = True  # unlike `beside`, older nodes know it
             return await self._read_page(partition_ids[0], page)
 
-        # A scan that continues sends these requests in addition, so it has to save more of them.
+        # A longer scan may still have to ask every partition afterwards, so merging must save it more requests.
         is_short = 0 < self._range.limit <= MERGED_PAGE_ROWS
         subscans_max = len(partition_ids) - 1 if is_short else len(partition_ids) // 2
         return await self._read_subscans(subscans) if len(subscans) <= subscans_max else None
 
     def _subscans(self) -> list[list[PartitionId]]:
-        """Divide the partitions into subscans, so that one leader can merge the rows of each."""
+        """Divide the partitions into subscans: lists within one Raft group, whose leader can merge their rows."""
         by_raft_group: dict[PartitionId, list[PartitionId]] = {}
         targets = self.route.targets_for(may_span=True)
         for partition_id in self._partitions_in_range:
@@ -290,6 +296,7 @@ class ScanCursor:
         return PageMerger(self._partitions)
 
     def _partition_ids(self) -> Sequence[PartitionId]:
+        """Return the partitions to read. Subclasses choose only some of them."""
         return self._partitions_in_range
 
     def _pages(self, partition_id: PartitionId) -> PartitionPages:
@@ -302,6 +309,7 @@ class ScanCursor:
         return pb.Page(
             start=start,
             end=what.end,
+            # Leaderless pages include deleted keys, so more rows than are left may be needed.
             limit=limit if self.route.is_causal else min(limit, self._left),
             bytes_max=self._sizes.setdefault(partition_id, self._first_bytes),
             keys_only=what.keys_only,
