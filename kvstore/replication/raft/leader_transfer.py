@@ -62,6 +62,9 @@ def best_follower(replica: "RaftReplica", leadership: LeaderState) -> NodeId | N
 
 def begin(replica: "RaftReplica", now: Millis, leadership: LeaderState, target: NodeId, out: Effects) -> None:
     """Start a transfer: from now on proposals are refused and the lease is not used."""
+    if leadership.quiescing_since is not None:
+        quiesce.wake(replica, now, out)  # only a tick gives up a transfer
+
     leadership.transfer = PendingTransfer(target, Millis(now + replica.settings.election_timeout_ms_max))
     append.send_deferred(replica, now, leadership, out)
     send_timeout_now(replica, leadership.progress[target], out)

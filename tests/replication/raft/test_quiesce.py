@@ -65,6 +65,18 @@ def test_a_leader_transfer_wakes_the_group() -> None:
     assert cluster["n2"].is_leader
 
 
+def test_a_transfer_to_a_dead_follower_times_out() -> None:
+    cluster = silent()
+    cluster.crash("n2")
+    cluster.step("n1", TransferLeadership(N2))
+    cluster.step("n1", PeerDown(N2))
+    cluster.run(4_000)
+
+    cluster.propose("n1", "a")
+    cluster.run(300)
+    assert len(cluster.nodes[N1].applied) == 2
+
+
 def test_a_replica_that_lost_its_disk_wakes_the_group() -> None:
     cluster = silent()
     cluster.step("n1", Received(N3, TermQuery(7)))
