@@ -48,6 +48,12 @@ def test_the_parts_have_the_writes_of_the_whole(keys, error):
     assert isinstance(error, Corruption) or all(len(part.keys) < len(keys) for part in parts)
 
 
+def test_the_parts_of_a_renewal_are_renewals():
+    whole = batch_of([b"a", b"b"])
+    whole.is_renewal = True
+    assert [part.is_renewal for part in whole.split_for(RequestTooLarge("large"))] == [True, True]
+
+
 def test_an_error_of_the_whole_batch_splits_nothing():
     batch = batch_of([b"a", b"b"])
     assert not batch.split_for(NoLeader("none")) and not batch.split_for(PermissionDenied("no"))
