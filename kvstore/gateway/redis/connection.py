@@ -220,6 +220,7 @@ class Connection(asyncio.Protocol):
         if not self._start_shortcut(pending := Pending(command, words)):
             return False
 
+        session.server.runtime.sample.on_gateway_call(session.caller.name, session.origin.address)
         parsed.clear()
         self._queue.append(pending)
         self._running = 1

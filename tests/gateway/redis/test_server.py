@@ -45,6 +45,14 @@ def test_values_are_shared_with_the_kvstore_client(nodes, redis):
     assert "no keyspace" in redis("SELECT nothing") and "out of range" in redis("SELECT 16")
 
 
+def test_each_command_counts_once_for_the_busiest_clients(nodes, redis, monkeypatch):
+    calls = []
+    monkeypatch.setattr(server_of(nodes).runtime.sample, "on_gateway_call", lambda *client: calls.append(client))
+    for command in ("SET a 1", "GET a", "SET a 2", "INCR a"):
+        redis(command)
+    assert len(calls) == 4
+
+
 def test_a_value_expires_and_transactions_do_not_prolong_it(redis):
     redis("SET n 0 PX 100000")
     expires = redis("PEXPIRETIME n")
