@@ -117,6 +117,11 @@ def test_copies_and_values_that_are_not_known() -> None:
     assert values == {b"l": b'["1"]', b"m": b'["1","2"]', b"c": b"1"}
 
 
+def test_a_pop_of_zero_elements_keeps_the_list() -> None:
+    found = read(b"RPUSH l a b c\nRPOP l 0\nLPOP l 0\nRPOP l\n")
+    assert [entry.value for entry in found if isinstance(entry, Pair)] == [b'["a","b"]']
+
+
 def test_a_script_with_old_line_ends() -> None:
     assert read(b"SET a 1\rSET b 2\r") == [Pair(1, b"a", b"1"), Pair(2, b"b", b"2")]
 

@@ -229,7 +229,8 @@ class Replay:
                 self._found(key, list)[:0] = reversed(elements)
             case (("LPOP" | "RPOP"), _):
                 count = int(rest[0]) if rest else 1
-                del self._found(key, list)[slice(count) if name == "LPOP" else slice(-count, None)]
+                if count:  # a slice from -0 is the whole list
+                    del self._found(key, list)[slice(count) if name == "LPOP" else slice(-count, None)]
             case "XADD", _:
                 self._streams.add((self._database, key))
             case _ if name.startswith("X"):

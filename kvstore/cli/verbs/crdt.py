@@ -79,11 +79,14 @@ def _update(context: Context, kind: Type, key: bytes, handle: Any, does: str, wo
         words = (Word("1"),)
     if not words and kind != Type.FLAG:
         raise CommandRefused(f"{does} needs a value")
+    if does == "assign" and len(words) > 1:
+        raise CommandRefused("assign takes one value", "put a value with spaces in quotes")
 
     arguments = [_argument(context, kind, word) for word in words]
-    if does == "subtract":
+    if kind == Type.COUNTER:
+        amount = sum(arguments)
+        arguments = [-amount if does == "subtract" else amount]
         does = "add"
-        arguments = [-number for number in arguments]
     # A removal returns whether it found anything. Other updates return a version.
     done = getattr(handle, does)(*arguments)
     if done is False:

@@ -16,6 +16,7 @@ from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
 from kvstore.cli.splits.progress import follow_split
+from kvstore.cli.verbs.crdt import number_in
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest
 
 if TYPE_CHECKING:
@@ -155,7 +156,7 @@ def replace(context: Context, parsed: Parsed) -> CliResult:
 
 def weight(context: Context, parsed: Parsed) -> CliResult:
     node = str(parsed.word("node"))
-    wanted = parsed.number("weight") or 0
+    wanted = int(number_in(parsed.word("weight"), int))
 
     def outcome(plan: "ClusterPlan") -> str:
         member = _member(plan, node)

@@ -51,6 +51,11 @@ def test_a_number_repeats(shell: ShellDriver) -> None:
     assert "1,000,000 times, not 0" in shell.run_line("0 get a")
 
 
+def test_a_pipe_needs_a_command(shell: ShellDriver) -> None:
+    for line in ("|", "| cat"):
+        assert "| must follow a command" in shell.run_line(line) and shell.code == 2
+
+
 def test_the_raw_reply_goes_into_a_pipe(shell: ShellDriver) -> None:
     shell.run_line('put a {"name": "Ada"}')
     assert shell.run_line("get a | tr a-z A-Z") == '{"NAME": "ADA"}\n'

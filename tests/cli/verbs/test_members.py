@@ -45,6 +45,7 @@ def test_leave_shows_the_plan_asks_and_waits(kvstore):
         (["leave", "n1", "n2", "--yes", "--force"], None, 1, "keyspace default needs 3 nodes"),
         (["replace", "n1", "n4", "--yes"], None, 2, "n1 is up"),
         (["weight", "n1", "0", "--yes"], None, 2, "must be from 1"),
+        (["weight", "n1", "abc", "--yes"], None, 2, "is not a whole number"),
         (["commit", "--yes"], None, 1, "no change is staged"),
         (["move", "p07", "n1", "n4"], None, 2, "has p00 to p01"),
     ],

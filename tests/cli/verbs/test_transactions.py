@@ -147,3 +147,9 @@ def test_values_of_a_script_keep_separators_other_than_newline(
     (tmp_path / "script").write_bytes('\ufeffput a \'Grand\u2028Hotel\'\r\nput b {"x": "one\x85two"}\r\n'.encode())
     assert line("txn", "-f", f"{tmp_path}/script").code == 0
     assert db.get("a") == "Grand\u2028Hotel".encode() and db.get("b") == '{"x": "one\x85two"}'.encode()
+
+
+def test_an_update_with_several_values_outside_a_transaction(shell: ShellDriver) -> None:
+    assert shell.run_line("counter clicks add 1 2") == "OK  3\n"
+    assert shell.run_line("counter clicks subtract 1 1") == "OK  1\n"
+    assert "assign takes one value" in shell.run_line("register name assign Ada Lovelace") and shell.code == 2
