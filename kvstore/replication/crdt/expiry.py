@@ -9,6 +9,10 @@ An expiry ends only the updates that it has seen, and those that have seen it. S
 An update outside all scopes does not expire, because it may have been made after the expiry. The scope also has the
 parts of counters that the write has seen, which count as removed after the expiry (`crdt/counter_resets.py`).
 
+For example, one side of a network partition gives a set an expiry, and the other side adds an element. When the time
+has come, the earlier elements are gone, and the new one stays. `ExpiryTimes` makes these decisions for one state:
+begin with its `content_at`.
+
 The register maps the dot of each write to an `Expiry`, and the scopes map the same dot to (context, parts). An entry in
 the format of releases before 0.6 has no scope, and applies to all updates (`older_expiry.py`).
 """
