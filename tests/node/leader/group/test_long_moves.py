@@ -123,7 +123,9 @@ def test_a_snapshot_begins_again_when_its_receiver_has_lost_its_disk():
     cluster.wipe(new)
     cluster.start(new)
     cluster.run(4_000)
-    assert "began again, because it did not answer for a minute, or has lost the earlier parts" in waits_for(cluster)[0]
+    assert (
+        "began again, because it did not answer for a minute, or has lost the earlier chunks" in waits_for(cluster)[0]
+    )
     finish(cluster)
     assert stored_bytes(cluster, new) > 50_000 and read(cluster, new) == b"first"
 
