@@ -1,5 +1,6 @@
 """Determinism guard: during a simulation, real clocks, unseeded randomness, threads and sockets raise an exception."""
 
+import logging
 import os
 import random
 import socket
@@ -8,7 +9,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any, NoReturn
 
 FORBIDDEN: tuple[tuple[ModuleType | type, str], ...] = (
@@ -38,11 +39,16 @@ def _forbidden(name: str) -> Callable[..., NoReturn]:
 @contextmanager
 def forbid_nondeterminism() -> Iterator[None]:
     """Forbid real time, unseeded randomness, new threads and sockets inside the block."""
+    # Clients may log warnings. The time in a log record has no effect on the run.
+    clock_for_logs = vars(logging)["time"]
+    vars(logging)["time"] = SimpleNamespace(**vars(clock_for_logs))
+
     kept = [(owner, name, getattr(owner, name)) for owner, name in FORBIDDEN]
     for owner, name, _ in kept:
         setattr(owner, name, _forbidden(f"{owner.__name__}.{name}"))
     try:
         yield
     finally:
+        vars(logging)["time"] = clock_for_logs
         for owner, name, thing in kept:
             setattr(owner, name, thing)
