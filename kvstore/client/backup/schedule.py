@@ -137,7 +137,7 @@ async def _check_nodes(runtime: ClientRuntime, deadline: float) -> None:
 
 
 def _other_writers(access: Access) -> set[str]:
-    """Return the users who are no administrators, but whose grants cover writes to the schedule's keyspace."""
+    """Return the users that are no administrators, but whose grants cover writes to the schedule's keyspace."""
     return {
         user
         for user in access.users
