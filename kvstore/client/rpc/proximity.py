@@ -7,6 +7,9 @@ than it uses. `routing.py` then chooses among the nodes that the survey has rank
 The distance of a node is the shortest round trip since its connection was opened. Load cannot raise that minimum, so
 clients do not move back and forth between busy nodes. But a busy node would seem distant to a client that has
 connected during the load, so surveys wait until no node says that it is busy.
+
+A node under moderate load also answers late, but by varying times. It gets more pings, so that one of them arrives
+between two of its steps.
 """
 
 from asyncio import gather
@@ -25,8 +28,13 @@ SLOW_ANSWERS_MIN: Final = 4
 SURVEY_INTERVAL_S: Final = 30.0
 """A survey needs this many slow answers, and this many seconds since the last one."""
 AFTER_BUSY_S: Final = 3.0
-PINGS_MAX: Final = 4
-"""Pings of a distant node in each round of a survey."""
+PINGS_MIN: Final = 4
+PINGS_MAX: Final = 16
+"""Pings of a node that seems distant, in each round of a survey: if their times are steady, and if they vary."""
+STEADY_FACTOR: Final = 1.5
+"""Pings are steady if none takes more than this many times the shortest round trip."""
+STEP_S_MAX: Final = 0.04
+"""The steps of a node that is not busy do not explain a longer round trip, so further pings would only delay a move."""
 
 Ping = Callable[[str], Awaitable[float | None]]
 """Pings a node, and returns its shortest round trip in seconds; None if it does not answer."""
@@ -105,10 +113,18 @@ class Proximity:
 
     async def _measure_node(self, node: str, ping: Ping) -> None:
         """A node that does not answer keeps its distance, so that the client returns to it after an outage."""
-        for _ in range(PINGS_MAX):
+        longest_s = 0.0
+        for number in range(1, PINGS_MAX + 1):
+            began_at = self._clock()
             round_trip_s = await ping(node)
             if round_trip_s is None:
                 return
             self._round_trips_s[node] = round_trip_s
             if round_trip_s <= NEAR_S:
+                return
+
+            if number > 1:  # the first ping may have waited for a connection
+                longest_s = max(longest_s, self._clock() - began_at)
+            may_be_load = round_trip_s <= STEP_S_MAX and longest_s > STEADY_FACTOR * round_trip_s
+            if number >= PINGS_MIN and not may_be_load:
                 return

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.proximity import SURVEY_INTERVAL_S, Proximity
+from kvstore.client.rpc.proximity import NEAR_S, SURVEY_INTERVAL_S, Proximity
 from kvstore.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 
@@ -123,3 +123,26 @@ async def test_a_survey_is_discarded_if_a_node_says_that_it_is_busy(is_busy, ran
 
     await proximity.survey(ping)
     assert cluster_map.ranks == ranks
+
+
+@pytest.mark.parametrize(
+    ("times_ms", "pings", "is_distant"),
+    [
+        ([30, 18, 41, 25, 33, 19, 52, 27, 22, 4], 10, False),
+        ([90, 30, 31, 33], 4, True),
+        ([30, 60] * 20, 16, True),
+        ([80, 140] * 20, 4, True),
+    ],
+    ids=["under load", "distant", "distant and under load", "far, with jitter"],
+)
+async def test_a_node_gets_more_pings_while_their_times_vary(times_ms, pings, is_distant):
+    elapsed_s = []
+    proximity = Proximity(Mock(), lambda: sum(elapsed_s))
+
+    async def ping(node):
+        elapsed_s.append(times_ms[len(elapsed_s)] / 1000)
+        return min(elapsed_s)
+
+    await proximity._measure_node("n1", ping)
+    assert len(elapsed_s) == pings
+    assert (proximity._round_trips_s["n1"] > NEAR_S) == is_distant
