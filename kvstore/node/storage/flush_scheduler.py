@@ -121,7 +121,7 @@ class FlushScheduler:
 
         `is_urgent`: requests wait for it, so this step does not pause, and flushes many rows.
         """
-        self._is_hurried = is_urgent
+        self._is_hurried |= is_urgent
         self._is_active = True
         if replica.state is not None and replica.state.needs_flush:
             self._waiting.pop(replica.id, None)

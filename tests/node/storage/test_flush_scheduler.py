@@ -1,6 +1,7 @@
 """Flushes: when they are due, how large their slices are, and that nothing that happens meanwhile stops them."""
 
 from collections import deque
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.flush_scheduler import STEPS_PER_SLICE
+from kvstore.node.storage.flush_scheduler import STEPS_PER_SLICE, FlushScheduler
 from kvstore.node.storage.pacer import PAUSE_FACTOR, SlicePacer
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
@@ -509,3 +510,10 @@ def test_a_small_limit_of_unflushed_rows_refuses_no_write_while_the_disk_is_idle
     for _ in range(20):
         assert isinstance(nodes.answer(leader, nodes.put(b"key", b"v" * 10_000)), Written)
         nodes.run(200)
+
+
+def test_an_ordinary_flush_of_the_same_step_leaves_an_urgent_one_urgent():
+    scheduler = FlushScheduler(STORAGE)
+    scheduler.flush_now(Mock(), is_urgent=True)
+    scheduler.flush_now(Mock())
+    assert scheduler._is_hurried
