@@ -69,18 +69,25 @@ TABLES: Final = (
     Table("one worker", ("put", "get"), 1, has_workers=True, stores=(OURS, *PEERS)),
     Table("pipelined", ("put", "get", "rmw"), 64, has_workers=False, stores=(OURS, *PEERS)),
 )
+FEW_KEYS: Final = 2_000
+FEW_KEYS_TABLE: Final = Table(
+    "few keys", ("put", "get"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")
+)
+"""Measured on stores that hold nothing else, because etcd gains more from that than kvstore."""
 
 
 class LoadedStore:
     """A running store, whose data is loaded once for all rounds."""
 
-    def __init__(self, store: MeasuredStore, pools: Mapping[int, WorkerPool], common: Measurement) -> None:
+    def __init__(
+        self, store: MeasuredStore, tables: Sequence[Table], pools: Mapping[int, WorkerPool], common: Measurement
+    ) -> None:
         self._store = store
         self._pools = pools
         self._common = common
         self._records = common.key_count // KEYS_PER_RECORD
         self._loads = [
-            (table, op) for op in ORDER for table in TABLES if op in table.ops and store.name in table.stores
+            (table, op) for op in ORDER for table in tables if op in table.ops and store.name in table.stores
         ]
 
     def load(self) -> None:
@@ -116,6 +123,14 @@ class LoadedStore:
         return row_of(self._store.name, op, workers, result)
 
 
+def _all_modes_and_etcd(folder: Path | None) -> list[MeasuredStore]:
+    return [
+        KvstoreCluster(NODES_DEFAULT, folder),
+        EtcdCluster(folder=folder),
+        *(KvstoreCluster(NODES_DEFAULT, folder, name=mode, settings=steady_settings(mode)) for mode in OTHER_MODES),
+    ]
+
+
 def _wait_until_idle(seconds_max: float) -> None:
     """Let the previous store end its background work, which would slow down the next one."""
     for _ in range(int(seconds_max / IDLE_SAMPLE_S)):
@@ -125,14 +140,17 @@ def _wait_until_idle(seconds_max: float) -> None:
             return
 
 
-def measure_tables(stores: Sequence[MeasuredStore], common: Measurement, rounds: int) -> dict[str, list[Row]]:
+def measure_tables(
+    tables: Sequence[Table], stores: Sequence[MeasuredStore], common: Measurement, rounds: int
+) -> dict[str, list[Row]]:
     """Return the rows of each table: the median of the rounds, in each of which every store has a turn."""
     measured: dict[tuple[Table, str, str], list[Row]] = defaultdict(list)
     with ExitStack() as running:
         for store in stores:
             running.enter_context(store)
-        pools = {size: running.enter_context(WorkerPool(size)) for size in (1, WORKERS)}
-        turns = [LoadedStore(store, pools, common) for store in stores]
+        pool_sizes = {table.outstanding for table in tables if table.has_workers}
+        pools = {size: running.enter_context(WorkerPool(size)) for size in pool_sizes}
+        turns = [LoadedStore(store, tables, pools, common) for store in stores]
         for turn in turns:
             turn.load()
         for turn in turns * rounds:
@@ -141,7 +159,7 @@ def measure_tables(stores: Sequence[MeasuredStore], common: Measurement, rounds:
                 measured[table, row.op, row.store].append(row)
     return {
         table.name: [median_round(measured[table, op, store]) for op in table.ops for store in table.stores]
-        for table in TABLES
+        for table in tables
     }
 
 
@@ -198,22 +216,21 @@ def filled(page: str, sections: Mapping[str, str]) -> str:
 def command(
     seconds: float, rounds: int, keys: int, with_cold: bool, write: bool, folder: Path | None, output: str
 ) -> None:
-    """Measure every table of the manual, beside etcd and Valkey. A round takes about six minutes."""
+    """Measure every table of the manual, beside etcd and Valkey. A round takes about seven minutes."""
     common = Measurement(
         op="put", outstanding=WORKERS, seconds=seconds, warmup_s=seconds * WARMUP_SHARE, key_count=keys
     )
     with exit_on_failure("manual"):
-        stores: list[MeasuredStore] = [
-            KvstoreCluster(NODES_DEFAULT, folder),
-            EtcdCluster(folder=folder),
-            *(KvstoreCluster(NODES_DEFAULT, folder, name=mode, settings=steady_settings(mode)) for mode in OTHER_MODES),
-            ValkeyServers(folder),
-        ]
+        stores = [*_all_modes_and_etcd(folder), ValkeyServers(folder)]
         facts = machine_facts(store_folder(folder))
         facts |= {store.name: store.version for store in stores if store.name in PEERS}
         facts |= {"window": f"{seconds:g} s", "rounds": str(rounds)}
-        tables = measure_tables(stores, common, rounds)
+
+        tables = measure_tables(TABLES, stores, common, rounds)
+        with_few_keys = replace(common, key_count=FEW_KEYS)
+        tables |= measure_tables([FEW_KEYS_TABLE], _all_modes_and_etcd(folder), with_few_keys, rounds)
         sections = {"machine": facts_line(facts)} | {name: as_markdown(rows) for name, rows in tables.items()}
+
         cold_figures = []
         try:
             if with_cold:

@@ -33,7 +33,8 @@ def test_options_that_workers_cannot_follow_are_refused(options):
 
 
 def test_one_command_measures_every_table_of_figures():
-    sections = {name: f"NEW {name}" for name in ("machine", *(table.name for table in manual.TABLES), "cold")}
+    tables = (*manual.TABLES, manual.FEW_KEYS_TABLE)
+    sections = {name: f"NEW {name}" for name in ("machine", *(table.name for table in tables), "cold")}
     page = "".join(manual.filled(each.read_text(encoding="utf-8"), sections) for each in manual.PAGES)
-    assert re.findall("NEW .*", page) == list(sections.values())
+    assert sorted(re.findall("NEW .*", page)) == sorted(sections.values())
     assert "--:" not in page
