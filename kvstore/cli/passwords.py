@@ -19,7 +19,9 @@ _SECRET: Final = re.compile(r"://[^\s:/]*:\S*@|kvt_[0-9a-f]{12}_|^\s*\\c\w*\s.*:
 def has_secret(line: str) -> bool:
     """Return whether a line of the shell has a token, or a URL with a password.
 
-    >>> has_secret("\\\\c kv://ada:x@db"), has_secret("\\\\c kv://ada@db:7401"), has_secret("get user:ada@db")
+    A command to connect counts if it has any colon before an @, because its address needs no scheme.
+
+    >>> has_secret("\\\\c kv://ada:x@db"), has_secret("get k -c kv://ada@db:7401"), has_secret("get user:ada@db")
     (True, False, False)
     >>> has_secret("get k -c kv://ada@example.com:x@db"), has_secret("backup list s3://id:secret@bucket")
     (True, True)

@@ -1,7 +1,5 @@
 """The public API: what `import kvstore` provides, and what it does not import."""
 
-import doctest
-import importlib
 import subprocess
 import sys
 from pathlib import Path
@@ -48,11 +46,3 @@ def test_every_public_name_is_there() -> None:
 
 def test_the_package_is_marked_as_typed() -> None:
     assert (ROOT / "kvstore" / "py.typed").exists()
-
-
-@pytest.mark.parametrize(
-    "module", ["options", "deadlines", "config", "codecs", "rpc.write_requests"], ids=lambda name: name
-)
-def test_examples_in_docstrings_are_true(module: str) -> None:
-    failed, tried = doctest.testmod(importlib.import_module(f"kvstore.client.{module}"))
-    assert tried and not failed

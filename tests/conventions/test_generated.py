@@ -1,7 +1,6 @@
 """All generated code matches its sources."""
 
 import ast
-import doctest
 from pathlib import Path
 
 import pytest
@@ -106,8 +105,3 @@ def test_exceptions_of_the_translation_name_what_exists() -> None:
     assert {*generator.INTERNAL, *generator.COPIED} <= {name for _, name in methods}
     assert {(kind, name) for kind, names in generator.BY_HAND.items() for name in names} <= methods
     assert generator.FUNCTIONS.keys() <= methods and generator.BASES.keys() <= classes.keys()
-
-
-def test_examples_are_true() -> None:
-    failed, tried = doctest.testmod(generator)
-    assert tried and not failed

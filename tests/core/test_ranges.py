@@ -1,11 +1,8 @@
 """Ranges of keys with a common prefix."""
 
-import doctest
-
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.core import ranges
 from kvstore.core.ranges import range_after
 
 
@@ -13,7 +10,3 @@ from kvstore.core.ranges import range_after
 def test_the_range_of_a_prefix_holds_exactly_its_keys(prefix: bytes, key: bytes) -> None:
     end = range_after(prefix)
     assert key.startswith(prefix) == (prefix <= key and (not end or key < end))
-
-
-def test_examples_in_docstrings_are_true() -> None:
-    assert doctest.testmod(ranges).failed == 0

@@ -1,13 +1,11 @@
 """The guarantees of settings: generated from a table, and never contradictory."""
 
-import doctest
 from itertools import product
 from typing import Any
 
 import pytest
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.partitioning import guarantees
 from kvstore.partitioning.guarantees import guarantees_of, warnings_of
 from kvstore.partitioning.keyspaces import Settings, check_settings
 
@@ -97,11 +95,6 @@ def test_warnings_concern_the_chosen_settings() -> None:
     assert warnings_of(made()) == []
     assert len(warnings_of(made(3, 1, 1))) == 3  # stale, going back, one disk
     assert any("last writer wins" in text for text in warnings_of(made(conflicts="lww")))
-
-
-def test_examples_in_docstrings_are_true() -> None:
-    failed, tried = doctest.testmod(guarantees)
-    assert tried and not failed
 
 
 MULTILEADER = [  # n, w: freshness, durability

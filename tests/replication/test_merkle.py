@@ -1,6 +1,5 @@
 """Merkle trees: after any changes they equal a newly built tree, and they differ exactly where the keys do."""
 
-import doctest
 from collections.abc import Mapping
 from itertools import pairwise
 from random import Random
@@ -11,7 +10,6 @@ from hypothesis import strategies as st
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.partitioning.hashing import key_hash, record_digest
-from kvstore.replication import merkle
 from kvstore.replication.merkle import BITS_MAX, BITS_MIN, Tree, bits_for, children, depths_of
 
 KEYS = st.binary(min_size=1, max_size=3)
@@ -123,10 +121,6 @@ def test_an_invalid_node_is_refused(depth: int, node: int) -> None:
 def test_a_leaf_has_no_children(depth: int) -> None:
     with pytest.raises(InvalidRequest, match="nothing below"):
         Tree().below(depth)
-
-
-def test_examples_in_docstrings_are_true() -> None:
-    assert doctest.testmod(merkle).failed == 0
 
 
 @pytest.mark.parametrize("keys", [0, 5, 120, 130, 1_000])

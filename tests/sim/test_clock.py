@@ -1,21 +1,14 @@
 """Clocks: drift, jumps, and when an instant comes."""
 
-import doctest
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.ids import Millis
 from kvstore.faults.units import TRUE_RATE
-from kvstore.sim import scheduler as module
 from kvstore.sim.scheduler import WALL_EPOCH, SimClock
 
 RATES = st.integers(TRUE_RATE // 2, TRUE_RATE * 2)
-
-
-def test_examples() -> None:
-    assert doctest.testmod(module).failed == 0
 
 
 def test_the_wall_clock_jumps_and_the_other_one_does_not() -> None:

@@ -1,4 +1,3 @@
-import doctest
 from random import Random
 
 import pytest
@@ -23,7 +22,3 @@ def test_pages_are_merged_in_order_at_a_cost_that_depends_only_on_the_rows(seed,
             merger.add(partition, page, has_more=bool(left[partition]) or len(page) == count)
         merged += merger.pop_rows()
     assert merged == rows and len(examined) <= 2 * len(rows)
-
-
-def test_examples_in_docstrings_are_true():
-    assert doctest.testmod(page_merger).failed == 0

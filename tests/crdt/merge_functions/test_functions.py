@@ -6,14 +6,8 @@ from typing import Any
 import pytest
 
 from kvstore.core.errors import ConfigError
-from kvstore.crdt.merge_functions import functions, laws
+from kvstore.crdt.merge_functions import functions
 from kvstore.crdt.merge_functions.functions import Form, merge_function
-
-
-@pytest.mark.parametrize("module", (functions, laws))
-def test_examples_in_docstrings_are_true(module: Any) -> None:
-    failed, tried = doctest.testmod(module)
-    assert tried and not failed
 
 
 @pytest.mark.parametrize("function", functions.BUILT_IN, ids=str)

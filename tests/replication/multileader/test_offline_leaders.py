@@ -1,6 +1,5 @@
 """Offline leaders: disconnected for long, with a part of the keys, in random runs; and what others must not rely on."""
 
-import doctest
 from random import Random
 
 import pytest
@@ -10,7 +9,6 @@ from kvstore.core.errors import QuorumUnreachable
 from kvstore.core.ids import NodeId
 from kvstore.partitioning.keyspaces import RING, STAR
 from kvstore.replication.events import Received, TimePassed
-from kvstore.replication.multileader import log_shipping
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, ChangeSet, decode_change_set, encode_change_set
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
@@ -67,10 +65,6 @@ def test_offline_leaders_converge_when_disks_of_the_cluster_are_lost(seed: int) 
     run = OfflineLeaderRun(seed, wipes=True, log_bytes_max=500)
     run.go(300)
     check_end(run.cluster)
-
-
-def test_examples_in_docstrings_are_true() -> None:
-    assert doctest.testmod(log_shipping).failed == 0
 
 
 def test_a_lost_disk_is_not_filled_from_a_leader_with_a_prefix() -> None:

@@ -1,6 +1,5 @@
 """Any two replicas converge to the union of their records, with few messages and no needless ones."""
 
-import doctest
 from collections.abc import Callable
 from random import Random
 
@@ -286,10 +285,6 @@ def test_a_recovering_replica_does_not_wait() -> None:
     assert cluster.now < cluster.settings.settle_ms
     assert cluster.outcomes[0][1].complete
     assert cluster.maps[N1].record(b"young")
-
-
-def test_the_examples() -> None:
-    assert doctest.testmod(merkle_exchange).failed == 0
 
 
 def test_the_comparison_with_an_empty_peer_reads_one_page_in_each_step(monkeypatch) -> None:

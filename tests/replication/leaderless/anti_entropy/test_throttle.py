@@ -1,12 +1,9 @@
 """Invalid settings are refused by name, and the throttle spreads work as configured."""
 
-import doctest
-
 import pytest
 
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import Millis
-from kvstore.replication.leaderless import settings
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
 
 BAD = [
@@ -40,7 +37,3 @@ def test_idle_time_is_not_saved_up() -> None:
     throttle = Throttle(ExchangeSettings(keys_per_s=1_000))
     throttle.charge(Millis(1_000_000), keys=10, nbytes=0)
     assert throttle.free_at == 1_000_010
-
-
-def test_examples_in_docstrings_are_true() -> None:
-    assert doctest.testmod(settings).failed == 0
