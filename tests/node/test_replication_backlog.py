@@ -68,6 +68,15 @@ def test_writes_are_served_at_the_rate_of_a_slow_quorum(mode, slow_count, option
     assert served > 0.8 * SLOW_CAPACITY * 14
 
 
+def test_multileader_writes_that_wait_for_slow_replicas_hold_up_none_that_need_one_disk():
+    async def flood_with_both(cluster, watched):
+        return await asyncio.gather(flood(cluster, watched, write=2), flood(cluster, watched, write=1))
+
+    with with_slow_replicas("multileader", 2) as (cluster, slow):
+        _, (served, _) = cluster.run(flood_with_both(cluster, slow[0]))
+    assert served == RATE * SECONDS
+
+
 def test_the_waiting_appends_of_a_dead_leader_do_not_delay_the_election():
     with with_slow_replicas("leader", 1) as (cluster, (slow,)):
         cluster.run(flood(cluster, slow))
