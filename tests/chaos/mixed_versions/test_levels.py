@@ -240,7 +240,7 @@ def roll(cluster, command):
 
 def has_migrated(db: kvstore.Client) -> bool:
     known = [report["format_level"] for report in db.status().nodes]
-    return all((each["level"], each["single_groups"], each["hand_over"]) == (5, 0, "") for each in known)
+    return all((each["level"], each["single_groups"], each["hand_over"]) == (6, 0, "") for each in known)
 
 
 def levels(db: kvstore.Client) -> list[int]:
