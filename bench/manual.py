@@ -73,7 +73,7 @@ FEW_KEYS: Final = 2_000
 FEW_KEYS_TABLE: Final = Table(
     "few keys", ("put", "get"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")
 )
-"""Measured on stores that hold nothing else, because etcd gains more from that than kvstore."""
+"""Measured on stores that hold nothing else, because the size of the data changes the ratios."""
 
 
 class LoadedStore:

@@ -83,9 +83,8 @@ def machine_cpu() -> MachineCpu:
 def spawn(command: Sequence[str], log: Path, env: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
     """Start a process that writes to `log` and has no input. It does not receive the Ctrl-C of our terminal."""
     with log.open("ab") as out:
-        return subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=env, start_new_session=True
-        )
+        # It stays in our session. Linux may schedule each session as a group, which slows etcd beside many workers.
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=env, process_group=0)
 
 
 def stop(processes: Iterable[subprocess.Popen[bytes]], grace_s: float = STOP_GRACE_S) -> None:

@@ -1,5 +1,6 @@
 """The load of synchronous workers, and the tables of the manual."""
 
+import os
 import re
 from dataclasses import replace
 
@@ -7,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench import compare, manual
+from bench.harness.processes import spawn, stop
 from bench.harness.report import median_round
 from bench.load import Measurement, load_keys, measure_running
 from bench.stores.kvstore_cluster import KvstoreCluster
@@ -38,3 +40,12 @@ def test_one_command_measures_every_table_of_figures():
     page = "".join(manual.filled(each.read_text(encoding="utf-8"), sections) for each in manual.PAGES)
     assert sorted(re.findall("NEW .*", page)) == sorted(sections.values())
     assert "--:" not in page
+
+
+def test_the_servers_of_a_peer_share_the_session_of_the_workers_but_not_their_signals(tmp_path):
+    server = spawn(["sleep", "60"], tmp_path / "log")
+    try:
+        assert os.getsid(server.pid) == os.getsid(0)
+        assert os.getpgid(server.pid) != os.getpgid(0)
+    finally:
+        stop([server])
