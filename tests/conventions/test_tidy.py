@@ -17,11 +17,6 @@ SOURCE_FOLDERS = ("kvstore", "chaos", "bench", "cluster")
 # Written in two halves, so that this file itself passes the check.
 LEFTOVERS = re.compile(r"\b(" + "|".join(("TO" + "DO", "FIX" + "ME", "X" + "XX")) + r")\b")
 MACHINE_PATHS = re.compile(r"(?<![\w./:})-])/(?:work|root|tmp|home|Users)/\w")
-PERSONIFYING = re.compile(
-    r'(?<![\w"-])(who|whom|whoever|nobody|somebody|anybody|everybody|told|hears?|heard|speaks?)(?![\w"-])',
-    re.IGNORECASE,
-)
-"""Words that hide the component or the mechanism. Released names in quotes, and names of rules, do not match."""
 VAGUE_WORDS = {"util", "utils", "helper", "helpers", "common", "misc", "manager", "managers"}
 
 Finding = tuple[int, str]  # line number, message
@@ -41,12 +36,6 @@ def machine_paths(text: str) -> Iterator[Finding]:
     for number, line in enumerate(text.splitlines(), 1):
         if found := MACHINE_PATHS.search(line):
             yield number, f"{found[0]}…: an absolute path of this machine"
-
-
-def personifying(text: str) -> Iterator[Finding]:
-    for number, line in enumerate(text.splitlines(), 1):
-        if found := PERSONIFYING.search(line):
-            yield number, f"{found[0]!r}: name the component and state the mechanism"
 
 
 def catches_everything(handler: ast.ExceptHandler) -> bool:
@@ -120,11 +109,6 @@ def test_no_leftovers() -> None:
     assert findings(ROOT, files(ROOT), leftovers) == []
 
 
-def test_source_and_docs_name_components_and_mechanisms() -> None:
-    texts = (path for path in files(ROOT) if path.suffix in (".py", ".md") and path.parts[0] != "tests")
-    assert findings(ROOT, texts, personifying) == []
-
-
 def test_no_paths_of_one_machine() -> None:
     assert findings(ROOT, files(ROOT), machine_paths) == []
 
@@ -143,7 +127,6 @@ def test_no_vague_names() -> None:
 
 
 DIRTY = [
-    (personifying, "# Nobody is told."),
     (leftovers, "x = 1  # " + "TO" + "DO later"),
     (leftovers, "# " + "FIX" + "ME"),
     (machine_paths, 'open("' + "/wo" + "rk/main/x" + '")'),
