@@ -124,6 +124,7 @@ def test_the_vectors_are_there_and_all_their_checks_are_known() -> None:
     assert {next(iter(expected)) for case in CASES for expected in case["expect"]} <= CHECKS
 
 
+@pytest.mark.skipif(not PRESENT, reason="needs KVSTORE_TEST_DATA")
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_a_vector(case: dict[str, Any]) -> None:
     clocks = played(case)

@@ -49,6 +49,7 @@ def test_the_scenarios_are_there() -> None:
     assert CASES
 
 
+@pytest.mark.skipif(not PRESENT, reason="needs KVSTORE_TEST_DATA")
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_a_scenario(case: dict[str, Any]) -> None:
     made = played(case["steps"])
