@@ -90,13 +90,13 @@ def test_the_level_rises_after_the_last_old_node(packages, level, monkeypatch):
             assert simulated_formats(cluster) == {level}
             db.put(node, b"written before its upgrade")
             versions.upgrade(cluster, node)
-        assert simulated_formats(cluster) == {6}
+        assert simulated_formats(cluster) == {7}
         assert [db.get(node) for node in NODES] == [b"written before its upgrade"] * 3
 
         versions.old.add("n3")
         cluster.kill("n3")
         cluster.wipe("n3")
-        refusal = "a log entry" if level == 1 else "a record needs format level 6"
+        refusal = "a log entry" if level == 1 else "a record needs format level 7"
         with pytest.raises(NodeFailed, match=f"n3: VersionSkew: {refusal}"):
             cluster.start("n3")
             cluster.sleep(10)
@@ -153,7 +153,7 @@ def test_a_released_node_joins_a_held_cluster_and_keeps_it_at_level_2(packages, 
         cluster.sleep(2)
         assert simulated_formats(cluster) == {2}
         versions.upgrade(cluster, "n2")
-        assert simulated_formats(cluster) == {6}
+        assert simulated_formats(cluster) == {7}
 
 
 @pytest.mark.cluster
@@ -191,12 +191,12 @@ def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folde
         db.put("key", b"value", if_version=version)
         with db.watch(prefix="key", since=cursor) as events:
             assert {next(events).value, next(events).value} == {b"before the upgrade", b"value"}
-        assert formats(cluster) == [6, 6, 6]
+        assert formats(cluster) == [7, 7, 7]
 
         cluster.stop(3)
         rows = cluster.data_path(3) / ENGINE_FOLDER / DATA_FILE
         before = rows.read_bytes()
-        with pytest.raises(NotReady, match="format 6, this version of kvstore knows 1: the data was made by a newer"):
+        with pytest.raises(NotReady, match="format 7, this version of kvstore knows 1: the data was made by a newer"):
             cluster.start(3, command=old)
         assert rows.read_bytes() == before
         cluster.start(3, command=NODE_COMMAND)
@@ -221,14 +221,14 @@ def test_real_nodes_go_back_to_level_2_while_it_is_held_and_are_refused_after_th
         roll(cluster, NODE_COMMAND)
         assert formats(cluster) == [2, 2, 2]
         db.hold_level(False)
-        assert wait_until(lambda: levels(db) == [6, 6, 6], 60)
+        assert wait_until(lambda: levels(db) == [7, 7, 7], 60)
         db.alter_keyspace("multileader", partitions=4)
         check_keyspaces(db)
 
-        with pytest.raises(NotReady, match="n4 reads only format level 2, the cluster has level 6"):
+        with pytest.raises(NotReady, match="n4 reads only format level 2, the cluster has level 7"):
             cluster.add_node()
         cluster.stop(3)
-        with pytest.raises(NotReady, match="format 6, this version of kvstore knows 2: the data was made by a newer"):
+        with pytest.raises(NotReady, match="format 7, this version of kvstore knows 2: the data was made by a newer"):
             cluster.start(3, command=old)
 
 
@@ -240,7 +240,7 @@ def roll(cluster, command):
 
 def has_migrated(db: kvstore.Client) -> bool:
     known = [report["format_level"] for report in db.status().nodes]
-    return all((each["level"], each["single_groups"], each["hand_over"]) == (6, 0, "") for each in known)
+    return all((each["level"], each["single_groups"], each["hand_over"]) == (7, 0, "") for each in known)
 
 
 def levels(db: kvstore.Client) -> list[int]:

@@ -78,8 +78,8 @@ def test_a_changed_value_is_refused() -> None:
 
 
 def test_a_newer_format_is_refused_whatever_else_it_holds() -> None:
-    with pytest.raises(VersionSkew, match="here is of format 7, this version of kvstore knows 6"):
-        parse_manifest(b'{"format": 7, "soul": {"weight_g": 21}}', "here")
+    with pytest.raises(VersionSkew, match="here is of format 8, this version of kvstore knows 7"):
+        parse_manifest(b'{"format": 8, "soul": {"weight_g": 21}}', "here")
 
 
 @pytest.mark.parametrize(("cluster", "node", "reported"), [("c2", "n1", "cluster 'c1'"), ("c1", "n2", "node 'n1'")])
