@@ -121,6 +121,43 @@ def find_merging(db: Any, _: Any) -> None:
         assert space.map("profile").value() == {"tags": {"admin"}}
 
 
+def write_changed_expiries(db: Any) -> Any:
+    expiries = {}
+    for mode in ("leaderless", "multileader"):
+        plain, merging = db.keyspace(mode), db.keyspace(f"{mode}-crdt")
+        plain.put("renewed", b"value", ttl=60)
+        merging.increment("renewed", ttl=60)
+        merging.increment("ended")
+        merging.expire("ended", 0.001)
+        for name, space in {mode: plain, f"{mode}-crdt": merging}.items():
+            space.expire("renewed", TEN_YEARS_S)
+            expiries[name] = space.read("renewed").expires.isoformat()
+        merging.increment("renewed")
+    return expiries
+
+
+def find_changed_expiries(db: Any, expiries: Any) -> None:
+    for mode in ("leaderless", "multileader"):
+        assert db.keyspace(mode).get("renewed") == b"value"
+        assert db.keyspace(f"{mode}-crdt").increment("renewed") == 3
+        assert db.keyspace(f"{mode}-crdt").increment("ended") == 1
+    assert {name: db.keyspace(name).read("renewed").expires.isoformat() for name in expiries} == expiries
+
+
+def write_billed_counter(db: Any) -> None:
+    for mode in ("leaderless", "multileader"):
+        space = db.keyspace(f"{mode}-crdt")
+        space.increment("billed", 5)
+        billed = space.read("billed")
+        space.increment("billed", 2)
+        space.delete("billed", context=billed)
+
+
+def find_billed_counter(db: Any, _: Any) -> None:
+    for mode in ("leaderless", "multileader"):
+        assert db.keyspace(f"{mode}-crdt").increment("billed") == 3
+
+
 def write_function(db: Any) -> None:
     db.create_keyspace("lists", mode="leaderless", conflicts="merge:json-union@1")
     db.keyspace("lists").put("cart", b'{"milk": 1}')
@@ -153,6 +190,8 @@ FEATURES: dict[str, tuple[Callable[[Any], Any], Callable[[Any, Any], None]]] = {
         lambda db, facts: find_siblings(db, facts, "multileader"),
     ),
     "values that merge": (write_merging, find_merging),
+    "changed expiries": (write_changed_expiries, find_changed_expiries),
+    "a counter that was deleted in part": (write_billed_counter, find_billed_counter),
     "a merge function": (write_function, find_function),
     "a session": (write_session, find_session),
 }
@@ -164,25 +203,30 @@ def left_out(name: str) -> Iterator[None]:
     try:
         yield
     except (AttributeError, TypeError, kvstore.errors.KvError) as error:
-        print(f"without {name}: {type(error).__name__}: {error}")
+        print(f"without {name}: {type(error).__name__}: {error}", file=sys.stderr)
+
+
+def write_features(db: Any) -> str:
+    """Write everything that this revision can, and return the facts as JSON."""
+    facts = {}
+    for name, (write, _) in FEATURES.items():
+        with left_out(name):
+            facts[name] = write(db)
+    return json.dumps(facts)
 
 
 def main(folder: Path, end: str) -> None:
-    """Write everything that this revision can, then stop, or die in the middle."""
-    facts = {}
+    """Write the features, then stop, or die in the middle."""
     with kvstore.open(folder / "db") as db:
-        for name, (write, _) in FEATURES.items():
-            with left_out(name):
-                facts[name] = write(db)
-        (folder / FACTS).write_text(json.dumps(facts), encoding="utf-8")
+        (folder / FACTS).write_text(write_features(db), encoding="utf-8")
         if end == "killed":
             os.kill(os.getpid(), signal.SIGKILL)
 
 
 def write_to_cluster(url: str) -> None:
-    """Write all features, and print their facts."""
+    """Write the features, and print their facts."""
     with kvstore.Client(f"{url}?zone=z1", timeout=60) as db:
-        print(json.dumps({name: write(db) for name, (write, _) in FEATURES.items()}))
+        print(write_features(db))
 
 
 if __name__ == "__main__":

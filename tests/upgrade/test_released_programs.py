@@ -1,4 +1,4 @@
-"""Programs that import a released package, in processes of their own, with a real node or database of level 6."""
+"""Programs that import a released package, with a real node or database of the newest level."""
 
 from contextlib import closing
 
@@ -195,7 +195,7 @@ def test_an_embedded_database_stays_readable_until_its_level_is_released(old, re
     old.run(opening + "assert dict(own.keyspace('carts').scan()) == ROWS")
     with kvstore.open(tmp_path) as own:
         own.hold_level(False)
-        assert wait_until(lambda: level_of(own) == 6, 60)
+        assert wait_until(lambda: level_of(own) == 7, 60)
         own.alter_keyspace("carts", partitions=2)
         assert dict(own.keyspace("carts").scan()) == ROWS
-    assert "is of format 6" in old.error_of(opening + "pass")
+    assert "is of format 7" in old.error_of(opening + "pass")

@@ -28,5 +28,5 @@ def test_a_changed_signature_is_noticed(monkeypatch):
     assert broken_promises() == [
         "argument Client.explain name@1",
         "argument Client.explain timeout",
-        "requires Client.explain name",
+        "requires Client.explain",
     ]

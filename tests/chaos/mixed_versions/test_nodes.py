@@ -57,6 +57,7 @@ def test_a_renamed_field_reaches_the_release_under_its_former_name() -> None:
         assert package.convert(RequestsAbandoned((4, 7))).handles == (4, 7)
 
 
+@pytest.mark.each_value_once
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
 def test_nothing_is_lost_while_nodes_change_their_version(package: Package, release: str, mode: str) -> None:
     with mixed_nodes(package) as versions, SimCluster(nodes=3, seed=7, mode=mode) as cluster:
