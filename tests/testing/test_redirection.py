@@ -1,4 +1,4 @@
-"""No client of an application reaches the developer's cluster during a test with one of the fixtures."""
+"""During a test with one of the fixtures, only a client with a deliberate address reaches another cluster."""
 
 import pytest
 
@@ -16,7 +16,7 @@ assert texts.get("a") == "real"
 asynchronous = kvstore.AsyncClient()
 
 def open_client():
-    return kvstore.connect(URL)
+    return kvstore.connect(URL, timeout=60)
 """
 TESTS = """
 import kvstore, pytest, shop
@@ -35,12 +35,18 @@ def wide():
 async def test_simulated(wide, early, kv_sim, run):
     shop.texts.put("a", shop.texts.get("a") + " 1")
     shop.unused.append("a", b"2")
-    shop.open_client().append("a", b"3")
+    kvstore.connect().append("a", b"3")
     await shop.asynchronous.append("a", b"4")
     assert kv_sim.client().get("a") == b"early 1234"
 
 @pytest.mark.kvstore(nodes=1)
-def test_deliberate(kv_sim):
+def test_explicit_address(kv_sim):
+    with shop.open_client() as db:
+        assert db.get("a") == b"real"
+
+@pytest.mark.kvstore(nodes=1, seeds=1)
+def test_seeded(kv_sim):
+    shop.open_client().put("a", b"simulated", if_absent=True)
     with kvstore.Client(shop.URL, timeout=60) as db:
         assert db.get("a") == b"real"
 
@@ -50,8 +56,8 @@ def test_without_a_fixture():
 def test_real_processes(kv_db):
     with pytest.raises(RuntimeError, match=r"shop.py:6 .* nothing was sent"):
         shop.texts.put("a", "test")
-    with pytest.raises(RuntimeError, match="shop.py:12 "):
-        shop.open_client()
+    with shop.open_client() as db:
+        assert db.get("a") == b"real"
 """
 
 
@@ -65,5 +71,5 @@ def test_clients_are_redirected_or_refused(tmp_path, monkeypatch):
         monkeypatch.setenv("KVSTORE_URL", developers.url)
 
         output = run_pytest(tmp_path, "-o", "kvstore_nodes=1")
-        assert "= 5 passed in" in output, output
+        assert "= 6 passed in" in output, output
         assert db.get("a") == b"real"
