@@ -52,9 +52,10 @@ class Showcase:
             await self._db.route_to(node=node)
             await self._carts.put(CART, item, write="one")
         await asyncio.to_thread(self._cluster.heal)
-        siblings = (await self._carts.read(CART, read="all")).siblings
+        record = await self._carts.read(CART, read="all")
+        siblings = record.siblings
         for sibling in siblings:
-            self._say(f"  {sibling.value.decode()} has the vector clock {sibling.clock}")
+            self._say(f"  {sibling.value.decode()} is write {sibling.dot} in the key's vector clock {record.clock}")
         return _check("concurrent writes are kept", {each.value for each in siblings}, expected={b"milk", b"tea"})
 
     async def _read_repair(self, near: str, far: str) -> CheckResult:

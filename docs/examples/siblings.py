@@ -37,10 +37,10 @@ def main() -> None:
         record = ann.read("cart")
         first, second = record.siblings
         for sibling in record.siblings:
-            print("sibling", sibling.value, "has the vector clock", sibling.clock)
-        assert first.clock and second.clock and before.clock
+            print("sibling", sibling.value, "has the dot", sibling.dot)
+        assert first.clock and second.clock and before.clock and record.clock
         print("concurrent:", first.clock.is_concurrent_with(second.clock))
-        print("both descend from", before.clock, before.clock < first.clock and before.clock < second.clock)
+        print("the key's clock", record.clock, "descends from", before.clock, record.clock > before.clock)
 
         # A write with the record as its context replaces both siblings.
         ann.resolve(record, merge([first.value, second.value]))

@@ -13,6 +13,7 @@
     global_options.py      the options that every command accepts, and their environment variables
     option_scope.py        which of them have an effect on which command; reports options without effect
     context.py             what a command receives: settings, terminal, connection, shell
+    displayed.py           the versions that a shell has shown, which its writes replace
     connection.py          the connection to a cluster
     execute.py             executes one command, prints its result or its error
     results.py             the types of results that commands return

@@ -114,8 +114,13 @@ class Sibling(Generic[V]):
     """When it expires, in UTC; None: never."""
 
     @property
+    def dot(self) -> str | None:
+        """The write that it comes from: `n1:3` is the third that n1 accepted in the partition. None in leader mode."""
+        return next((f"{node}:{counter}" for node, counter in (self.clock or {}).items()), None)
+
+    @property
     def clock(self) -> VectorClock | None:
-        """Its vector clock, which is concurrent with those of the other siblings; None in leader mode."""
+        """Its dot as a clock; None in leader mode. What its writer had seen is not stored, so it is not covered."""
         return self.version.clock
 
     @property
@@ -128,9 +133,8 @@ class Sibling(Generic[V]):
 class Record(Generic[V]):
     """The state of a key as it was read: whether it exists, its value and its version.
 
-    `if_version=record.version` (or simply `if_version=record`) lets a write succeed only if the key has not changed
-    since. In a leaderless keyspace `context=record` lets a write replace exactly the values that were read
-    (`record.siblings`).
+    `if_version=record` lets a write succeed only if the key has not changed since, or is still missing. In a leaderless
+    keyspace `context=record` lets a write replace exactly the values that were read (`record.siblings`).
     """
 
     key: bytes
@@ -176,7 +180,7 @@ class Record(Generic[V]):
 
     @property
     def clock(self) -> VectorClock | None:
-        """The vector clock, which descends from those of all siblings; None in leader mode."""
+        """The vector clock of the key, which covers the dots of all siblings; None in leader mode."""
         return None if self.version is None else self.version.clock
 
     @property

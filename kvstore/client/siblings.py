@@ -10,6 +10,7 @@ from kvstore.client.resolvers import Resolver
 from kvstore.client.rpc.routing import Route
 from kvstore.clocks.causality import (
     Context,
+    Dot,
     Sibling,
     Versions,
     context_for_writer,
@@ -56,17 +57,17 @@ def record_of(
     """
     names = route.actor_names.among(known.context) if len(known.siblings) > 1 else route.actor_names
 
-    def version(context: Context, timestamp: int, value_count: int = 1) -> CausalVersion:
+    def version(context: Context, timestamp: int, value_count: int = 1, dot: Dot | None = None) -> CausalVersion:
         seen = encode_context(context)
         partition_id = route.partition_id_of(stored)
         return CausalVersion(
-            route.timeline, partition_id, Timestamp(timestamp), key_hash(stored), seen, names, value_count
+            route.timeline, partition_id, Timestamp(timestamp), key_hash(stored), seen, names, value_count, dot
         )
 
     siblings = tuple(
         records.Sibling(
             decode(one.value),
-            version(context_for_writer(known, one.dot), one.timestamp),
+            version(context_for_writer(known, one.dot), one.timestamp, dot=one.dot),
             records.expiry_time(one.expires),
         )
         for one in found(known, None)

@@ -17,7 +17,7 @@ from hashlib import blake2s
 from random import Random
 from typing import Final, NamedTuple
 
-from kvstore.clocks.causality import Context, includes
+from kvstore.clocks.causality import Context, Dot, includes
 
 TRANSACTION_ACTOR: Final = 0x74786E00
 """The actor of all transactions in leaderless keyspaces (`transactions/intents.py`), shown as `txn`. No node draws an
@@ -76,7 +76,7 @@ NO_NAMES: Final = ActorNames()
 class VectorClock(Mapping[str, int]):
     """The writes that a version covers: `{n1: 3}` are those that n1 accepted, up to its third in the partition.
 
-    `{n1: 3 and 7}` and `{n1: only 7}` leave out earlier writes of the same node, which are siblings.
+    `{n1: 3 and 7}` and `{n1: only 7}` leave out earlier writes of the same node.
 
     A clock is a mapping from nodes to their latest writes: `clock["n1"]`, `dict(clock)`. Clocks of one key are ordered
     like sets: `a < b` if b descends from a, and neither `a <= b` nor `a >= b` holds if they are concurrent.
@@ -95,11 +95,15 @@ class VectorClock(Mapping[str, int]):
         return {name: max(upto, single) for name, upto, single in self._entries()}
 
     def descends_from(self, other: "VectorClock") -> bool:
-        """Return whether this clock covers every write that the other one does."""
+        """Return whether this clock covers every write that the other one does. Both must be clocks of one key.
+
+        If so, those writes came first. The reverse may not hold, because some clocks omit what was replaced: that of a
+        sibling, and those of a multileader keyspace.
+        """
         return includes(self.context, _context_of(other))
 
     def is_concurrent_with(self, other: "VectorClock") -> bool:
-        """Return whether each clock covers a write that the other one lacks."""
+        """Return whether each clock covers a write that the other one lacks, so that they show no order."""
         return not self.descends_from(other) and not other.descends_from(self)
 
     def __getitem__(self, node: str) -> int:
@@ -153,6 +157,12 @@ class VectorClock(Mapping[str, int]):
         names = self.names.among(self.context).by_actor()
         get = self.context.get
         return sorted((names[actor], get(actor, 0), get(-actor, 0)) for actor in set(map(abs, self.context)))
+
+
+def clock_of_dot(dot: Dot, names: ActorNames) -> VectorClock:
+    """Return the clock that covers one write and nothing else."""
+    has_earlier_writes = dot.counter > 1
+    return VectorClock({-dot.actor if has_earlier_writes else dot.actor: dot.counter}, names)
 
 
 def _context_of(clock: object) -> Context:

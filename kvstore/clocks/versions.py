@@ -20,9 +20,9 @@ from zlib import crc32
 
 import msgspec
 
-from kvstore.clocks.causality import Context, Versions, covers, decode_context, encode_context, includes
+from kvstore.clocks.causality import Context, Dot, Versions, covers, decode_context, encode_context, includes
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
-from kvstore.clocks.vector_clocks import NO_NAMES, ActorNames, VectorClock
+from kvstore.clocks.vector_clocks import NO_NAMES, ActorNames, VectorClock, clock_of_dot
 from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
 from kvstore.core.ids import GroupId, Millis, PartitionId, TimelineId
 from kvstore.core.text_format import quoted
@@ -115,7 +115,9 @@ class CausalVersion(Version, frozen=True, gc=False):
     names: ActorNames = NO_NAMES
     """Only for `clock`. They are not in the token, and do not count in comparisons."""
     value_count: int = 1
-    """How many values the read has found; 0: the key was missing. Only `if_version` uses it."""
+    """How many values the read has found; 0: the key was missing."""
+    dot: Dot | None = None
+    """The write of a sibling, if this is its version. Like `names`, it is not in the token."""
 
     @property
     def seen(self) -> Context:
@@ -123,7 +125,10 @@ class CausalVersion(Version, frozen=True, gc=False):
 
     @property
     def clock(self) -> VectorClock:
-        """The context with the names of nodes: `{n1: 3, n2: 1}`. A version parsed from a token has no names."""
+        """The writes that it is known to follow, by node: `{n1: 3, n2: 1}`. One parsed from a token has no names."""
+        if self.dot is not None:
+            # The context of a sibling also covers what the other siblings have replaced, perhaps long after its write.
+            return clock_of_dot(self.dot, self.names.among(self.seen))
         return VectorClock(self.seen, self.names)
 
     def __repr__(self) -> str:

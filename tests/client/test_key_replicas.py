@@ -166,3 +166,21 @@ def test_requests_go_to_the_chosen_zone_or_only_to_the_chosen_node():
             db.put("cart", b"milk")
         db.route_to()
         assert db.get("cart") is None
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@pytest.mark.parametrize("other_node", ["n1", "n3"])
+def test_a_sibling_descends_from_no_write_of_another_client(mode, other_node):
+    with SimCluster(mode=mode, partitions=1, replicas=3) as cluster:
+        west, east = client_at(cluster, "n1", write=1), client_at(cluster, other_node, write=1)
+        west.put("lunch", b"pizza")
+        soup = east.put("lunch", b"soup")
+        east.put("lunch", b"sushi", context=soup)
+        cluster.settle()
+
+        record = west.read("lunch")
+        pizza, sushi = record.siblings
+        assert (pizza.dot, sushi.dot) == ("n1:1", "n1:3" if other_node == "n1" else "n3:2")
+        assert pizza.clock == pizza.version.clock == {"n1": 1}
+        assert pizza.clock.is_concurrent_with(soup.clock) and pizza.clock.is_concurrent_with(sushi.clock)
+        assert record.clock > pizza.clock and record.clock > sushi.clock

@@ -72,9 +72,9 @@ def test_a_stale_replica_is_awaited_while_repair_is_paused():
 def test_the_example_with_siblings(capsys):
     runpy.run_path(str(ROOT / "docs/examples/siblings.py"), run_name="__main__")
     assert capsys.readouterr().out.splitlines() == [
-        "sibling ['milk', 'tea'] has the vector clock {n1: 2}",
-        "sibling ['milk', 'jam'] has the vector clock {n1: 1, n3: 1}",
+        "sibling ['milk', 'tea'] has the dot n1:2",
+        "sibling ['milk', 'jam'] has the dot n3:1",
         "concurrent: True",
-        "both descend from {n1: 1} True",
+        "the key's clock {n1: 2, n3: 1} descends from {n1: 1} True",
         "Bob reads ['jam', 'milk', 'tea']",
     ]

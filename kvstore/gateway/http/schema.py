@@ -98,16 +98,20 @@ def token_of(version: Version | None) -> str | None:
 
 
 class Sibling(Output):
-    """One of several concurrent values of a key."""
+    """One of several concurrent values of a key. Its `dot` names the write: `n1:3` is the third of n1."""
 
     value: Data
     version: Token
     written: datetime
     expires: datetime | None = None
+    dot: str | None = None
 
 
 class Record(Output):
-    """The state of a key. With concurrent values it has `siblings` in place of `value`. A CRDT value is JSON text."""
+    """The state of a key. A CRDT value is JSON text.
+
+    With concurrent values it has `siblings` in place of `value`, and the vector `clock` that covers their dots.
+    """
 
     key: Data
     exists: bool
@@ -116,11 +120,18 @@ class Record(Output):
     written: datetime | None = None
     expires: datetime | None = None
     siblings: list[Sibling] | None = None
+    clock: dict[str, int] | None = None
 
     @classmethod
     def of(cls, record: records.Record[bytes]) -> "Record":
         siblings = [
-            Sibling(value=data_of(each.value), version=str(each.version), written=each.written, expires=each.expires)
+            Sibling(
+                value=data_of(each.value),
+                version=str(each.version),
+                written=each.written,
+                expires=each.expires,
+                dot=each.dot,
+            )
             for each in (record.concurrent if len(record.concurrent) > 1 else ())
         ]
         return cls(
@@ -131,6 +142,7 @@ class Record(Output):
             written=record.written,
             expires=record.expires,
             siblings=siblings or None,
+            clock=record.clock.counters if siblings and record.clock else None,
         )
 
     @classmethod

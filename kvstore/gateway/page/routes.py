@@ -150,16 +150,15 @@ class OpenedKey(msgspec.Struct, frozen=True):
 
     record: Record
     type: ValueType
-    clocks: list[str]
-    """The vector clock of each value; none in leader mode."""
+    clock: str
+    """The vector clock of the key, as text; empty in leader mode."""
 
 
 async def open_key(call: Call, keyspace: KeyspaceName, body: Key) -> OpenedKey:
     stored = await call.client.keyspace(keyspace).space(codec=codecs.stored).read(bytes_of(body.key))
     types = (type_of(each.value) for each in stored.siblings)
     record = Record.of(stored.decoded(to_plain_value, stored.key))
-    clocks = [str(each.clock) for each in stored.siblings if each.clock is not None]
-    return OpenedKey(record, next((each for each in types if each != "string"), "string"), clocks)
+    return OpenedKey(record, next((each for each in types if each != "string"), "string"), str(stored.clock or ""))
 
 
 ROUTES: Final = (

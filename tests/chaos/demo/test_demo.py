@@ -31,7 +31,7 @@ def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     assert re.fullmatch(r"OK: [0-9,]+ acknowledged writes, 0 lost", last) and done.exit_code == 0, done.output
     for word in ("kill -9 n", "kill -STOP n", "the network is cut: n1 n4 | n2 n3 n5", "the laptop is back", "✓ carts"):
         assert any(word in line for line in calls), word
-    assert re.search(r"ann has 70, bob 30.*vector clock \{n\d: 1\}.*has repaired n\d", done.output, re.DOTALL)
+    assert re.search(r"ann has 70, bob 30.*vector clock \{n\d: 1, n\d: 1\}.*has repaired n\d", done.output, re.DOTALL)
     assert re.search(
         r"n6 joins.*moves have ended.* n6 [1-9].*cluster leave n.*moves have ended", done.output, re.DOTALL
     )

@@ -30,10 +30,10 @@ def test_get_shows_siblings_on_a_terminal(line: Line) -> None:
     shown = run.text.splitlines()
     assert run.code == 4
     assert shown[0] == "! cart:42 has 2 siblings"
-    assert shown[1].split() == ["#", "value", "written", "vector", "clock"]
+    assert shown[1].split() == ["#", "value", "written", "dot"]
     assert shown[2].startswith('1  {"milk": 1}') and shown[3].startswith('2  {"tea": 2}')
-    assert shown[4] == "1 and 2 are concurrent: neither descends from the other."
-    assert shown[6] == "resolve cart:42 --pick N | --value V | --merge NAME"
+    assert shown[4].startswith("1 and 2 are concurrent. The key's vector clock is {")
+    assert shown[5] == "resolve cart:42 --pick N | --value V | --merge NAME"
 
 
 def test_get_in_json_has_them_all_with_their_versions(line: Line) -> None:

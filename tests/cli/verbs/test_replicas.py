@@ -60,7 +60,7 @@ def test_siblings_have_clocks_and_a_pipe_gains_only_a_column(kvstore):
     ]
     document = json.loads(kvstore("siblings", "cart", "-o", "json").text)
     assert [each["clock"] for each in [document, *document["siblings"]]] == [{"n1": 1, "n2": 1}, {"n1": 1}, {"n2": 1}]
-    assert "descends from {n1: 1, n2: 1} replaces them" in kvstore("siblings", "cart", "-o", "table").text
+    assert "vector clock is {n1: 1, n2: 1}" in kvstore("siblings", "cart", "-o", "table").text
 
 
 def test_a_replica_that_is_down_is_unknown(cluster, kvstore):

@@ -47,9 +47,10 @@ function downloadButton(data) {
   );
 }
 
-function factsOf({ value, written, expires, clock }) {
+function factsOf({ value, written, expires, clock, dot }) {
   const left = expires && `expires in ${duration(new Date(expires) - Date.now())}`;
-  const facts = [clock && `clock ${clock}`, size(bytesOf(value).length), written && `written ${time(written)}`, left];
+  const origin = dot ? `dot ${dot}` : clock && `clock ${clock}`;
+  const facts = [origin, size(bytesOf(value).length), written && `written ${time(written)}`, left];
   return facts.filter(Boolean).join(" · ");
 }
 
@@ -191,7 +192,8 @@ class Editor {
     );
     const explanation = h(
       "p.muted",
-      "These values are concurrent: no vector clock descends from another. The one that you keep replaces the others.",
+      `These values are concurrent. The key's vector clock ${record.clock} covers the dot of each. `,
+      "The one that you keep replaces the others.",
     );
     const replace = () => other.open && this.#write(record, () => fields.change(), "Decided");
     this.#open(shown(record.key), [explanation, versions, other], this.#buttons(null, remove), replace);

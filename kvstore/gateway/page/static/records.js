@@ -12,12 +12,11 @@ export class Changed extends Error {
 
 // Keys travel in the body, because a browser would remove the keys "." and ".." from a path.
 
-/** Return the record of a key, with the `type` of its value and the vector `clock` of each value. */
+/** Return the record of a key, with the `type` of its value and its vector `clock` as text. */
 export async function read(keyspace, key) {
   const path = `page/keyspaces/${encodeURIComponent(keyspace.name)}/open`;
-  const { record, type, clocks } = await request(path, { body: { key } });
-  siblingsOf(record).forEach((each, index) => (each.clock = clocks[index]));
-  return { ...record, type };
+  const { record, type, clock } = await request(path, { body: { key } });
+  return { ...record, type, clock };
 }
 
 /** Apply `change` ({op, value, ttl}) to the key of the record `seen`, unless that has changed. Throws Changed or Problem. */

@@ -1,0 +1,82 @@
+"""The versions that a shell has displayed, so that its writes replace only values that the user has seen."""
+
+import time
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from kvstore.cli.context import Context
+from kvstore.core.errors import PermissionDenied
+
+if TYPE_CHECKING:
+    from kvstore.clocks.versions import Version
+
+KEYS_MAX = 500
+ARRIVAL_CHECKS = 20
+ARRIVAL_CHECK_S = 0.05
+Place = tuple[str, int, bytes]
+"""Identifies a key: cluster, id of the keyspace, key."""
+
+
+class Displayed(NamedTuple):
+    """What was displayed last of a leaderless or multi-leader key."""
+
+    value: "Version | None" = None
+    """The version of a single value, which `put` replaces."""
+    siblings: "Version | None" = None
+    """The version of a numbered list of siblings, which `resolve` replaces."""
+
+
+DisplayedKeys = OrderedDict[Place, Displayed]
+
+
+def displayed(context: Context, key: bytes) -> Displayed:
+    if context.shell is None or not context.shell.displayed:
+        return Displayed()
+    return context.shell.displayed.get(_place_of(context, key), Displayed())
+
+
+def remember_value(context: Context, key: bytes, version: "Version | None") -> None:
+    """Record that a key has this one value; None if it has none or several."""
+    _remember(context, key, Displayed(value=version))
+
+
+def remember_siblings(context: Context, record: Any) -> None:
+    _remember(context, record.key, displayed(context, record.key)._replace(siblings=record.version))
+
+
+def context_for_put(context: Context, key: bytes) -> "Version | None":
+    """Return the displayed version, unless the put goes to a node that is cut off from that value."""
+    version = displayed(context, key).value
+    node = context.settings.node
+    if version is None or node is None or _arrives(context, key, version):
+        return version
+    context.defer_note(f"{node} does not have the value that was shown, so this put does not replace it")
+    return None
+
+
+def _arrives(context: Context, key: bytes, version: "Version") -> bool:
+    """Return whether the chosen node has a version, or gets it in the time that replication usually needs."""
+    for _ in range(ARRIVAL_CHECKS):
+        try:
+            own = context.db.read(key, read=1).version
+        except PermissionDenied:  # a user who may only write
+            return True
+        if own is not None and own >= version:
+            return True
+        time.sleep(ARRIVAL_CHECK_S)
+    return False
+
+
+def _remember(context: Context, key: bytes, shown: Displayed) -> None:
+    if context.shell is None or not context.db.info().is_leaderless:
+        return
+    keys = context.shell.displayed
+    place = _place_of(context, key)
+    keys[place] = shown
+    keys.move_to_end(place)
+    if len(keys) > KEYS_MAX:
+        keys.popitem(last=False)
+
+
+def _place_of(context: Context, key: bytes) -> Place:
+    return (context.settings.cluster or "", context.db.info().id, key)
