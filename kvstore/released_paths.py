@@ -27,6 +27,7 @@ MOVED: Final = {
     "kvstore.core.edits": "kvstore.data_model.edits",
     "kvstore.core.merge_functions": "kvstore.crdt.merge_functions",
     "kvstore.core.merge_functions.functions": "kvstore.crdt.merge_functions.functions",
+    "kvstore.core.typed_values": "kvstore.data_model.typed_values",
     "kvstore.core.vector_clocks": "kvstore.clocks.vector_clocks",
     "kvstore.core.versions": "kvstore.clocks.versions",
     "kvstore.local.embedded": "kvstore.embedded.database",
@@ -36,6 +37,8 @@ MOVED: Final = {
     "kvstore.sim.faults": "kvstore.faults",
 }
 """Former path → today's."""
+RENAMED: Final = {"kvstore.core.typed_values": {"MARK": "MAGIC"}}
+"""Former path → former name → today's."""
 
 
 class _Finder:
@@ -60,6 +63,8 @@ class _Loader:
     def exec_module(self, module: ModuleType) -> None:
         source = vars(import_module(MOVED[module.__name__]))
         vars(module).update({name: value for name, value in source.items() if not name.startswith("__")})
+        for former, name in RENAMED.get(module.__name__, {}).items():
+            setattr(module, former, source[name])
 
 
 def install() -> None:

@@ -110,7 +110,7 @@ class GlobalOptions:
     def with_given(self, given: Mapping[str, Any]) -> "GlobalOptions":
         """Return these settings, changed by the options that were given, and by the URL among them."""
         names = {field.name for field in fields(self)}
-        changes = {name: value for name, value in given.items() if name in names and value is not None}
+        changes = {name: value for name, value in given.items() if name in names and value not in (None, "")}
         if ":" in changes.get("cluster", ""):
             from kvstore.client.config import settings_named_in
 
