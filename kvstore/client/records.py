@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
+from textwrap import shorten
 from typing import Any, Final, Generic, TypeVar
 
 from kvstore.client.method_hints import refers_to
@@ -17,6 +18,7 @@ from kvstore.v1 import ring_pb2
 
 V = TypeVar("V")
 W = TypeVar("W")
+STATUS_COLUMNS: Final = 160
 WRITE_ACKS: Final = {
     None: pb.ACKS_UNSPECIFIED,
     "leader": pb.ACKS_LEADER,
@@ -65,6 +67,8 @@ class Receipt:
     """The replicas that `repaired` counts, if the serving node names them."""
     position: bytes = field(default=b"", repr=False)
     """Multileader: the encoded version vector of the leader that served the request."""
+    answered_by: tuple[str, ...] = ()
+    """Leaderless: the replicas that were read, or that have the write on disk, if the serving node names them."""
 
     @classmethod
     def of(cls, receipt: pb.Receipt, repeated: bool = False) -> "Receipt":
@@ -88,6 +92,7 @@ class Receipt:
             receipt.covers_partition,
             tuple(receipt.repaired_nodes) if receipt.repaired else (),
             receipt.position,
+            tuple(receipt.answered_by) if receipt.answered_by else (),
         )
 
 
@@ -378,3 +383,11 @@ class ClusterStatus:
     def healthy(self) -> bool:
         """Whether every node responded and reports that it is healthy."""
         return bool(self.nodes) and all(bool(node.get("healthy")) for node in self.nodes)
+
+    def __repr__(self) -> str:
+        lines = [f"{'healthy' if self.healthy else 'NOT HEALTHY'}; `nodes` has the full reports"]
+        for report in self.nodes:
+            load = f", leads {report['leads']} of {report['replicas']} replicas" if "leads" in report else ""
+            state = "; ".join(report.get("problems", ())) or "healthy"
+            lines.append(shorten(f"{report.get('node')}: {state}{load}", STATUS_COLUMNS))
+        return "\n".join(lines)

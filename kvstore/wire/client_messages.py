@@ -221,6 +221,8 @@ def _put_receipt(to: pb.Receipt, receipt: Receipt) -> None:
         to.repaired = receipt.repaired
     if receipt.repaired_nodes:
         to.repaired_nodes.extend(receipt.repaired_nodes)
+    if receipt.answered_by:
+        to.answered_by.extend(receipt.answered_by)
     if receipt.queued_ms:
         to.queued_ms = receipt.queued_ms
 
@@ -246,6 +248,7 @@ def decode_receipt(receipt: pb.Receipt) -> Receipt:
         covers_partition=receipt.covers_partition,
         repaired_nodes=tuple(receipt.repaired_nodes),
         queued_ms=receipt.queued_ms,
+        answered_by=tuple(receipt.answered_by),
     )
 
 

@@ -44,6 +44,8 @@ def test_a_stale_replica_stays_so_until_a_read_repairs_it(coordinator, quorum):
             ]
         record = client_at(cluster, coordinator, read=quorum).read("cart")
         assert (record.receipt.node, record.receipt.repaired_nodes) == (coordinator, ("n3",))
+        assert {coordinator, "n3"} <= set(record.receipt.answered_by)
+        assert len(record.receipt.answered_by) == record.receipt.acknowledged
         assert "clock={n1: 2}" in repr(record)
         assert db.replicas("cart").agree
 

@@ -50,7 +50,7 @@ def drawn(kind: type[Any], **given: st.SearchStrategy[Any]) -> st.SearchStrategy
         known["digests"] = U32
     if kind is requests.Receipt:
         known["sloppy"] = st.booleans()
-        known["repaired_nodes"] = st.lists(st.text(max_size=6), max_size=3).map(tuple)
+        known["repaired_nodes"] = known["answered_by"] = st.lists(st.text(max_size=6), max_size=3).map(tuple)
     names = [field.name for field in msgspec.structs.fields(kind)]
     return st.builds(kind, **{name: known[name] if name in known else _of_type(hints[name]) for name in names})
 
