@@ -40,8 +40,8 @@ first of these that has it: its option, the URL of -c, its variable, the URL in 
 The cluster to connect to is the first of these that is set: -c, KVSTORE_CLUSTER, KVSTORE_URL, the configuration file
 ~/.config/kvstore/config.toml, a running local cluster, kv://127.0.0.1:7401. See: kvstore --help
 
-An empty option or name is refused, because it mostly comes from a shell variable that is not set. A value, or a
-prefix, may be empty; del warns of that. An empty KVSTORE_ variable counts as not set.
+An empty option or name is refused or gets a warning, because it mostly comes from a shell variable that is not set.
+A value, or a prefix, may be empty; del warns of that. An empty KVSTORE_ variable counts as not set.
 
 An option on the command line that has no effect on its verb is reported by a warning, which --quiet omits. It is
 refused if writes would be less durable than it asks for.
