@@ -7,29 +7,30 @@ application's calls from those by which the client implements them.
 import asyncio
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import aclosing, closing, contextmanager
 from dataclasses import dataclass
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from importlib import import_module
 from inspect import iscoroutinefunction
+from itertools import count
 from pathlib import Path
 from threading import current_thread
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from pytest import MonkeyPatch, fail
 
+from chaos.application.call_text import call_text, find, keys_of, show, transaction_text, unwrapped
 from chaos.history import REFUSED, Operation, Outcome
-from chaos.reporting.formatting import shorten
-from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.records import Record
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import InvalidRequest, KvError, LockHeld, NotFound, PreconditionFailed, TransactionConflict
+from kvstore.testing.frames import package_of
 from kvstore.testing.sim_cluster import SimCluster
 from kvstore.testing.threads import SimThread
+from kvstore.testing.workers import Process, current_process, end_if_killed, is_caller_killed
 
 _MODULES: Final = {
     "aio": "data_space space edits batch transaction causal_transaction lock documents crdt_values parameters",
@@ -47,12 +48,14 @@ _BLOCKS: Final = {
 }
 """The calls that a `with` block makes."""
 _AFTER_ERROR: Final = {"finish": "retry", "commit": "rollback", "send": "discard"}
-_READS: Final = frozenset(
+_SCANS: Final = frozenset({"scan", "scan_records"})
+_READS: Final = _SCANS | frozenset(
     {"get", "get_many", "get_for_update", "read", "read_many", "exists", "history", "value", "contains", "find"}
     | {"info", "where", "replicas", "partitions", "outcome", "counts", "leader", "wait_lost"}
 )
 _ANSWERS: Final = (NotFound, PreconditionFailed, TransactionConflict, LockHeld)
-_VALUE_WIDTH: Final = 32
+ROWS_SHOWN: Final = 2
+_END: Final = object()
 FAILURES_MAX: Final = 100
 Method = Callable[..., Any]
 
@@ -77,10 +80,19 @@ class Call:
     """Whether its error is an answer, such as a condition that does not hold."""
     invalid_because: str = ""
     """The message of an error that no fault causes and no retry cures, such as a value of the wrong type."""
+    keys: frozenset[str] = frozenset()
+    process: Process | None = None
+    """The run of the worker that makes it."""
+    transaction: object = None
+    """The same object for all calls of a transaction: the call of its function, or the attempt of its block."""
+    end_number: int = 0
+    """Orders the calls that end at the same instant."""
+    is_hanging: bool = False
+    """Whether it still waited when the test failed."""
 
     @property
     def is_in_doubt(self) -> bool:
-        return self.outcome is Outcome.UNKNOWN
+        return self.outcome is Outcome.UNKNOWN and not self.is_hanging
 
     @property
     def is_read(self) -> bool:
@@ -93,16 +105,23 @@ class Call:
         return Operation(self.caller, kind, None, self.text, self.result, self.began, ended, self.outcome, receipt)
 
 
-class CallRecorder:
-    """Records the calls of one run. `on_call` gets each one that begins, and its client."""
+class CallListener(Protocol):
+    def on_call(self, call: Call, client: ClientRuntime | None) -> None: ...
 
-    def __init__(
-        self, cluster: SimCluster, calls: list[Call], on_call: Callable[[Call, ClientRuntime | None], None]
-    ) -> None:
+    def on_call_end(self, call: Call) -> None: ...
+
+
+class CallRecorder:
+    """Records the calls of one run. Its listener may kill or pause the caller."""
+
+    def __init__(self, cluster: SimCluster, calls: list[Call], listener: CallListener) -> None:
         self._cluster = cluster
         self._calls = calls
-        self._on_call = on_call
-        self._workers: dict[object, str] = {}
+        self._listener = listener
+        self._end_numbers = count()
+        self._callers: dict[object, int] = {}
+        self._transactions: dict[object, Call] = {}
+        """For each attempt of `run_transaction`, the call of its function."""
         self._failures = Counter[tuple[str, str]]()
         """By source and text of a call: its errors since its last success that are not retryable."""
 
@@ -118,6 +137,8 @@ class CallRecorder:
         @wraps(method)
         def recorded(receiver: Any, /, *arguments: Any, **options: Any) -> Any:
             source = _application_line(sys._getframe(1))
+            if not source and name == "commit" and not ends_block:
+                source = self._source_of_commit(receiver)
             if not source:
                 return method(receiver, *arguments, **options)
 
@@ -125,26 +146,81 @@ class CallRecorder:
                 call = self._describe(receiver, _AFTER_ERROR.get(name, name) if arguments[0] else name, (), {}, source)
             else:
                 call = self._describe(receiver, name, arguments, options, source)
-            if is_async:
-                return awaited(call, receiver, *arguments, **options)
-            with self._recording(call, receiver):
-                return _returned(call, method(receiver, *arguments, **options))
+            if name == "run_transaction" and arguments:
+                arguments = (self._name_transaction(call, *arguments), *arguments[1:])
 
-        async def awaited(call: Call, receiver: Any, /, *arguments: Any, **options: Any) -> Any:
-            with self._recording(call, receiver):
-                return _returned(call, await method(receiver, *arguments, **options))
+            make_call = partial(method, receiver, *arguments, **options)
+            if name in _SCANS:
+                iterate = self._scan if isinstance(receiver, Handle) else self._async_scan
+                return iterate(call, receiver, make_call())
+            return (self._async_call if is_async else self._call)(call, receiver, make_call)
 
         return recorded
 
+    def _call(self, call: Call, receiver: Any, make_call: Method) -> Any:
+        try:
+            with self._recording(call, receiver):
+                return _returned(call, make_call())
+        finally:
+            if _is_paused(call):
+                self._cluster.run(asyncio.sleep(0))  # a pause holds the worker at its next step
+            end_if_killed()
+
+    async def _async_call(self, call: Call, receiver: Any, make_call: Method) -> Any:
+        try:
+            with self._recording(call, receiver):
+                if _is_paused(call):
+                    await asyncio.sleep(0)
+                return _returned(call, await make_call())
+        finally:
+            if _is_paused(call):
+                await asyncio.sleep(0)
+            end_if_killed()
+
+    def _scan(self, call: Call, receiver: Any, rows: Any) -> Iterator[Any]:
+        """Record a scan as a call that ends with its first row. Its result grows with the further ones."""
+        result = _ScanResult(call)
+        with closing(rows):
+            row = self._call(call, receiver, partial(next, rows, _END))
+            while result.add(row):
+                yield row
+                row = next(rows, _END)
+
+    async def _async_scan(self, call: Call, receiver: Any, rows: Any) -> AsyncIterator[Any]:
+        result = _ScanResult(call)
+        async with aclosing(rows):
+            row = await self._async_call(call, receiver, partial(anext, rows, _END))
+            while result.add(row):
+                yield row
+                row = await anext(rows, _END)
+
+    def _name_transaction(self, call: Call, work: Method, *arguments: Any) -> Method:
+        """Name a call of `run_transaction` after its function. Return a function that also notes each attempt."""
+        call.text = transaction_text(work, arguments)
+        call.transaction = call
+
+        def attempt(tx: Any, *arguments: Any) -> Any:
+            self._transactions[_attempt_of(tx)] = call
+            return work(tx, *arguments)
+
+        return attempt
+
+    def _source_of_commit(self, tx: Any) -> str:
+        """Return the line of a transaction's function for the commit that the client makes for it, else nothing."""
+        function = self._transactions.get(_attempt_of(tx))
+        return function.source if function else ""
+
     @contextmanager
     def _recording(self, call: Call, receiver: Any) -> Iterator[None]:
-        runtime = _find(_unwrapped(receiver), "runtime")
+        runtime = find(unwrapped(receiver), "runtime")
         if runtime is not None:
             runtime.clock()  # a redirected client joins the simulation at its first use
         call.near = self._cluster._homes.get(runtime, "")
         call.began = self._cluster.now
-        self._calls.append(call)
-        self._on_call(call, runtime)
+        if not is_caller_killed():
+            self._listener.on_call(call, runtime)
+        if not is_caller_killed():  # otherwise it is never sent
+            self._calls.append(call)
 
         try:
             yield
@@ -157,6 +233,8 @@ class CallRecorder:
             del self._failures[call.source, call.text]
         finally:
             call.ended = self._cluster.now
+            call.end_number = next(self._end_numbers)
+            self._listener.on_call_end(call)
 
     def _count_failure(self, call: Call, error: KvError) -> None:
         """End a loop that would repeat a call for ever. No `except Exception` catches pytest's failure."""
@@ -168,21 +246,37 @@ class CallRecorder:
     def _describe(
         self, receiver: Any, name: str, arguments: tuple[Any, ...], options: Mapping[str, Any], source: str
     ) -> Call:
-        receiver = _unwrapped(receiver)
-        shown = [*map(_show, arguments), *(f"{option}={_show(value)}" for option, value in options.items())]
-        text = f"{_name_of(receiver)}.{name}({', '.join(shown)})".removeprefix(".")
-        return Call(self._caller(), name, text, source)
+        receiver = unwrapped(receiver)
+        call = Call(self._caller(), name, call_text(receiver, name, arguments, options), source)
+        call.keys = keys_of(receiver, arguments)
+        call.process = current_process.get()
+
+        attempt = _attempt_of(receiver)
+        function = self._transactions.get(attempt)
+        call.transaction = function or attempt
+        if function is not None:
+            call.text = f"{function.text.partition('(')[0]}: {call.text}"
+        if name == "commit":
+            self._transactions.pop(attempt, None)  # a blocking commit calls the asynchronous one
+        return call
 
     def _caller(self) -> str:
-        """Name the present task or thread. Workers are numbered in the order of their first calls."""
-        worker: object
-        if isinstance(current_thread(), SimThread):
-            worker = current_thread()
-        elif self._cluster._loop.may_block():
+        """Name the present worker. Other tasks and threads are numbered in the order of their first calls."""
+        if (process := current_process.get()) is not None:
+            return process.name
+        is_thread = isinstance(current_thread(), SimThread)
+        if not is_thread and self._cluster._loop.may_block():
             return "test"
-        else:
-            worker = asyncio.current_task()
-        return self._workers.setdefault(worker, f"worker {len(self._workers) + 1}")
+        caller = current_thread() if is_thread else asyncio.current_task()
+        return f"{'thread' if is_thread else 'task'} {self._callers.setdefault(caller, len(self._callers) + 1)}"
+
+
+def _is_paused(call: Call) -> bool:
+    return call.process is not None and call.process.is_paused
+
+
+def _attempt_of(receiver: Any) -> object:
+    return find(unwrapped(receiver), "_attempt") if "Transaction" in type(receiver).__name__ else None
 
 
 @cache
@@ -194,7 +288,7 @@ def _recorded_methods() -> list[tuple[type, str, str]]:
         blocking = getattr(sys.modules.get(f"kvstore.client.sync.{module}"), plain_name, object)
 
         public = [name for name, each in vars(kind).items() if iscoroutinefunction(each) and not name.startswith("_")]
-        found += [(owner, name, name) for owner in (kind, blocking) for name in public]
+        found += [(owner, name, name) for owner in (kind, blocking) for name in (*public, *_SCANS)]
         for end in ("enter", "exit"):
             if name := _BLOCKS.get((plain_name, end)):
                 found += [(kind, f"__a{end}__", name), (blocking, f"__{end}__", name)]
@@ -214,9 +308,8 @@ def _asynchronous_classes() -> Iterator[tuple[type, str]]:
 def _application_line(frame: FrameType | None) -> str:
     """Return the line of the application that makes a call; nothing within another call or a task of the client."""
     while frame is not None:
-        module = str(frame.f_globals.get("__name__"))
-        package = module.partition(".")[0]
-        if module == __name__ or package == "asyncio":
+        package = package_of(frame.f_globals)
+        if frame.f_globals is globals() or package == "asyncio":
             return ""
         if package not in ("kvstore", "contextlib"):
             return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
@@ -224,69 +317,54 @@ def _application_line(frame: FrameType | None) -> str:
     return ""
 
 
-# --- calls and results as text ----------------------------------------------------------------------------------------
+# --- results ----------------------------------------------------------------------------------------------------------
+
+
+class _ScanResult:
+    """Keeps the result of a scan's call up to date."""
+
+    def __init__(self, call: Call) -> None:
+        self._call = call
+        self._first_rows: list[str] = []
+        self._count = 0
+
+    def add(self, row: Any) -> bool:
+        """Returns False at the end of the scan."""
+        if row is not _END:
+            self._count += 1
+            if self._count <= ROWS_SHOWN:
+                self._first_rows.append(show(row))
+        rest = [f"and {self._count - ROWS_SHOWN} more"] if self._count > ROWS_SHOWN else []
+        self._call.result = f"[{', '.join(self._first_rows + rest)}]"
+        return row is not _END
 
 
 def _returned(call: Call, result: Any) -> Any:
     call.outcome = Outcome.OK
     is_only_confirmation = isinstance(result, Version) or (result is None and call.method not in {*_READS, "take"})
     is_acquired = call.method == "acquire" and bool(result)
-    call.result = "ok" if is_only_confirmation or is_acquired else _show(result)
+    call.result = "ok" if is_only_confirmation or is_acquired or call.method in _SCANS else show(result)
     return result
 
 
 def _raised(call: Call, error: BaseException) -> None:
     call.is_cancelled = isinstance(error, asyncio.CancelledError)
     may_have_run = error.maybe_applied if isinstance(error, KvError) else call.is_cancelled
-    name = "cancelled" if call.is_cancelled else type(error).__name__
+    name = type(error).__name__
+    if call.is_cancelled:
+        name = "killed" if is_caller_killed() else "cancelled"
+    elif isinstance(error, TransactionConflict) and error.key:
+        name += f" on {show(error.key)}"
     call.is_refused = isinstance(error, _ANSWERS)
     call.invalid_because = str(error) if isinstance(error, InvalidRequest) and not may_have_run else ""
 
-    if may_have_run and not call.is_read:
+    # Only its commit writes anything of a transaction.
+    may_write = not call.is_read and (call.transaction is None or call.method == "commit")
+    if may_have_run and call.transaction is call:
+        call.outcome = Outcome.FAILED
+        call.result = f"interrupted ({name})"
+    elif may_have_run and may_write:
         call.result = f"IN DOUBT ({name})"
     else:
         call.outcome = Outcome.FAILED
         call.result = f"{'refused' if call.is_refused else 'failed'} ({name})"
-
-
-def _show(value: Any) -> str:
-    value = _unwrapped(value)
-    if isinstance(value, Record):
-        return f"<record {' and '.join(_show(each.value) for each in value.siblings) or 'without a value'}>"
-    if isinstance(value, Version):
-        return "<version>"
-    if type(value).__module__.startswith("kvstore.") and type(value).__name__.startswith("Async"):
-        return _name_of(value)
-    if callable(value):
-        return str(getattr(value, "__name__", "<function>"))
-    return shorten(" ".join(repr(value).splitlines()), _VALUE_WIDTH)
-
-
-def _name_of(receiver: Any) -> str:
-    """Return `counter('likes')`, `tx`, or nothing for the client itself."""
-    kind = type(receiver).__name__.removeprefix("Async").lower().replace("transaction", "tx.")
-    if kind == "job":
-        return f"job({_show(receiver._data)})"
-    if kind == "queue":
-        return f"queue({receiver._store.name!r})"
-    if isinstance(receiver, AsyncTransactionSpace) or hasattr(receiver, "run_transaction"):
-        view = receiver._view
-        parts = ["tx"] if isinstance(receiver, AsyncTransactionSpace) else []
-        parts += [f"keyspace({view.keyspace!r})"] if view.keyspace != "default" else []
-        parts += [f"space({view.prefix.decode(errors='replace')!r})"] if view.prefix else []
-        return ".".join(parts)
-
-    key = _find(receiver, "_name") or _find(receiver, "_key") or _find(receiver, "key")
-    return f"{kind}({_show(key)})" if isinstance(key, str | bytes) else kind
-
-
-def _unwrapped(value: Any) -> Any:
-    return value._inner if isinstance(value, Handle) else value
-
-
-def _find(holder: Any, attribute: str) -> Any:
-    """Return an attribute of a client's object, or of the parts that it consists of; None if none has it."""
-    while holder is not None and not hasattr(holder, attribute):
-        parts = (getattr(holder, name, None) for name in ("_view", "view", "_location", "_store", "_space", "_layout"))
-        holder = next((part for part in parts if part is not None), None)
-    return getattr(holder, attribute, None)

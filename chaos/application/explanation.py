@@ -1,19 +1,21 @@
 """A failed run in sentences and as a timeline of faults and calls, for pytest's output and for the HTML report."""
 
+import re
 import time
 from collections.abc import Iterator, Sequence
 from itertools import groupby, islice, zip_longest
+from math import inf
 from pathlib import Path
 from textwrap import fill
 from typing import Final, NamedTuple
 
 from chaos.application.calls import Call
-from chaos.application.trial import InjectedFault, Trial
+from chaos.application.trial import SLOW_S, InjectedFault, Trial
 from chaos.checkers.verdict import verdict_of
 from chaos.fault_intervals import intervals_of
 from chaos.history import Outcome
 from chaos.nemesis.descriptions import describe
-from chaos.recording import CheckResult, Recording
+from chaos.recording import CheckResult, FaultInterval, Recording
 from chaos.reporting.formatting import counted, duration
 from chaos.reporting.html import page
 from chaos.reporting.markup import Markup, element
@@ -41,7 +43,6 @@ CALLS_LEFT_OUT_MIN: Final = 3
 CALLS_IN_REPORT: Final = 2_000
 EXAMPLES: Final = 3
 """How many calls of each remarkable kind are shown with their neighbours."""
-SLOW_S: Final = 0.5
 WIDTH: Final = 110
 
 
@@ -85,7 +86,7 @@ def write_page(trial: Trial, paragraphs: Sequence[str], path: Path, *, test: str
         seconds=trial.seconds,
         nodes=tuple(trial.nodes),
         history=tuple(call.to_operation() for call in trial.calls),
-        faults=intervals_of(_events(trial)),
+        faults=_intervals(trial),
         check_results=(CheckResult(check=test, verdict=verdict_of((error,))),),
     )
 
@@ -108,7 +109,8 @@ def _table(rows: Iterator[Row]) -> Markup:
     head = element("tr", element("td"), *(element("th", name) for name in ("time", "caller", "event", "source")))
     lines = []
     for row in rows:
-        cells = ("?" if row.role == "blamed" else "", row.time, row.caller, row.event, row.source)
+        source = element("span", row.source, style="white-space: nowrap")
+        cells = ("?" if row.role == "blamed" else "", row.time, row.caller, row.event, source)
         lines.append(element("tr", *(element("td", cell) for cell in cells), class_=row.role or None))
     return element("table", element("thead", head), element("tbody", *lines), class_="example")
 
@@ -116,8 +118,23 @@ def _table(rows: Iterator[Row]) -> Markup:
 # --- faults -----------------------------------------------------------------------------------------------------------
 
 
+def _intervals(trial: Trial) -> tuple[FaultInterval, ...]:
+    of_workers = [
+        FaultInterval(
+            what=strike.kind,
+            nodes=(strike.worker.replace("worker ", "w"),),
+            began=fault.began,
+            ended=fault.ended,
+            detail=strike.beginning,
+        )
+        for fault in trial.faults
+        if (strike := fault.strike)
+    ]
+    return tuple(sorted([*intervals_of(_events(trial)), *of_workers], key=lambda interval: interval.began))
+
+
 def _sentence(fault: InjectedFault) -> str:
-    what = ", and ".join(dict.fromkeys(map(_in_words, fault.parts)))
+    what = fault.strike.beginning if fault.strike else ", and ".join(dict.fromkeys(map(_in_words, fault.parts)))
     if fault.ended == fault.began:
         return f"At {fault.began:.3f} s, {what}."
     length = "to the end of the block" if fault.ended is None else f"for {duration(fault.ended - fault.began)}"
@@ -184,8 +201,15 @@ def _events(trial: Trial) -> list[ScheduledFault]:
 
 def _timeline(trial: Trial, shown: set[Call]) -> Iterator[Row]:
     """Yield faults and calls in the order of time. A call stands where it has ended, because a slow one acts late."""
-    entries = [(_end_of(call), _call_row(call), call in shown) for call in trial.calls]
-    entries += [(at, Row(f"{at:.3f} s", "", _in_words(fault), role="fault"), True) for at, fault in _events(trial)]
+    strikes = [(fault, fault.strike) for fault in trial.faults if fault.strike]
+    recoveries = [(fault.ended, strike.end) for fault, strike in strikes if fault.ended is not None]
+    events = [(fault.began, strike.beginning) for fault, strike in strikes]
+    events += [(at, _in_words(fault)) for at, fault in _events(trial)]
+
+    # Entries of the same instant keep this order.
+    entries = [(at, _fault_row(at, text), True) for at, text in recoveries]
+    entries += [(_end_of(call), _call_row(call), call in shown) for call in _by_end(trial.calls)]
+    entries += [(at, _fault_row(at, text), True) for at, text in events]
     entries.sort(key=lambda entry: entry[0])
 
     for is_shown, some in groupby(entries, key=lambda entry: entry[2]):
@@ -196,16 +220,24 @@ def _timeline(trial: Trial, shown: set[Call]) -> Iterator[Row]:
             yield Row("", "", f"({counted(len(rows), 'other call')})")
 
 
+def _by_end(calls: Sequence[Call]) -> list[Call]:
+    return sorted(calls, key=lambda call: (_end_of(call), call.end_number))
+
+
+def _fault_row(at: float, text: str) -> Row:
+    return Row(f"{at:.3f} s", "", text, role="fault")
+
+
 def _call_row(call: Call) -> Row:
     caller = f"{call.caller} near {call.near}" if call.near else call.caller
     wait = f" after {duration(_duration_of(call))}" if _duration_of(call) >= SLOW_S else ""
-    role = "blamed" if call.is_in_doubt else "beside" if _has_failed(call) else ""
+    role = "blamed" if call.is_in_doubt else "beside" if _has_failed(call) or call.is_hanging else ""
     return Row(f"{_end_of(call):.3f} s", caller, f"{call.text} -> {call.result}{wait}", call.source, role)
 
 
 def _notable_calls(trial: Trial) -> set[Call]:
     """Choose the calls that most likely explain the failure."""
-    calls = sorted(trial.calls, key=_end_of)
+    calls = _by_end(trial.calls)
     if len(calls) <= CALLS_SHOWN:
         return set(calls)
 
@@ -218,15 +250,58 @@ def _notable_calls(trial: Trial) -> set[Call]:
     remarkable = [call for rank in ranks for call in rank if call is not None]
 
     # The candidates are listed from the most to the least important.
-    chosen = [*_with_neighbours(calls[-1], calls), *in_doubt[: CALLS_SHOWN // 3]]
+    named = _with_named_keys(calls, trial.assertion)
+    chosen = [calls[-1], *[call for call in calls if call.is_hanging][: CALLS_SHOWN // 3]]
+    for fault in trial.faults:
+        chosen += _around_strike(fault, calls)
+    chosen += in_doubt[: CALLS_SHOWN // 3]
+    chosen += named[: CALLS_SHOWN // 3]
+    chosen += _with_neighbours(calls[-1], calls)
     for call in remarkable:
         chosen += _with_neighbours(call, calls)
         chosen += _overtaking(call, calls)[-1:]
     for fault in trial.faults:
         chosen += islice((call for call in calls if _end_of(call) >= fault.began), 1 if remarkable else EXAMPLES)
-    if not remarkable:
+    chosen += named
+    if not remarkable and not named:
         chosen += calls[-CALLS_SHOWN // 3 :] if trial.faults else calls[: 2 * CALLS_SHOWN // 3]
-    return set(islice(dict.fromkeys(chosen), CALLS_SHOWN))
+
+    shown: set[Call] = set()
+    for call in chosen:
+        if len(shown) < CALLS_SHOWN:
+            shown.update([call, *_transaction_of(call, calls)[-CALLS_SHOWN // 2 :]])
+    return shown
+
+
+def _transaction_of(call: Call, calls: Sequence[Call]) -> list[Call]:
+    return [each for each in calls if each.transaction is call.transaction] if call.transaction is not None else []
+
+
+def _with_named_keys(calls: Sequence[Call], assertion: str) -> list[Call]:
+    """Return the calls of the keys that a failure names: its last writes with the reads before them, then the rest."""
+    mentioned = {key for call in calls for key in call.keys if key in assertion}
+    named = {key for key in mentioned if re.search(rf"(?<![\w:/-]){re.escape(key)}(?![\w/-]|:\w)", assertion)}
+    latest_first = [call for call in reversed(calls) if call.keys & named]
+
+    chosen = []
+    for write in [call for call in latest_first if not call.is_read][:EXAMPLES]:
+        earlier = [call for call in calls[: calls.index(write)] if call.caller == write.caller]
+        chosen += [write, *earlier[-1:]]
+    return list(dict.fromkeys(chosen + latest_first))
+
+
+def _around_strike(fault: InjectedFault, calls: Sequence[Call]) -> list[Call]:
+    """Return a worker's calls before and after its fault, and the last writes of others to their keys meanwhile."""
+    if fault.strike is None:
+        return []
+    own = [call for call in calls if call.caller == fault.strike.worker]
+    before = [call for call in own if _end_of(call) <= fault.began][-2:]
+    after = [call for call in own if _end_of(call) > fault.began][:2]
+
+    keys = {key for call in before + after for key in call.keys}
+    meanwhile = [call for call in calls if fault.began < _end_of(call) < (fault.ended or inf)]
+    writes = [call for call in meanwhile if call.keys & keys and not call.is_read]
+    return [*before, *after, *writes[:1], *writes[-2:]]
 
 
 def _with_neighbours(call: Call, calls: Sequence[Call]) -> list[Call]:

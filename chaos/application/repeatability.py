@@ -12,18 +12,19 @@ from typing import Any, Final
 from pytest import MonkeyPatch
 
 from chaos.simulation.determinism_guard import FORBIDDEN
+from kvstore.testing.frames import is_tool, package_of
 
 _LIBRARIES: Final = tuple(sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib"))
-_HARMLESS_CALLERS: Final = frozenset({"kvstore", "chaos", "logging", "_pytest", "pluggy", "importlib"})
+_HARMLESS_CALLERS: Final = frozenset({"logging", "importlib"})
 ADVICE: Final = (
-    "Replace threads by kv_sim.concurrently, clocks by kv_sim.now or kv_sim.utcnow(), and random ids by the functions "
-    "of the module `random`, which is seeded. Create all state in the test or in fixtures of function scope."
+    "Replace threads by kv_sim.concurrently or a ThreadPoolExecutor, and other random sources by `uuid4` or the "
+    "functions of the module `random`, which are seeded. Create all state in the test or in fixtures of function scope."
 )
 
 
 @contextmanager
 def noting_causes() -> Iterator[dict[str, str]]:
-    """Yield the real clocks, threads and random sources that the block uses, by the line of the application."""
+    """Yield the real threads and random sources that the block uses, by the line of the application."""
     causes: dict[str, str] = {}
 
     def noting(name: str, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -37,8 +38,8 @@ def noting_causes() -> Iterator[dict[str, str]]:
 
     with MonkeyPatch.context() as patch:
         for owner, name in (*FORBIDDEN, (Random, "seed"), (SystemRandom, "getrandbits"), (SystemRandom, "randbytes")):
-            # The harness seeds `random` and replaces `sleep`. A socket is a class, which a function cannot replace.
-            if owner.__name__ not in ("random", "socket") and name != "sleep" and hasattr(owner, name):
+            # The harness controls `random`, `time` and `uuid4`. A socket is a class, which a function cannot replace.
+            if owner.__name__ not in ("random", "time", "socket") and name != "uuid4" and hasattr(owner, name):
                 patch.setattr(owner, name, noting(f"{owner.__name__}.{name}", getattr(owner, name)))
         yield causes
 
@@ -46,7 +47,7 @@ def noting_causes() -> Iterator[dict[str, str]]:
 def _application_line(frame: FrameType | None) -> str:
     while frame is not None:
         file = frame.f_code.co_filename
-        if str(frame.f_globals.get("__name__")).partition(".")[0] in _HARMLESS_CALLERS:
+        if package_of(frame.f_globals) in _HARMLESS_CALLERS or is_tool(frame.f_globals):
             return ""
         if not file.startswith((*_LIBRARIES, "<")):
             return f"{Path(file).name}:{frame.f_lineno}"

@@ -19,14 +19,19 @@ client is the one that applications use; only its transport, clock and random nu
     virtual_loop.py         an asyncio event loop whose clock is the simulator's
     sim_transport.py        the transport of clients, with network faults, and the node's side of it
     sim_cluster.py          SimCluster and its clients; a synchronous one runs the loop until its call is done
-    threads.py              blocking functions as concurrent workers, in an order that the seed decides
+    threads.py              threads that take turns with the loop, in an order that the seed decides
+    workers.py              the workers of `concurrently`, with their deaths and pauses
     local_cluster.py        LocalCluster: real processes
     plugin.py               fixtures for pytest
     redirection.py          sends an application's own clients to the cluster of a fixture, and to no other
+    virtual_time.py         gives an application the clocks of the simulation
+    virtual_threads.py      runs its thread pools and FastAPI's TestClient in the simulation
+    frames.py               tells its code from ours
+    harness_import.py       imports the chaos harness, also if the application has a package of that name
     inventory.py            removes what a test has added to a shared cluster
 
-In virtual time there are no threads, sockets or processes: such a test must leave out or replace the parts of the
-application that use them.
+In virtual time there are no sockets or processes: such a test must leave out or replace the parts of the application
+that use them.
 """
 
 from typing import TYPE_CHECKING, Any

@@ -6,30 +6,34 @@ one order of events, all determined by the seed.
 """
 
 import asyncio
+import sys
+import threading
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack, contextmanager
 from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from itertools import count
 from math import ceil, inf
-from threading import RLock, current_thread
-from typing import Any, TypeVar
+from types import FrameType
+from typing import Any, NoReturn, TypeVar
 
 from kvstore.client.deadlines import Clocks, clocks
 from kvstore.core.errors import ClientClosed
 from kvstore.faults.units import SECOND, Micros
 from kvstore.sim.scheduler import WALL_EPOCH, Scheduler
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Stuck
-from kvstore.testing.threads import SimThread
+from kvstore.testing.frames import application_line, describe_frame, stack_of
+from kvstore.testing.threads import BLOCKED_S, SimThread, wait_unless_blocked
 
 T = TypeVar("T")
 PLAIN_TEST_HINT = (
     "use it in an `async def` test or fixture that requests kv_sim, or with `cluster.run(…)` in a plain function. "
-    "`asyncio.run` and the TestClient of FastAPI have their own loops; replace the latter with httpx.ASGITransport"
+    "`asyncio.run` has its own loop. So has FastAPI's TestClient, unless a test with `seeds` starts it"
 )
 THREAD_HINT = (
-    "A real thread cannot run beside virtual time. Use `concurrently` for blocking functions, and call `def` endpoints "
-    "of FastAPI with its TestClient in a plain test"
+    "A real thread cannot run beside virtual time. Use `concurrently`, or with the fixture kv_sim a "
+    "ThreadPoolExecutor or asyncio.to_thread. Enter `with TestClient(…)` within a test that has `seeds`"
 )
 CANCEL_TIMEOUT_S = 60.0
 """Timeout for cancelled tasks to end, in virtual seconds."""
@@ -59,7 +63,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Whether the condition of `advance` has held, and whether `abandon` has stopped the time."""
         self._spawned: set[asyncio.Task[None]] = set()
         self._failure: BaseException | None = None
-        self._run_lock = RLock()
+        self._run_lock = threading.RLock()
+        self._callers: list[FrameType] = []
+        """The frames of the real threads that are in `run`. All but one wait for the lock."""
+        self.obstacle = ""
+        """What the application has done that cannot run in virtual time, and the way out."""
+        self.stuck_at = inf
+        """When Stuck was raised last."""
         self._main_task: asyncio.Task[Any] | None = None
         """The task of `run`. Only it may make blocking calls, because those of several tasks could not overlap."""
         self.clocks = Clocks(self.time, lambda: (WALL_EPOCH + scheduler.now) / SECOND)
@@ -67,6 +77,21 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def _write_to_self(self) -> None:
         """Do nothing: the loop never sleeps, so no other thread has to wake it."""
+
+    def _check_thread(self) -> None:
+        """Allow any thread in asyncio's debug mode: a `SimThread` runs only while the loop waits for it."""
+
+    def _refuse_io(self, *arguments: Any, **options: Any) -> NoReturn:
+        line = application_line(stack_of(sys._getframe())) or "a task"
+        self.obstacle = (
+            f"{line} uses a socket or a child process of asyncio, which virtual time does not have. Replace that part "
+            "by a fake, or use the fixture kv_db"
+        )
+        raise NotImplementedError(self.obstacle)
+
+    sock_connect = create_server = create_unix_connection = _refuse_io
+    add_reader = add_writer = _refuse_io  # type: ignore[assignment]
+    _make_socket_transport = _make_subprocess_transport = _refuse_io
 
     def time(self) -> float:
         return self._scheduler.now / SECOND
@@ -115,14 +140,14 @@ class VirtualLoop(asyncio.BaseEventLoop):
         while timers and timers[0][2]._cancelled:
             heappop(timers)
         if not timers:
-            raise Stuck(f"all tasks wait, and no event can wake them: {self._describe_waiting()}")
+            raise self._stuck("all tasks wait, and no event can wake them")
         if timers[0][0] <= scheduler.now or self._has_reached_goal():
             return
 
         end = min(timers[0][0], scheduler.now + WAIT_MAX)
         scheduler.run_until(end, None if self._until is None else self._has_reached_goal)
         if scheduler.now >= self._timeout_at:
-            raise Stuck(f"still waiting at {self.time():.0f} s of virtual time: {self._describe_waiting()}")
+            raise self._stuck(f"still waiting at {self.time():.0f} s of virtual time")
 
     def _has_reached_goal(self) -> bool:
         """Return whether the condition of `advance` holds; then the loop stops."""
@@ -132,10 +157,19 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self.stop()
         return True
 
-    def _describe_waiting(self) -> str:
-        tasks = self._tasks()
-        positions = "; ".join(filter(None, map(_position_of, tasks))) or "no task is left"
-        return f"{positions}. {THREAD_HINT}" if any(map(_awaits_thread, tasks)) else positions
+    def _stuck(self, problem: str) -> Stuck:
+        """Return the error that says where the application waits, or else where the tasks of kvstore do."""
+        self.stuck_at = self.time()
+        tasks = [frames for task in self._tasks() if (frames := _stack_of_task(task))]
+        threads = [each.stack() for each in threading.enumerate() if isinstance(each, SimThread) and each._loop is self]
+        callers = [stack_of(frame) for frame in self._callers]
+
+        lines = [line for frames in (*tasks, *threads, *callers) if (line := application_line(frames))]
+        lines = lines or [describe_frame(frames[-1]) for frames in tasks]
+        message = f"{problem}: {'; '.join(dict.fromkeys(lines)) or 'no task is left'}"
+        if len(callers) > 1:
+            message = self.obstacle = f"{message}. {THREAD_HINT}"
+        return Stuck(message)
 
     def _tasks(self) -> "list[asyncio.Task[Any]]":
         """Return all tasks in the order of their creation: Task-9, Task-10 …"""
@@ -146,13 +180,14 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
         Raises Stuck if it hangs.
         """
-        if isinstance(thread := current_thread(), SimThread):
+        if isinstance(thread := threading.current_thread(), SimThread):
             return thread.call(work)
         if self._is_in_main_task():
             return self._run_within_main_task(work)
 
-        with self._run_lock:
+        with ExitStack() as stack:
             try:
+                stack.enter_context(self._turn(sys._getframe(1)))
                 self._check_free()
             except BaseException:
                 work.close()
@@ -167,6 +202,20 @@ class VirtualLoop(asyncio.BaseEventLoop):
             finally:
                 self._main_task = None
                 self._end(task)
+
+    @contextmanager
+    def _turn(self, caller: FrameType) -> Iterator[None]:
+        """Wait until no other real thread runs the loop. Raises Stuck if that one waits for this one."""
+        self._callers.append(caller)
+        try:
+            if not wait_unless_blocked(lambda seconds: self._run_lock.acquire(timeout=seconds), BLOCKED_S):
+                raise self._stuck("threads wait for each other")
+            try:
+                yield
+            finally:
+                self._run_lock.release()
+        finally:
+            self._callers.remove(caller)
 
     def may_block(self) -> bool:
         """Return whether the calling code may use `run`."""
@@ -247,7 +296,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         if self.is_running():
             raise RuntimeError(
                 "a blocking call cannot run in a concurrent task: await an async_client() there, or run blocking "
-                "functions with `concurrently`"
+                "functions with asyncio.to_thread or `concurrently`"
             )
         if asyncio._get_running_loop() is not None:
             raise RuntimeError(f"another event loop is running, in which no virtual time passes: {PLAIN_TEST_HINT}")
@@ -273,7 +322,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., T], *arguments: Any
     ) -> "asyncio.Future[T]":
-        """Run the function at once on this thread: there are no threads in virtual time."""
+        """Run the function at once on this thread. The fixture `kv_sim` gives it a `SimThread` instead."""
         done: asyncio.Future[T] = self.create_future()
         try:
             done.set_result(func(*arguments))
@@ -282,19 +331,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
         return done
 
 
-def _awaits_thread(task: "asyncio.Task[Any]") -> bool:
-    """Return whether a task waits for a worker thread of AnyIO, which bypasses `run_in_executor`."""
+def _stack_of_task(task: "asyncio.Task[Any]") -> list[FrameType]:
+    """Return the frames of the coroutines in which a task waits, the innermost first."""
+    frames = []
     awaited: Any = task.get_coro()
-    while (awaited := getattr(awaited, "cr_await", None)) is not None:
-        if getattr(awaited, "__name__", "") == "run_sync_in_worker_thread":
-            return True
-    return False
-
-
-def _position_of(task: "asyncio.Task[Any]") -> str:
-    """Return where a task waits, in the format of a traceback."""
-    frames = task.get_stack(limit=1)
-    if not frames:
-        return ""
-    code = frames[0].f_code
-    return f"{code.co_qualname} at {code.co_filename}:{frames[0].f_lineno}"
+    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        frames.append(frame)
+        awaited = awaited.cr_await
+    return frames[::-1]

@@ -31,7 +31,12 @@ def test_the_bug_is_found_explained_and_fixed(tmp_path):
     repeated = run_pytest(tmp_path, *re.search(r"Repeat: pytest (.*)", found)[1].split())
     assert timeline_in(repeated) == timeline_in(found), repeated
 
+    killed = run_pytest(tmp_path, "test_refunds.py")
+    assert re.search(r"worker 1 is killed .* at test_refunds.py:[89]", killed), killed
+    in_transaction = FILES["test_refunds.py"].replace("refund(db, order)", "db.run_transaction(refund, order)")
+    (tmp_path / "test_refunds.py").write_text(in_transaction, "utf-8")
+
     # The saved case runs first, so a single seed still shows that the fix works.
     (tmp_path / "wallet.py").write_text(FILES["wallet.py"] + FIX, "utf-8")
     fixed = run_pytest(tmp_path, "--kvstore-seeds=1")
-    assert " 3 passed in" in fixed and "counts_once: 1 seed, " in fixed and "REPEATABLE" not in fixed, fixed
+    assert " 4 passed in" in fixed and "counts_once: 1 seed, " in fixed and "REPEATABLE" not in fixed, fixed

@@ -13,7 +13,8 @@ from kvstore.errors import InvalidRequest
 from tests.support.user_project import run_pytest
 
 PROJECT = """
-import asyncio, atexit, functools, itertools, random, socket, time, uuid
+import asyncio, atexit, functools, itertools, os, random, socket, threading, time
+from concurrent.futures import ThreadPoolExecutor
 from time import sleep
 import kvstore, pytest
 
@@ -67,7 +68,7 @@ def test_uncaught(kv_sim):
             db.get("a", timeout=0.5)
 
 def test_unseeded(kv_sim):
-    for byte in uuid.uuid4().bytes:
+    for byte in os.urandom(16):
         kv_sim.sleep((1 + byte) / 10_000)
         db.get("a")
     assert False
@@ -107,6 +108,40 @@ production = kvstore.Client(f"kv://127.0.0.1:{listener.getsockname()[1]}")
 def test_forgotten_fixture():
     production.get("a")
 
+def test_subtest(kv_sim, subtests):
+    with subtests.test("stock"):
+        assert db.get("stock")
+
+def test_conflict(kv_sim):
+    @db.transactional
+    def book(tx, guest):
+        tx.put("room", tx.get("room", b"") + guest)
+    kv_sim.concurrently(lambda: book(b"a"), lambda: book(b"b"))
+    assert not list(db.scan("ro"))
+
+def test_named_key(kv_sim):
+    for number in range(60):
+        db.put(f"k{number}", b"")
+    assert False, "k31 is wrong"
+
+def test_hanging(kv_sim):
+    def starve():
+        jobs.take(timeout=100)
+    kv_sim.run(asyncio.to_thread(starve), patience=2)
+
+async def test_socket(kv_sim):
+    await asyncio.open_connection(*listener.getsockname())
+
+def test_lock_in_a_pool(kv_sim, monkeypatch):
+    lock = threading.Lock()
+    def hold():
+        with lock:
+            db.put("a", b"")
+    with ThreadPoolExecutor(2) as pool:
+        first = pool.submit(hold)
+        monkeypatch.setattr("kvstore.testing.threads.BLOCKED_S", 0.2)
+        pool.submit(hold).result()
+
 def test_skipped(kv_sim):
     pytest.skip()
 
@@ -122,7 +157,7 @@ def test_each_kind_of_result(tmp_path):
     output = run_pytest(
         tmp_path, "-p", "asyncio", "--asyncio-mode=auto", "-o", "asyncio_default_fixture_loop_scope=function"
     )
-    assert "7 failed, 5 passed, 1 skipped, 1 xfailed, 1 error" in output, output
+    assert "12 failed, 6 passed, 1 skipped, 1 xfailed, 1 error" in output, output
     sections = re.findall(r"^_+ [\w ]*?(test_\w+) _+$(.*?)(?=^[_=]{3})", output, re.MULTILINE | re.DOTALL)
     of = {name: " ".join(text.split()) for name, text in sections}
 
@@ -130,17 +165,64 @@ def test_each_kind_of_result(tmp_path):
     assert "fails without any fault" in of["test_race"] and of["test_race"].count("put('<n>', b'x') -> ok") == 2
     assert "that fails has 1 " in of["test_uncaught"] and "n1 is killed" in of["test_uncaught"]
     assert "catch kvstore.errors.KvError" in of["test_uncaught"] and "virtual_loop" not in of["test_uncaught"]
-    assert "NOT REPEATABLE" in of["test_unseeded"] and "It uses uuid.uuid4 at test_it.py:" in of["test_unseeded"]
+    assert "NOT REPEATABLE" in of["test_unseeded"] and "It uses os.urandom at test_it.py:" in of["test_unseeded"]
     assert "NOT REPEATABLE" in of["test_kept_state"] and "It uses" not in of["test_kept_state"]
     assert "No fault was injected" in of["test_no_block"]
     assert "there is no fault kil;" in of["test_wrong_name"]
     assert re.search(r"test_hidden_mistake: .* is INVALID: a value must be bytes", output)
     assert "100 times in a row, and a retry does not help: a value must be bytes" in of["test_endless_retry"]
     assert "nothing was sent. Let the test request kv_sim" in of["test_forgotten_fixture"]
+    assert "No worker was killed or paused. That needs kill-worker" in output
+    assert "--kvstore-replay=0" in of["test_subtest"]
+    for shown in ("book: tx.commit() -> refused (TransactionConflict on b'room')", "book(b'a') -> ok", "[(b'room', "):
+        assert shown in of["test_conflict"]
+    assert "put('k31'" in of["test_named_key"] and "put('k3'" not in of["test_named_key"]
+    assert "take(timeout=100) -> STILL WAITING" in of["test_hanging"] and "starve at " in of["test_hanging"]
+    assert re.search(r"cannot run in virtual time: test_socket at .* uses a socket", of["test_socket"])
+    assert re.search(r"test_lock_in_a_pool: .* on real threads, .* blocked at \S+test_it.py:", output)
 
     (report,) = tmp_path.rglob("test_race-*.html")
     assert "&lt;n&gt;" in report.read_text("utf-8") and "<n>" not in report.read_text("utf-8")
     assert "has failed before, and still fails" in run_pytest(tmp_path, "-k", "race")
+
+
+GUEST = """
+import random, sys, time, pytest
+drawn = set()
+
+@pytest.mark.kvstore(nodes=1, seeds=2)
+def test_seeded(kv_sim):
+    from chaos import MINE
+    time.sleep(1)
+    drawn.add(random.random())
+    assert len(drawn) == 1 and kv_sim.now > 1
+
+def test_afterwards():
+    assert len(drawn) == 2 and "@pytest_ar" not in vars(sys.modules["kvstore.node.node"])
+"""
+OTHER_PLUGIN = """
+import random, time, pytest
+pytest.register_assert_rewrite("kvstore")  # as for an installed plugin
+began = time.time()
+
+def pytest_runtest_call():
+    random.seed(1)  # as pytest-randomly does
+
+def pytest_runtest_logreport(report):
+    assert min(report.start, report.stop) > began - 60
+"""
+
+
+def test_the_plugin_is_a_good_guest(tmp_path, monkeypatch):
+    package = tmp_path / "suite" / "chaos"
+    package.mkdir(parents=True)
+    (package / "__init__.py").write_text("MINE = 1", "utf-8")
+    (package / "test_it.py").write_text(GUEST, "utf-8")
+    (tmp_path / "other.py").write_text(OTHER_PLUGIN, "utf-8")
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-p other")
+
+    output = run_pytest(tmp_path)
+    assert "1 failed, 1 passed" in output and "Seed 1 fails" in output and ".html" in output, output
 
 
 def test_the_timeline_leaves_out_only_longer_runs_of_calls():
