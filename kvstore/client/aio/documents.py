@@ -10,7 +10,6 @@ The client maintains these keys with transactions (`client/document_format.py`):
 from asyncio import Lock, gather
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Generic, Literal, Protocol, TypeVar
-from weakref import WeakKeyDictionary
 
 from msgspec.inspect import type_info
 
@@ -24,6 +23,7 @@ from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import ConsistencyLevel, TransactionLevel, TransactionStrategy, Ttl
 from kvstore.client.pydantic_models import is_model, json_value_of
 from kvstore.client.records import KeyspaceInfo
+from kvstore.client.transactions.nesting import as_plain_call
 from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError, WrongMode
 from kvstore.core.format_levels import Feature
 from kvstore.core.limits import KEY_BYTES_MAX
@@ -35,7 +35,6 @@ Tx = AsyncTransactionSpace[bytes]
 STEP_KEYS = 200
 EXPIRY_MARGIN_MS = 120_000  # entries outlive their document: its ttl starts at the commit, and clocks differ
 _CATALOG_CODEC = codecs.typed_json(dict[str, Index])
-_WRITE_LOCKS: WeakKeyDictionary[object, Lock] = WeakKeyDictionary()  # by transaction: writes must see earlier entries
 
 
 class _Space(Protocol):
@@ -95,7 +94,12 @@ class AsyncDocuments(Generic[V]):
         if any(isinstance(as_json(value), list | dict) for value in fields.values()):
             raise InvalidRequest("find compares single values, not lists or objects: pass one element of a list")
         wanted = [(terms_of(as_json(value))[0], *self._field(name)) for name, value in fields.items()]
-        return {key: self._decode(key, data) for key, data in await self._read(lambda tx: _find(tx, wanted))}
+
+        async def find(tx: Tx) -> list[tuple[bytes, bytes]]:
+            async with _lock_of(tx):
+                return await _find(tx, wanted)
+
+        return {key: self._decode(key, data) for key, data in await self._read(find)}
 
     async def create_index(self, field: str, *, unique: bool = False, rebuild: bool = False) -> None:
         """Index a field, also in existing documents, while writers continue. A finished index is left as it is, unless
@@ -114,7 +118,8 @@ class AsyncDocuments(Generic[V]):
             documents = space.space(DOCUMENTS, codec=codecs.raw)
             keys = [key async for key in documents.scan(keys_only=True, consistency="linearizable")]
             for at in range(0, len(keys), STEP_KEYS):
-                await gather(*(space.run_transaction(_backfill, index, key) for key in keys[at : at + STEP_KEYS]))
+                with as_plain_call():
+                    await gather(*(space.run_transaction(_backfill, index, key) for key in keys[at : at + STEP_KEYS]))
             await self._change_catalog(lambda catalog: setattr(_current(catalog, index), "ready", True))
 
     async def drop_index(self, field: str) -> None:
@@ -144,10 +149,11 @@ class AsyncDocuments(Generic[V]):
 
     async def _write(self, key: bytes, data: bytes | None, ttl: Ttl | None) -> bool:
         if not isinstance(self._space, AsyncTransactionSpace):
-            return await self._space.run_transaction(self._replace, key, data, ttl)
+            with as_plain_call():
+                return await self._space.run_transaction(self._replace, key, data, ttl)
 
         attempt = attempt_of(self._space)
-        async with _WRITE_LOCKS.setdefault(attempt, Lock()):
+        async with _lock_of(self._space):
             try:
                 return await self._replace(self._space, key, data, ttl)
             except BaseException:  # the application may catch this, but must not commit a part of the write
@@ -190,12 +196,19 @@ class AsyncDocuments(Generic[V]):
                 await _put(tx, CATALOG, data, 0)
             return result
 
-        return await self._space_for_indexes().run_transaction(work)
+        with as_plain_call():
+            return await self._space_for_indexes().run_transaction(work)
 
     def _space_for_indexes(self) -> _Space:
         if isinstance(self._space, AsyncTransactionSpace):
             raise InvalidRequest("indexes cannot be created or dropped in a transaction: do it outside")
         return self._space
+
+
+def _lock_of(tx: Tx) -> Lock:
+    attempt = attempt_of(tx)
+    attempt.documents_lock = attempt.documents_lock or Lock()
+    return attempt.documents_lock
 
 
 async def _keyspace_of(tx: Tx) -> KeyspaceInfo:

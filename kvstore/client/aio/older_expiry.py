@@ -14,6 +14,7 @@ from kvstore.client.rpc.bulk import Bulk, BulkWrite, WriteColumns
 from kvstore.client.rpc.routing import Route
 from kvstore.client.siblings import is_present
 from kvstore.client.transactions import leaderless
+from kvstore.client.transactions.nesting import as_plain_call
 from kvstore.clocks.causality import Versions, encode_context
 from kvstore.core.errors import ConflictError, KvError
 from kvstore.core.format_levels import Feature, require_level
@@ -29,7 +30,7 @@ async def rewrite_with_expiry(
 ) -> EditResult:
     """Apply an `Expire` to a key of a leaderless or multi-leader keyspace by writing its values again."""
     if route.info.has_intents and view.options.session is None:
-        with view.time_limit(view.seconds_until(deadline)):
+        with view.time_limit(view.seconds_until(deadline)), as_plain_call():
             committed = await plain.run_transaction(_expire_in, route, key, edit, deadline)
         if committed is not None:
             return committed

@@ -8,7 +8,11 @@ from typing import Any, Concatenate, Literal, Never, ParamSpec, TypeVar, overloa
 
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS, LockedUpdate
-from kvstore.client.aio.transaction import RETRIES, retry_delay_s, strategy_after
+from kvstore.client.aio.transaction import (
+    RETRIES,
+    retry_delay_s,
+    strategy_after,
+)
 from kvstore.client.aio.view import current_record_of
 from kvstore.client.codecs import V
 from kvstore.client.deadlines import Duration
@@ -34,9 +38,12 @@ from kvstore.client.rpc.read_requests import OperationReference, PageRow
 from kvstore.client.rpc.scan import ScanCursor
 from kvstore.client.sync.batch import Batch
 from kvstore.client.sync.edits import EditableSpace
-from kvstore.client.sync.exclusive_runner import exclusive
-from kvstore.client.sync.transaction import Transaction
+from kvstore.client.sync.exclusive_runner import exclusive, inner_of, runner_of
+from kvstore.client.sync.transaction import Transaction, TransactionSpace
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT
+from kvstore.client.transactions.joining import Transactional, split_off_transaction
+from kvstore.client.transactions.nesting import mark_as_function
+from kvstore.client.transactions.read_write_set import RoutedKey
 from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import (
     KvError,
@@ -751,16 +758,18 @@ class DataSpace(EditableSpace[V]):
 
         After a TransactionConflict `work` is called again, at most `retries` times, so it should have no other side
         effects. Without a `strategy`, locks are used after the second conflict, so that the transaction succeeds
-        eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
-        attempt, see `transaction`.
+        eventually. Any other exception rolls back, and is raised if the reads were of one state; otherwise `work` is
+        called again. `strategy`, `level` and `timeout` apply to each attempt, see `transaction`.
         """
         earlier = FIRST_ATTEMPT
+        contested: set[RoutedKey] = set()
         for tries in count():
             tx: Transaction[V] = exclusive(
                 Transaction, self._inner.begin_transaction(strategy, level, timeout, earlier), self._thread
             )
             try:
                 with tx:
+                    mark_as_function(contested)
                     return work(tx, *arguments)
             except TransactionConflict:
                 if tries >= retries:
@@ -771,7 +780,9 @@ class DataSpace(EditableSpace[V]):
         raise AssertionError("it returns or raises")
 
     @overload
-    def transactional(self, work: "Callable[Concatenate[Transaction[V], P], T]", /) -> Callable[P, T]: ...
+    def transactional(
+        self, work: "Callable[Concatenate[Transaction[V], P], T]", /
+    ) -> Transactional[TransactionSpace[Any], P, T]: ...
 
     @overload
     def transactional(
@@ -781,7 +792,7 @@ class DataSpace(EditableSpace[V]):
         strategy: TransactionStrategy | None = None,
         level: TransactionLevel = "serializable",
         timeout: Duration | None = None,
-    ) -> "Callable[[Callable[Concatenate[Transaction[V], P], T]], Callable[P, T]]": ...
+    ) -> Callable[[Callable[Concatenate[Transaction[V], P], T]], Transactional[TransactionSpace[Any], P, T]]: ...
 
     def transactional(
         self,
@@ -799,12 +810,24 @@ class DataSpace(EditableSpace[V]):
             def transfer(tx, source, target, amount): ...
 
             transfer("acct:a", "acct:b", 30)
+            transfer(tx, "acct:a", "acct:b", 30)  # as a part of another transaction
+
+        A function that is given a transaction joins it, with that transaction's options. It still sees the keys and
+        codec of this space. Without one it commits by itself, even inside another transaction. It raises InvalidRequest
+        there if it writes a key that the enclosing transaction has read, or needs one of its locks.
         """
 
         def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
 
             @wraps(function)
             def run(*arguments: Any, **named: Any) -> Any:
+                given, arguments, named = split_off_transaction(function, arguments, named)
+                if given is not None:
+                    return function(
+                        Transaction(self._inner._join(inner_of(given)), runner_of(given, self._thread)),
+                        *arguments,
+                        **named,
+                    )
                 return self.run_transaction(
                     lambda tx: function(tx, *arguments, **named),
                     retries=retries,

@@ -51,7 +51,10 @@ DIRECT = {
         "value", "get", "update", "remove", "contains", "add",
     },
     "crdt_values": {"add", "add_in_full", "increment", "value", "remove", "assign", "enable", "disable"},
-    "transaction": {"get", "get_for_update", "read", "put", "delete", "add", "value", "commit", "rollback"},
+    "transaction": {
+        "get", "get_for_update", "read", "put", "delete", "add", "value", "commit", "rollback",
+        "_observe", "_put_unless_outdated", "_confirm_reads",
+    },
 }  # fmt: skip
 """By module, the methods that follow the rules of kvstore/client/rpc/direct_calls.py."""
 EXCLUSIVE = {"Session", "Transaction"}
@@ -243,6 +246,8 @@ class ClassTranslator:
         elif method.name == "close":
             call = "self._thread.post(self._inner.close)"
         wrapper = NAMES.get(re.split(r"\W", return_type(method))[0])
+        if method.name == "_join":  # the same transaction, so the same runner
+            return f"{wrapper}(self._inner._join(inner_of({arguments})), runner_of({arguments}, self._thread))"
         if wrapper in EXCLUSIVE:
             return f"exclusive({wrapper}, {call}, self._thread)"
         if wrapper and return_type(method).endswith("| None"):

@@ -9,6 +9,7 @@ from kvstore.client.aio.transaction import (
     AsyncTransaction,
     AsyncTransactionCounter,
     AsyncTransactionSpace,
+    _is_failure_of_call,
 )
 from kvstore.client.codecs import Codec, V
 from kvstore.client.deadlines import Duration
@@ -21,8 +22,11 @@ from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.sync.transaction_items import TransactionItems
 from kvstore.client.transactions.attempt import Precedence
+from kvstore.client.transactions.nesting import Scope
 from kvstore.client.transactions.read_write_set import Remaining
-from kvstore.core.errors import ClientClosed
+from kvstore.core.errors import (
+    ClientClosed,
+)
 from kvstore.core.ids import OperationId
 
 if TYPE_CHECKING:
@@ -40,6 +44,8 @@ class TransactionSpace(EditableSpace[V], TransactionItems[V]):
     TransactionConflict if the transaction cannot succeed any more, TransactionTooLarge if the call would exceed its
     limits, TransactionExpired, and WrongMode in a keyspace without transactions. In these cases nothing was written.
     After TransactionTooLarge, or a write whose key or value is too large, the commit raises the same error.
+
+    Tasks or threads may share a transaction. Their calls act as if they were made one after the other.
     """
 
     _inner: AsyncTransactionSpace[V]
@@ -80,7 +86,10 @@ class TransactionSpace(EditableSpace[V], TransactionItems[V]):
         return self._thread.run(self._inner.get_many(list(keys), timeout=timeout))
 
     def read(self, key: Key, *, timeout: Duration | None = None) -> Record[V]:
-        """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
+        """Read a key like `get`, and return a record.
+
+        A value that this transaction has written has no version yet, and the expiry that a commit would give it now.
+        """
         return self._thread.run_direct(self._inner.read(key, timeout=timeout))
 
     def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Duration | None = None) -> None:
@@ -92,11 +101,14 @@ class TransactionSpace(EditableSpace[V], TransactionItems[V]):
     ) -> V:
         """Read a value with `get_for_update`, change it, and `put` the result. Returns the new value.
 
-        `change` gets None if the key does not exist. As with `put`, the former expiry is replaced.
+        `change` gets None if the key does not exist. It is called again if another thread writes the key in this
+        transaction meanwhile. As with `put`, the former expiry is replaced.
         """
-        value = change(self.get_for_update(key, timeout=timeout))
-        self.put(key, value, ttl=ttl, timeout=timeout)
-        return value
+        while True:
+            observed = self._thread.run_direct(self._inner._observe(key, timeout, exclusive=True))
+            value = change(self._inner._value_of(observed.route, observed.key, observed.row, None))
+            if self._thread.run_direct(self._inner._put_unless_outdated(key, value, observed, ttl, timeout)):
+                return value
 
     def delete(self, key: Key, *, timeout: Duration | None = None) -> None:
         """Delete a key at the commit, if it exists."""
@@ -238,6 +250,7 @@ class Transaction(TransactionSpace[V]):
 
     It is committed at the end of the block, and rolled back if the block raises an exception. In case of a conflict
     with another client it raises TransactionConflict and is not retried. `transactional` and `run_transaction` do that.
+    If the block raises an exception after reads that were not of one state, TransactionConflict takes its place.
     """
 
     _inner: AsyncTransaction[V]
@@ -288,6 +301,7 @@ class Transaction(TransactionSpace[V]):
         self._thread.run_direct(self._inner.rollback())
 
     def __enter__(self) -> Self:
+        self._inner._attempt.scope = self._inner._attempt.scope or Scope(self._inner._attempt)
         return self
 
     def __exit__(
@@ -296,10 +310,12 @@ class Transaction(TransactionSpace[V]):
         try:
             if kind is None and (not self._inner._attempt.end_state):
                 self.commit()
-        except BaseException:
-            with suppress(ClientClosed):
-                self.rollback()
-            raise
-        if kind is not None:
-            with suppress(ClientClosed):
-                self.rollback()
+            elif isinstance(error, Exception) and (not _is_failure_of_call(error)):
+                with suppress(ClientClosed):
+                    self._thread.run_direct(self._inner._confirm_reads(error))
+        finally:
+            if self._inner._attempt.scope is not None:
+                self._inner._attempt.scope.end()
+            if not self._inner._attempt.end_state:
+                with suppress(ClientClosed):
+                    self.rollback()

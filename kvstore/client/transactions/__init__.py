@@ -9,12 +9,16 @@
    Commits, TransactionEnd              requests.py        sent by the dispatcher, as are LockBatch and LockedReads
 
 `leaderless.py` adds the keys of leaderless keyspaces to an attempt.
+`joining.py` and `nesting.py` handle a transactional function that is called with and without the enclosing transaction.
 `lock_turn.py` uses the locks of transactions to queue the clients that wait for a distributed lock.
 `acquisition.py` has the state of one of them.
 
 Nothing is written before the commit, so a client that stops in the middle leaves no partial writes. The transaction
 still sees its own writes: `read_write_set.apply_own_write` applies them to the rows that the nodes return, and
 `read_write_set.py` includes them in scans.
+
+Calls on one transaction may be concurrent. Each takes effect at one instant after its last wait: only then does it look
+at the transaction's own writes, and check that the transaction is still open.
 
 By default a transaction is optimistic. The first response determines the snapshot for all later reads, of any
 partition. The commit contains the version of each key and a digest of each range that was read. If any of them has

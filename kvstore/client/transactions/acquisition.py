@@ -1,22 +1,13 @@
 """One acquisition of a distributed lock (`aio/lock.py`), from the call that waits for it until its release."""
 
-from asyncio import Event, Task, current_task
-from threading import Thread, current_thread
-from typing import Any
+from asyncio import Event
+from threading import Thread
 
 from kvstore.client.recipes.owned_key import OwnedKey
 from kvstore.client.recipes.renewal import Renewal
+from kvstore.client.transactions.callers import Caller, current_caller
 from kvstore.client.transactions.lock_turn import LockTurn
 from kvstore.clocks.versions import Version
-
-Caller = Task[Any] | Thread
-
-
-def current_caller() -> Caller:
-    try:
-        return current_task() or current_thread()
-    except RuntimeError:  # this thread has no event loop
-        return current_thread()
 
 
 class Acquisition:

@@ -10,7 +10,7 @@ Begin at `Attempt.get` and `Attempt.commit`. Writes stay in the client until the
 that runs on the application's thread (`rpc/direct_calls.py`) must move to the event loop before it takes a lock.
 """
 
-from asyncio import Future, TimerHandle, gather, wait
+from asyncio import Future, Lock, TimerHandle, gather, wait
 from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
@@ -23,6 +23,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.leaderless import LeaderlessRead, complete_commit
+from kvstore.client.transactions.nesting import Scope
 from kvstore.client.transactions.read_write_set import (
     ReadWriteSet,
     RoutedKey,
@@ -38,6 +39,7 @@ from kvstore.client.transactions.requests import (
     commit_request,
     lock_key,
     lock_range,
+    needs_validation,
     release_locks,
     validate_reads,
 )
@@ -134,6 +136,10 @@ class Attempt:
     """The option `write` of its space, which applies to leaderless keys."""
     waits_for_majority = False
     """Whether a majority acknowledges its commit even in a keyspace that waits for all replicas."""
+    scope: Scope | None = None
+    """The block or function that runs it."""
+    documents_lock: Lock | None = None
+    """Held during a write of a document. That changes several keys, and no other call may see or commit only some."""
 
     committed = 0
     """The timestamp of its commit, if it has written intents."""
@@ -212,9 +218,29 @@ class Attempt:
         has_failed = self._error is not None or self.read_write_set.refusal is not None
         return not self.end_state and not has_failed and self.runtime.clock() < self.expires_at
 
+    @property
+    def conflict(self) -> KvError | None:
+        """The conflict that has failed one of its calls, if any."""
+        return copy_error(self._error) if isinstance(self._error, TransactionConflict) else None
+
     def takes_no_locks(self) -> bool:
         """Return whether it may run on a calling thread: the event loop releases locks on its own."""
         return self.strategy is not _PESSIMISTIC
+
+    def own_write(self, route: Route, key: bytes) -> Command | None:
+        """Return its last write of a key. Each write is a new object."""
+        return self.read_write_set.writes.get((route, key))
+
+    def depends_on(self, key: RoutedKey) -> bool:
+        """Return whether another transaction's write of the key would fail the commit of this one."""
+        is_written_since_snapshot = not self.is_serializable and self.as_of != 0 and key in self.read_write_set.writes
+        return is_written_since_snapshot or self.read_write_set.has_read(*key)
+
+    def blocks_lock(self, key: RoutedKey, *, exclusive: bool) -> bool:
+        """Return whether another transaction may have to wait for this one to lock the key."""
+        if exclusive:
+            return self.strategy is _PESSIMISTIC and self.read_write_set.has_read(*key)
+        return key in self._exclusive or self._is_in_own_range(*key)
 
     def check(self, route: Route | None = None) -> None:
         """Raise an error if the transaction cannot continue.
@@ -292,7 +318,7 @@ class Attempt:
         `exclusive` locks the key against other writers until the end.
         """
         self.check(route)
-        own = self.read_write_set.writes.get((route, key))
+        own = self.own_write(route, key)
         if own is not None and own.kind != _UPDATE:
             return apply_own_write(key, None, own)
 
@@ -303,6 +329,8 @@ class Attempt:
         if locks and not exclusive:
             # An earlier attempt has tried to write the key, for which a shared lock would not suffice.
             exclusive = (route.info.name, key) in self._written
+        if locks and self.scope is not None and self.scope.enclosing:
+            await self.scope.check_lock(self, (route, key), deadline, exclusive=exclusive)
 
         try:
             try:
@@ -312,14 +340,18 @@ class Attempt:
                     raise
                 row = await self._read(route, key, deadline, locks=False, exclusive=False)
 
+            self.check()  # a concurrent call may have ended the transaction
             timestamp = 0 if row is None else row.stamp
             if is_checked:
                 self.read_write_set.read(route, key, timestamp)
 
-            # A locking read returns the present row. At level snapshot, that must not be newer than the snapshot.
+            # A locking read returns the present row. At level snapshot, that must be the row of the snapshot.
             if locks and not self.is_serializable:
-                if not self.as_of:  # reads without a lock use a snapshot from a time at which this lock was held
-                    await self._read(route, key, deadline, locks=False, exclusive=False)
+                # This read begins the snapshot while the lock is held, or finds a row that was deleted since.
+                if not self.as_of or row is None:
+                    if row != await self._read(route, key, deadline, locks=False, exclusive=False):
+                        raise conflict_error(key)
+                    self.check()
                 if timestamp > self.as_of:
                     raise conflict_error(key)
 
@@ -341,7 +373,8 @@ class Attempt:
                 raise DeadlineExceeded(message, key=key) from None
             raise
 
-        return row if own is None else apply_own_write(key, row, own)
+        # A concurrent call may have written the key during the read.
+        return apply_own_write(key, row, self.own_write(route, key))
 
     async def _read(
         self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool, is_validated: bool = False
@@ -460,6 +493,7 @@ class Attempt:
             not Feature.SHARED_GROUPS.is_at(runtime.cluster_map.level)
             or (route, keys) in locked
             or len(locked) >= LOCKED_RANGES_MAX
+            or (self.scope is not None and self.scope.enclosing)  # it could wait for the enclosing transaction
         ):
             return
 
@@ -533,11 +567,21 @@ class Attempt:
 
     # --- commit and rollback ------------------------------------------------------------------------------------------
 
+    async def _begin_commit(self, deadline: float) -> None:
+        """End the transaction for all other calls. Raises the errors of `check`."""
+        if self.scope is not None and self.scope.enclosing:
+            await self.scope.check_commit(self, deadline)
+        if self.documents_lock is not None:
+            await self.documents_lock.acquire()
+            self.documents_lock.release()
+
+        self.check()
+        self.end_state = "may be committed"
+
     async def commit(self, deadline: float) -> None:
         """Write everything atomically. Raises TransactionConflict, TransactionExpired and the errors of writes."""
-        self.check()
+        await self._begin_commit(deadline)
         writes = self.read_write_set.writes
-        self.end_state = "may be committed"
 
         # The three cases: one key, which needs only a compare-and-set; any other writes; and only reads.
         try:
@@ -549,7 +593,7 @@ class Attempt:
                 await self._write_one(*single, deadline)
             elif writes:
                 await self.write_all(deadline)
-            elif self.is_serializable:
+            elif self.is_serializable and needs_validation(self):
                 await validate_reads(self, deadline)
             self.end_state = "was committed"
         except KvError as error:
@@ -671,6 +715,29 @@ class Attempt:
         if self.waits_for_all_replicas:
             return _ALL_WRITE
         return _MAJORITY_WRITE if self.waits_for_majority or route.info.acks == _LEADER else _DEFAULT_WRITE
+
+    @property
+    def may_have_mixed_reads(self) -> bool:
+        """Whether it has not ended, and only a validation can show that its reads are of one state."""
+        is_own = not self.end_state and self._client == self.runtime.operation_ids.client
+        return is_own and self.is_serializable
+
+    async def validate_and_roll_back(self, deadline: Callable[[], float]) -> None:
+        """Roll back, but first validate the reads as those of a read-only transaction. Raises TransactionConflict."""
+        self.end_state = "was rolled back"
+        self._written = self.precedence.written
+        self.read_write_set.discard_writes()
+        if self._error is not None:
+            self._operation = None  # its id was given up with its locks
+
+        try:
+            if needs_validation(self):
+                await validate_reads(self, deadline())
+        finally:
+            cancel_all([self._commit] if self._commit else [])
+            self._commit = None
+            self._release()
+            self._finish()
 
     def roll_back(self) -> None:
         """End the transaction without writing anything. No effect if it has ended."""

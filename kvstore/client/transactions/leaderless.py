@@ -32,7 +32,7 @@ from kvstore.core.errors import KvError, OutcomeUnknown, TransactionConflict
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import PartitionId
 from kvstore.core.staged_names import intents_name
-from kvstore.data_model.commands import StoredValue
+from kvstore.data_model.commands import Command, StoredValue
 from kvstore.partitioning.keyspaces import majority_of
 from kvstore.transactions.intents import Intent, decode_intent, last_commit_of
 from kvstore.v1 import kv_pb2 as pb
@@ -71,12 +71,23 @@ async def get(
 ) -> Versions | StoredValue | None:
     """Return the siblings of a key, or the attempt's own write of it. See `Attempt.get`."""
     intents = await intents_route(attempt, owner, deadline)
-    if (own := attempt.read_write_set.writes.get((intents, key))) is not None:
-        value = decode_intent(own.value).value
-        return None if value is None else StoredValue(0, value)
-    if exclusive and (intents, key) in attempt.leaderless_reads:
-        await attempt.get(intents, key, deadline, exclusive=True)
-    return (await read(attempt, owner, key, deadline, exclusive=exclusive)).versions
+    if attempt.own_write(intents, key) is None:
+        if exclusive and (intents, key) in attempt.leaderless_reads:
+            await attempt.get(intents, key, deadline, exclusive=True)
+        committed = await read(attempt, owner, key, deadline, exclusive=exclusive)
+
+    # A concurrent call may have written the key during the read.
+    own = attempt.own_write(intents, key)
+    if own is None:
+        return committed.versions
+    value = decode_intent(own.value).value
+    return None if value is None else StoredValue(0, value)
+
+
+def own_write(attempt: "Attempt", owner: Route, key: bytes) -> Command | None:
+    """Return the command with the attempt's last intent for a key."""
+    intents = attempt.runtime.cluster_map.used_routes.get(intents_name(owner.info.name))
+    return None if intents is None else attempt.own_write(intents, key)
 
 
 async def write(
@@ -133,6 +144,9 @@ async def _read_once(
         return reads[intents, key]
 
     row = await attempt.get(intents, key, deadline, exclusive=exclusive)
+    if (intents, key) in reads:  # by a concurrent call, so the row may be the attempt's own intent
+        return reads[intents, key]
+
     has_snapshot = attempt.reads_snapshot or not attempt.is_serializable
     snapshot = attempt.as_of if has_snapshot else 0
     if row is None and not snapshot:  # a lock has no timestamp, and may be lost
@@ -153,6 +167,8 @@ async def _read_once(
     if any(each.expires for each in versions.siblings):
         snapshot = snapshot or await _confirm(attempt, intents, key, row, deadline)
         versions = _as_of(versions, snapshot)
+
+    attempt.check()  # a concurrent call may have ended the transaction
     return reads.setdefault((intents, key), LeaderlessRead(owner, versions, receipt))
 
 

@@ -18,6 +18,7 @@ from kvstore.client.rpc.scan import PartitionPages, Range, ScanCursor
 from kvstore.core.errors import HistoryGone, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.ranges import KeyRange
 from kvstore.crdt import updates
 from kvstore.crdt.updates import Type, Update, Verb
 from kvstore.data_model.commands import Command, Condition, Kind, StoredValue
@@ -133,6 +134,16 @@ class ReadWriteSet:
             current = StoredValue(0, before.value) if before.is_put else None
             kind = before.kind if before.is_put else Kind.PUT
             self.write(route, Command(0, kind, key, updated_value(key, current, data), ttl_ms=before.ttl_ms))
+
+    def has_read(self, route: Route, key: bytes) -> bool:
+        """Return whether the commit validates the key, or a range with it."""
+        ranges = (KeyRange(what.start, what.end) for its_route, _, what in self.ranges if its_route is route)
+        return (route, key) in self.checks or any(key in keys for keys in ranges)
+
+    def discard_writes(self) -> None:
+        self.operations -= len(self.writes)
+        self.writes = {}
+        self._sorted_keys = {}
 
     def writes_in(self, route: Route, what: Range) -> list[Command]:
         """Return the commands that can affect the result of a scan, in the order of their keys."""
@@ -308,6 +319,7 @@ class TransactionScan(ScanCursor):
         return TrackedPages(partition_id, self._request_page, self._range, self._record_range)
 
     def _record_range(self, partition_id: PartitionId, what: RangeCheck) -> None:
+        self.attempt.check()  # a commit that has begun meanwhile does not validate this page
         self.attempt.read_write_set.read_range(self.route, partition_id, what)
 
     def _page(self, partition_id: PartitionId, start: bytes) -> pb.Page:
