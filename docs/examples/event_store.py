@@ -227,9 +227,9 @@ class EventStore(Generic[E]):
         stored_version = snapshot.version
         await self._replay(snapshot, person, lambda *_: True)
         if snapshot.version - stored_version >= commits_min:
-            value, read_version = self._encrypt(person, key, snapshot), record.version if record.exists else None
+            value = self._encrypt(person, key, snapshot)
             with suppress(PreconditionFailed):  # another process has stored one, which may be newer
-                await self.db.put(key, value, if_absent=not record.exists, if_version=read_version)
+                await self.db.put(key, value, if_version=record)
         return snapshot
 
     async def catch_up(self, view: type[View]) -> None:

@@ -72,16 +72,18 @@ def write_condition_of(
                 f"so {'if_absent' if if_absent else 'if_version'} is not possible; "
                 + transaction_advice(route.info.mode)
             )
-        return WriteCondition(context=b"" if context is None else context_of(route, key, context), ttl_ms=ttl_ms)
+
+        # Even an empty context is sent. Without one, a delete removes all siblings, and a session adds its own.
+        seen = b"" if context is None else context_of(route, key, context) or NOTHING_SEEN
+        return WriteCondition(context=seen, ttl_ms=ttl_ms)
     if context is not None:
         context_of(route, key, context)  # raises WrongMode
     return WriteCondition(*_condition_of(route, key, if_absent, if_version), ttl_ms=ttl_ms)
 
 
-def delete_condition_of(route: Route, key: bytes, if_version: Token | None, context: Token | None) -> WriteCondition:
-    """Convert the options of a delete. Even an empty context is sent: without one, a node deletes all siblings."""
-    terms = write_condition_of(route, key, False, if_version, context)
-    return WriteCondition(context=NOTHING_SEEN) if context is not None and not terms.context else terms
+def replacing(record: Record[Any]) -> dict[str, Any]:
+    """Return the option with which a write replaces only what a read has found."""
+    return {"context" if isinstance(record.version, CausalVersion) else "if_version": record}
 
 
 def _condition_of(route: Route, key: bytes, if_absent: bool, if_version: Token | None) -> tuple[int, int]:

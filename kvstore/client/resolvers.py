@@ -27,7 +27,7 @@ def with_key_argument(function: Callable[..., Any]) -> Resolver:
 
     Without this check, a wrong function would fail only at the first conflict.
     """
-    if isinstance(function, FunctionType) and function.__code__.co_argcount == 2:
+    if isinstance(function, FunctionType) and function.__code__.co_argcount == 2 and not function.__defaults__:
         return function  # the usual case, and `signature` is slow
 
     # `max` and `sum` accept two arguments, but not a key and a list.
@@ -38,11 +38,20 @@ def with_key_argument(function: Callable[..., Any]) -> Resolver:
     except ValueError:  # a builtin in a wrapper, such as `partial(max, key=len)`
         return _WithoutKey(function)
 
-    if _accepts(parameters, 2):
+    if _accepts(parameters, 2) and not _has_option_after_values(parameters):
         return function
     if _accepts(parameters, 1):
         return _WithoutKey(function)
     raise InvalidRequest(f"a resolver takes (values) or (key, values), but this one takes {parameters}")
+
+
+def _has_option_after_values(parameters: Signature) -> bool:
+    """Tell `(values, reverse=True)` from `(key, values=None)`."""
+    first, *others = parameters.parameters.values()
+    if not others or first.default is not first.empty or others[0].default is first.empty:
+        return False
+    is_key_and_values = "key" in first.name or first.name in ("k", "_") or others[0].name in ("values", "siblings")
+    return first.kind is not first.VAR_POSITIONAL and not is_key_and_values
 
 
 def _accepts(parameters: Signature, count: int) -> bool:

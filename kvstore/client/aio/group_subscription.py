@@ -85,7 +85,7 @@ class SubscriptionGuard:
         before = _DECODER.decode(stored.value)
         if before != self._subscription and await self._has_subscriber(stored.value):
             raise self._refusal(before)
-        await self._rows.put("subscription", self._encoded, if_version=stored.version)
+        await self._rows.put("subscription", self._encoded, if_version=stored)
         self._warn_of_skipped_events(before)
 
     async def _has_subscriber(self, subscription: bytes) -> bool:

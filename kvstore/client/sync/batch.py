@@ -6,6 +6,7 @@ from typing import Generic, Self, TypeVar
 from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.keys import Key, Token
 from kvstore.client.method_hints import refers_to
+from kvstore.client.omitted_version import OMITTED, checked_version, or_omitted, with_released_signature
 from kvstore.client.options import Ttl
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.clocks.versions import Version
@@ -53,24 +54,33 @@ class Batch(Handle, Generic[V]):
         """Return the number of buffered writes."""
         return self._inner.__len__()
 
+    @with_released_signature
     def put(
         self,
         key: Key,
         value: V,
         *,
         if_absent: bool = False,
-        if_version: Token | None = None,
+        if_version: Token | None = OMITTED,
         context: Token | None = None,
         ttl: Ttl | None = None,
     ) -> None:
         """Add a put. Key, value and ttl are validated now; conditions, contexts and sizes when the batch is sent."""
-        self._inner.put(key, value, if_absent=if_absent, if_version=if_version, context=context, ttl=ttl)
+        self._inner.put(
+            key,
+            value,
+            if_absent=if_absent,
+            if_version=or_omitted(checked_version(if_version, if_absent)),
+            context=context,
+            ttl=ttl,
+        )
 
-    def delete(self, key: Key, *, if_version: Token | None = None, context: Token | None = None) -> None:
+    @with_released_signature
+    def delete(self, key: Key, *, if_version: Token | None = OMITTED, context: Token | None = None) -> None:
         """Add a delete. In a leaderless keyspace, without a `context`, it deletes the versions that exist when the
         batch is sent.
         """
-        self._inner.delete(key, if_version=if_version, context=context)
+        self._inner.delete(key, if_version=or_omitted(checked_version(if_version)), context=context)
 
     def __enter__(self) -> Self:
         return self

@@ -17,11 +17,9 @@ from kvstore.client.aio.view import current_record_of
 from kvstore.client.codecs import V
 from kvstore.client.deadlines import Duration
 from kvstore.client.key_replicas import KeyReplicas
-from kvstore.client.keys import (
-    Key,
-    Token,
-)
+from kvstore.client.keys import Key, Token
 from kvstore.client.method_hints import unknown_argument
+from kvstore.client.omitted_version import OMITTED, checked_version, or_omitted, with_released_signature
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -63,13 +61,14 @@ class DataSpace(EditableSpace[V]):
 
     _inner: AsyncDataSpace[V]
 
+    @with_released_signature
     def put(
         self,
         key: Key,
         value: V,
         *,
         if_absent: bool = False,
-        if_version: Token | None = None,
+        if_version: Token | None = OMITTED,
         level: TransactionLevel | None = None,
         context: Token | None = None,
         ttl: Ttl | None = None,
@@ -87,9 +86,12 @@ class DataSpace(EditableSpace[V]):
             db.put("session:1", b"Ada", ttl=1800)            # expires after half an hour; also "30m", a timedelta
             carts.put("42", b"tea", context=record)          # leaderless: replaces what was read
 
-        `if_version` and `context` accept a Version, a Record, or the text of a version. `acks` is `majority`, `all` or
-        `leader`; the default is a setting of the keyspace. After `ttl` the value no longer exists, for reads and
-        conditions alike. A put without `ttl` gets that of the keyspace, if any, not that of the value it replaces.
+        `if_version` and `context` accept a Version, a Record, or the text of a version. After a read, pass the record
+        itself: the version of a missing key is None, which is no condition, and gives a RuntimeWarning.
+
+        `acks` is `majority`, `all` or `leader`; the default is a setting of the keyspace. After `ttl` the value no
+        longer exists, for reads and conditions alike. A put without `ttl` gets that of the keyspace, if any, not that
+        of the value it replaces.
 
         Retries carry the same operation id, so with a leader the write takes effect at most once. In the other modes,
         a second replica may execute it again if the first fails or stalls.
@@ -111,7 +113,7 @@ class DataSpace(EditableSpace[V]):
                 key,
                 value,
                 if_absent=if_absent,
-                if_version=if_version,
+                if_version=or_omitted(checked_version(if_version, if_absent)),
                 level=level,
                 context=context,
                 ttl=ttl,
@@ -123,13 +125,14 @@ class DataSpace(EditableSpace[V]):
             )
         )
 
+    @with_released_signature
     def write(
         self,
         key: Key,
         value: V,
         *,
         if_absent: bool = False,
-        if_version: Token | None = None,
+        if_version: Token | None = OMITTED,
         level: TransactionLevel | None = None,
         context: Token | None = None,
         ttl: Ttl | None = None,
@@ -148,7 +151,7 @@ class DataSpace(EditableSpace[V]):
                 key,
                 value,
                 if_absent=if_absent,
-                if_version=if_version,
+                if_version=or_omitted(checked_version(if_version, if_absent)),
                 level=level,
                 context=context,
                 ttl=ttl,
@@ -159,11 +162,12 @@ class DataSpace(EditableSpace[V]):
             )
         )
 
+    @with_released_signature
     def delete(
         self,
         key: Key,
         *,
-        if_version: Token | None = None,
+        if_version: Token | None = OMITTED,
         level: TransactionLevel | None = None,
         context: Token | None = None,
         acks: AcksLevel | None = None,
@@ -183,7 +187,7 @@ class DataSpace(EditableSpace[V]):
         return self._thread.run_direct(
             self._inner.delete(
                 key,
-                if_version=if_version,
+                if_version=or_omitted(checked_version(if_version)),
                 level=level,
                 context=context,
                 acks=acks,
@@ -193,11 +197,12 @@ class DataSpace(EditableSpace[V]):
             )
         )
 
+    @with_released_signature
     def erase(
         self,
         key: Key,
         *,
-        if_version: Token | None = None,
+        if_version: Token | None = OMITTED,
         level: TransactionLevel | None = None,
         context: Token | None = None,
         acks: AcksLevel | None = None,
@@ -212,7 +217,7 @@ class DataSpace(EditableSpace[V]):
         return self._thread.run_direct(
             self._inner.erase(
                 key,
-                if_version=if_version,
+                if_version=or_omitted(checked_version(if_version)),
                 level=level,
                 context=context,
                 acks=acks,
@@ -237,7 +242,8 @@ class DataSpace(EditableSpace[V]):
             record = carts.read("42")
             carts.resolve(record, record.siblings[-1])  # the newest
 
-        Values that were written after the record was read remain as siblings. Raises the errors of `put`.
+        A sibling keeps its expiry, unless `ttl` is given. Values that were written after the record was read remain as
+        siblings. Raises the errors of `put`.
         """
         return self._thread.run_direct(
             self._inner.resolve(record, value, ttl=ttl, write=write, sloppy=sloppy, timeout=timeout)

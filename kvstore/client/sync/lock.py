@@ -8,7 +8,7 @@ from typing import Self
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle, acquire_lock
-from kvstore.client.transactions.acquisition import current_caller
+from kvstore.client.transactions.callers import current_caller
 from kvstore.core.errors import KvError
 
 

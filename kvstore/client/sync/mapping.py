@@ -1,9 +1,10 @@
 """SpaceMapping: keys and values as a dict-like object, for code that takes a mapping."""
 
-from collections.abc import Iterator, MutableMapping
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from kvstore.client.keys import Key, encode_key
+from kvstore.client.keys import Key, encode_key, replacing
 from kvstore.client.records import Record
 from kvstore.core.errors import InvalidRequest, NotFound, PreconditionFailed
 
@@ -26,7 +27,7 @@ class SpaceMapping(MutableMapping[Key, V]):
 
     Each access is a request to the cluster; each is atomic by itself, sequences of them are not. Iterating scans, in
     order of keys, and gives keys as bytes. In a leaderless keyspace setting a key reads it first and replaces what is
-    found, so that one after the other makes no siblings; and `setdefault` is not atomic.
+    found, so that one after the other makes no siblings; and `setdefault` and `pop` are not atomic.
     """
 
     def __init__(self, space: "Space[V]") -> None:
@@ -61,16 +62,62 @@ class SpaceMapping(MutableMapping[Key, V]):
         """Counts by scanning: slow for many keys."""
         return sum(1 for _ in self)
 
+    def items(self) -> ItemsView[Key, V]:
+        """The keys and values, which each iteration reads with one scan."""
+        return _Items(self)
+
+    def values(self) -> ValuesView[V]:
+        """The values, which each iteration reads with one scan."""
+        return _Values(self)
+
+    def _read(self, key: Key) -> tuple[Record[V], V | _Absent]:
+        """Return the record of a key, and the value that `get` would return."""
+        view = self._space._inner._view
+        stored = view.stored_key(key)
+
+        async def read() -> tuple[Record[V], V | _Absent]:
+            route, row, _ = await view.read_row_with_receipt(stored, view.deadline(None), view.options)
+            values = view.resolved_values(route, stored, row, view.options)
+            return view.record(route, stored, row), values[0] if values else _ABSENT
+
+        return self._space._thread.run_direct(read())
+
     def setdefault(self, key: Key, default: V) -> V:
         """The value of the key, which becomes `default` if there is none: atomically, where conditions exist."""
-        if (info := self._space.info()).is_leaderless and not info.has_intents:
-            return super().setdefault(key, default)
-        try:
-            self._space.put(key, default, if_absent=True)
-        except PreconditionFailed as error:
-            current: Record[V] = error.current
-            return self[key] if current.value is None else current.value
+        view = self._space._inner._view
+        has_transactions = self._space.info().has_intents and view.options.session is None
+        with view.time_limit():
+            while True:
+                record, value = self._read(key)
+                if not isinstance(value, _Absent):
+                    return value
+
+                condition: dict[str, Any] = {"if_version": record} if has_transactions else replacing(record)
+                with suppress(PreconditionFailed):
+                    self._space.put(key, default, **condition)
+                    return default
+
+    def pop(self, key: Key, default: Any = _ABSENT) -> Any:
+        """Delete a key and return its value, or `default`. It deletes no other value than the one it returns."""
+        with self._space._inner._view.time_limit():
+            while True:
+                record, value = self._read(key)
+                if value is _ABSENT:
+                    break
+                with suppress(PreconditionFailed):
+                    self._space.delete(key, **replacing(record))
+                    return value
+
+        if default is _ABSENT:
+            raise NotFound(f"there is no key {key!r}", key=encode_key(key))
         return default
+
+    def popitem(self) -> tuple[Key, V]:
+        """Delete the first key, and return it with its value."""
+        for key in self:
+            with suppress(NotFound):  # it has expired, or another client was faster
+                return key, self.pop(key)
+        raise NotFound("there are no keys")
 
     def clear(self) -> None:
         """Delete every key, a thousand at a time."""
@@ -89,3 +136,22 @@ class SpaceMapping(MutableMapping[Key, V]):
 
     def __repr__(self) -> str:
         return f"<SpaceMapping of {self._space!r}>"
+
+
+class _Items(ItemsView[Key, V]):
+    """The base class gets each key by itself, and fails if one has expired or was deleted since the scan."""
+
+    _mapping: SpaceMapping[V]
+
+    def __iter__(self) -> Iterator[tuple[Key, V]]:
+        return self._mapping._space.scan()
+
+
+class _Values(ValuesView[V]):
+    _mapping: SpaceMapping[V]
+
+    def __iter__(self) -> Iterator[V]:
+        return (value for _, value in self._mapping.items())
+
+    def __contains__(self, value: object) -> bool:
+        return any(each == value for each in self)

@@ -42,9 +42,7 @@ async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockR
             holder = await keys.read(request.name)
             if not holder.exists or holder.value == request.owner:  # the latter: the call is repeated
                 with suppress(PreconditionFailed):
-                    version = await keys.put(
-                        request.name, request.owner, if_absent=not holder.exists, if_version=holder.version, ttl=ttl
-                    )
+                    version = await keys.put(request.name, request.owner, if_version=holder, ttl=ttl)
                     return pb.AcquireLockReply(fence=version.stamp)
                 continue
 

@@ -8,6 +8,7 @@ from msgspec import Meta
 
 from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.aio.view import view_of
+from kvstore.client.omitted_version import or_omitted
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.gateway.http.routing import Call, Content, Route
@@ -134,10 +135,10 @@ def _add(batch: AsyncBatch[bytes], write: BatchPut | BatchDelete) -> None:
     version = write.if_version
     context = write.context
     if isinstance(write, BatchDelete):
-        batch.delete(key, if_version=version, context=context)
+        batch.delete(key, if_version=or_omitted(version), context=context)
     else:
         value = bytes_of(write.value)
-        batch.put(key, value, if_absent=write.if_absent, if_version=version, context=context, ttl=write.ttl)
+        batch.put(key, value, if_absent=write.if_absent, if_version=or_omitted(version), context=context, ttl=write.ttl)
 
 
 def _result_of(batch: AsyncBatch[bytes], key: bytes) -> WriteResult:

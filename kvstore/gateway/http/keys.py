@@ -12,6 +12,7 @@ from msgspec import Meta
 from kvstore.client import records
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import view_of
+from kvstore.client.omitted_version import or_omitted
 from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import ConflictError, InvalidRequest, NotFound, PreconditionFailed, WrongMode
 from kvstore.core.mode_names import transaction_advice
@@ -234,7 +235,13 @@ async def put_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: PutQ
     def put_if(version: Version | str | None) -> Awaitable[Version]:
         absent = version is None
         return space.put(
-            stored, value, if_absent=absent, if_version=version, level=query.level, context=query.context, ttl=query.ttl
+            stored,
+            value,
+            if_absent=absent,
+            if_version=or_omitted(version),
+            level=query.level,
+            context=query.context,
+            ttl=query.ttl,
         )
 
     if query.level:
@@ -260,14 +267,16 @@ async def delete_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: D
 
     async def delete_if(version: Version | str | None) -> bool:
         if version is not None:
-            return await space.delete(stored, if_version=version, context=query.context)
+            return await space.delete(stored, if_version=or_omitted(version), context=query.context)
         if (record := await space.read(stored)).exists:
             raise PreconditionFailed(current=record)
         return False
 
     if query.level:
         seen = conditions.causal_version()
-        return Deleted(deleted=await space.delete(stored, if_version=seen, level=query.level, context=query.context))
+        return Deleted(
+            deleted=await space.delete(stored, if_version=or_omitted(seen), level=query.level, context=query.context)
+        )
     if any(conditions):
         return Deleted(deleted=await _write_if(space, stored, conditions, delete_if))
     return Deleted(deleted=await space.delete(stored, context=query.context))

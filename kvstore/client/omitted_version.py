@@ -1,0 +1,44 @@
+"""Tells `if_version=None` from an omitted `if_version`, in order to warn of it.
+
+In leader mode the record of a missing key has the version None, so `if_version=record.version` is then no condition.
+Released programs test for that version, and pass None for "no condition", so neither can be changed or refused.
+"""
+
+import warnings
+from collections.abc import Callable
+from inspect import signature
+from typing import Any, Final, TypeVar
+
+from kvstore.client.keys import Token
+
+F = TypeVar("F", bound=Callable[..., Any])
+OMITTED: Final[Any] = object()
+"""The default of `if_version`. Code that passes an optional version on uses `or_omitted`."""
+
+
+def or_omitted(version: Token | None) -> Token:
+    """Return the argument for a caller whose None does mean "no condition"."""
+    argument: Token = OMITTED if version is None else version
+    return argument
+
+
+def checked_version(if_version: Token | None, if_absent: bool = False) -> Token | None:
+    """Return the version, or None if there is none. A public method calls this, and the warning names its caller."""
+    if if_version is None and not if_absent:
+        warnings.warn(
+            "if_version=None is no condition, and None is the version of a missing key: pass if_version=record, "
+            "or omit if_version for an unconditional write",
+            RuntimeWarning,
+            stacklevel=3,
+        )
+    return None if if_version is OMITTED else if_version
+
+
+def with_released_signature(method: F) -> F:
+    """Show None as the default of `if_version` to `help` and `inspect`, as in the releases. Both write alike."""
+    actual = signature(method)
+    parameters = [
+        each.replace(default=None) if each.default is OMITTED else each for each in actual.parameters.values()
+    ]
+    vars(method)["__signature__"] = actual.replace(parameters=parameters)
+    return method

@@ -1,0 +1,59 @@
+"""A write replaces what its caller has seen: no condition, context or delete vanishes on the way."""
+
+import pytest
+
+from kvstore.testing import SimCluster
+
+
+@pytest.fixture(params=["leaderless", "multileader"])
+def db(request):
+    with SimCluster(1, mode=request.param, conflicts="siblings") as cluster:
+        yield cluster.client()
+
+
+def values(db):
+    return [each.value for each in db.read("a").siblings]
+
+
+def test_none_as_a_version_warns_at_the_line_of_the_caller_and_writes():
+    async def put(db):
+        await db.put("a", b"", if_version=None)
+
+    with SimCluster(1) as cluster, pytest.warns(RuntimeWarning, match="if_version=record") as caught:
+        db = cluster.client()
+        db.put("a", b"", if_version=None, if_absent=True)  # this one has a condition
+        assert db.delete("a", if_version=None)
+        cluster.run(put(cluster.async_client()))
+        with db.batch() as batch:
+            batch.put("a", b"last", if_version=None)
+        assert db.get("a") == b"last"
+    assert [each.filename for each in caught] == [__file__] * 3
+
+
+def test_a_put_in_a_batch_keeps_the_effect_of_an_earlier_delete(db):
+    db.put("a", b"old")
+    with db.batch() as batch:
+        batch.delete("a")
+        batch.put("a", b"new", ttl=60)
+    assert values(db) == [b"new"] and db.read("a").expires
+
+
+def test_a_chosen_sibling_keeps_its_expiry(db):
+    db.put("a", b"login", ttl=60)
+    db.put("a", b"other")
+    record = db.read("a")
+    db.resolve(record, record.siblings[0])
+    assert values(db) == [b"login"] and db.read("a").expires == record.siblings[0].expires
+
+
+def test_the_context_of_a_missing_key_replaces_nothing_in_a_session(db):
+    session = db.session()
+    missing = session.read("a")
+    session.put("a", b"first")
+    session.resolve(missing, b"second")
+    assert values(db) == [b"first", b"second"]
+
+
+def test_the_items_of_a_mapping_survive_a_delete_during_the_loop(db):
+    db.put_many({"a": b"1", "b": b"2"})
+    assert [db.delete("b") for _ in db.mapping().items()] == [True, False]
