@@ -34,6 +34,7 @@ from chaos.mutations.clients import (
     shared_searches,
     split_requests,
     split_watches,
+    ways_of_calling,
 )
 from chaos.mutations.cluster import (
     backup,
@@ -129,6 +130,7 @@ RULES: dict[str, Rule] = {
         keyspace_settings,
         edits,
         documents,
+        ways_of_calling,
         parameters,
         recipes,
         disaster_recovery,

@@ -13,6 +13,7 @@ from chaos.workloads.merge_function import Lists
 from chaos.workloads.recipes.election import Elections
 from chaos.workloads.recipes.mirror import Mirrors
 from chaos.workloads.recipes.queue import Queues
+from chaos.workloads.recipes.waiting import WaitingCalls
 from chaos.workloads.register import Registers
 from chaos.workloads.seats import LeaderlessSeats, Seats
 from chaos.workloads.session import Sessions
@@ -24,7 +25,7 @@ from chaos.workloads.workload import MODES, Workload
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
     Deletes, Edits, AtomicPairs, ConsumerGroups, CausalTransactions, LeaderlessAppends, Checkouts, Queues, Mirrors,
-    Elections, Seats, LeaderlessSeats, ExpiringCrdts, Renewals,
+    Elections, Seats, LeaderlessSeats, ExpiringCrdts, Renewals, WaitingCalls,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

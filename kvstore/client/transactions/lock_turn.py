@@ -16,11 +16,12 @@ from itertools import count
 from math import inf
 from typing import Final
 
+from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.transactions.requests import lock_key, release_locks
+from kvstore.client.transactions.requests import LockedRows, lock_key, release_locks
 from kvstore.core.errors import ClientClosed, KvError, TransactionConflict
 from kvstore.core.ids import OperationId
 from kvstore.core.limits import KEY_BYTES_MAX
@@ -29,6 +30,10 @@ from kvstore.transactions.messages import LockRequest
 
 LEASE_S_MAX: Final = 1.0
 """Seconds for which a client that is paused or has crashed delays the next one."""
+REPEAT_S: Final = 3.0
+"""Seconds after which a waiting request is sent again. A node that has forwarded it does not notice if it is lost
+in a brief partition.
+"""
 RESERVE_S: Final = 1.0
 """Seconds before its deadline at which a client leaves the queue: it still has to try the lock, and find its holder."""
 
@@ -71,27 +76,35 @@ class LockTurn:
 
     async def _request(self, deadline: float) -> None:
         runtime = self._runtime
-        route = self._route
-        size = len(self._key) + OPERATION_BYTES
-        if runtime.closed:  # it would stay in the leader's queue
-            raise ClientClosed()
-        await acquire_capacity(runtime, route, 1, size, deadline)
-
-        if self._operation is None:
-            self._operation = OperationId(runtime.operation_ids.client, runtime.operation_ids.allocate(1))
-        lock = LockRequest(*self._operation, self._started, True, max(1, int(self._lease_s * 1000)))
-        granted = lock_key(runtime, route, self._key, lock, size, deadline, deadline - runtime.clock())
-
+        copies: list[asyncio.Future[LockedRows]] = []
         runtime.before_close[self.close] = None
         try:
-            _, self._started = await granted
+            while not (answered := [copy for copy in copies if copy.done()]):
+                # A copy gets the place of an earlier one that is still in the queue, so their lifetimes overlap.
+                cancel_all(copies[:-1])
+                copies = [*copies[-1:], await self._send(min(deadline, runtime.clock() + 2.5 * REPEAT_S))]
+                await asyncio.wait(copies, timeout=REPEAT_S, return_when=asyncio.FIRST_COMPLETED)
+            _, self._started = answered[0].result()
         except TransactionConflict:  # a client that arrived earlier has taken the turn back
             self._operation = None
             raise
         finally:
+            cancel_all(copies)
             runtime.before_close.pop(self.close, None)
 
         self._renew_at = runtime.clock() + self._lease_s / 4
+
+    async def _send(self, deadline: float) -> "asyncio.Future[LockedRows]":
+        runtime = self._runtime
+        size = len(self._key) + OPERATION_BYTES
+        if runtime.closed:  # it would stay in the leader's queue
+            raise ClientClosed()
+        await acquire_capacity(runtime, self._route, 1, size, deadline)
+
+        if self._operation is None:
+            self._operation = OperationId(runtime.operation_ids.client, runtime.operation_ids.allocate(1))
+        lock = LockRequest(*self._operation, self._started, True, max(1, int(self._lease_s * 1000)))
+        return lock_key(runtime, self._route, self._key, lock, size, deadline, deadline - runtime.clock())
 
     def close(self) -> None:
         """Leave the queue, without waiting for the response."""

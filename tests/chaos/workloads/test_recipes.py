@@ -77,3 +77,8 @@ def test_an_election_under_faults():
 @pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
 def test_mirrors_under_faults(mode):
     assert failed_in_run("mirror", mode) == []
+
+
+def test_waiting_calls_resume_after_lost_messages():
+    recording, _ = run_simulated(RunPlan("sim", "leader", "waiting", "client-storm", seconds=8, seed=2, nodes=3))
+    assert failed(recording.check_results) == []

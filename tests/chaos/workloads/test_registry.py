@@ -28,7 +28,9 @@ async def test_a_correct_store_is_valid(name: str, mode: str, tmp_path: Path, mo
 
     def on_line(line: str) -> None:
         if next(lines) > (
-            FEW_LINES if name in ("lock", "queue", "election", "mirror", "renewals", "expiring-crdts") else LINES
+            FEW_LINES
+            if name in ("lock", "queue", "election", "waiting", "mirror", "renewals", "expiring-crdts")
+            else LINES
         ):
             enough.set()
 

@@ -175,7 +175,7 @@ def test_a_history_is_freed_when_the_log_no_longer_continues_it(mode, monkeypatc
 
 
 def test_progress_is_reported_after_more_time_than_a_long_poll_takes(monkeypatch):
-    monkeypatch.setattr(long_polls, "POLL_S_MAX", 2.0)
+    monkeypatch.setattr(long_polls, "SHORT_POLL_S", 2.0)
     with SimCluster(nodes=1, seed=1, partitions=1) as cluster:
 
         async def next_event():

@@ -1,0 +1,147 @@
+"""Transactions that are shared, nested or ended by an exception. `tests/client/test_programs.py` draws many more."""
+
+import asyncio
+
+import pytest
+
+from kvstore import codecs
+from kvstore.errors import InvalidRequest, TransactionConflict
+from kvstore.testing import SimCluster
+
+each_strategy = pytest.mark.parametrize("strategy", ["optimistic", "pessimistic"])
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def db(cluster):
+    return cluster.client().space(codec=codecs.json)
+
+
+@pytest.mark.detects("shared-transaction-sees-own-writes")
+@each_strategy
+def test_threads_that_share_a_transaction_lose_no_write(cluster, db, strategy):
+    with db.transaction(strategy=strategy) as tx:
+        tx.put("a", 0)
+        cluster.concurrently(*[lambda: tx.increment("a"), lambda: tx.update("b", lambda old: (old or 0) + 1)] * 3)
+    assert db.get_many(["a", "b"]) == {"a": 3, "b": 3}
+
+
+@each_strategy
+def test_a_call_that_the_commit_overtakes_raises_an_error(cluster, db, strategy):
+    async def main(db):
+        await db.get("a")
+        async with db.transaction(strategy=strategy) as tx:
+            late = asyncio.create_task(tx.increment("a"))
+            await asyncio.sleep(0)
+        with pytest.raises((InvalidRequest, TransactionConflict)):
+            await late
+
+    cluster.run(main(cluster.async_client()))
+    assert db.get("a") is None
+
+
+def test_a_commit_waits_for_the_index_entries_of_a_document(cluster):
+    async def main(db):
+        await db.documents("u/", dict).create_index("name", unique=True)
+        async with db.transaction() as tx:
+            writing = asyncio.create_task(tx.documents("u/", dict).put("1", {"name": "Ada"}))
+            await asyncio.sleep(0)
+        await writing
+        return await db.documents("u/", dict).find(name="Ada")
+
+    assert list(cluster.run(main(cluster.async_client()))) == [b"1"]
+
+
+@pytest.mark.detects("exception-validates-reads")
+def test_an_exception_leaves_only_with_the_reads_of_one_state(db):
+    changes = [{"a": 1, "b": 1}]
+
+    @db.transactional(strategy="pessimistic")
+    def audit(tx):
+        first = dict(tx.scan("a")).get(b"a")
+        db.put_many(changes.pop() if changes else {})
+        tx.put("c", 1)
+        raise ValueError(first, tx.get("b"))
+
+    with pytest.raises(ValueError, match="1, 1"):
+        audit()
+    assert db.get("c") is None
+
+
+def test_a_locking_read_notices_a_delete_after_the_snapshot(db):
+    db.put_many({"a": 1, "b": 1})
+    with pytest.raises(TransactionConflict), db.transaction(strategy="pessimistic", level="snapshot") as tx:
+        tx.get("a")
+        db.delete("b")
+        tx.get_for_update("b")
+
+
+def test_a_conflict_in_a_task_group_runs_the_function_again(cluster):
+    db = cluster.async_client()
+    changes = [{"a": b"1"}]
+
+    @db.transactional(strategy="pessimistic", level="snapshot")
+    async def add(tx):
+        await tx.get("b")
+        await db.put_many(changes.pop() if changes else {})
+        async with asyncio.TaskGroup() as group:
+            total = group.create_task(tx.increment("a"))
+        return total.result()
+
+    assert cluster.run(add()) == 2
+
+
+def test_a_function_joins_with_the_keys_of_its_own_space(cluster, db):
+    @db.space("acct:").transactional
+    def add(tx, key, amount=1):
+        return tx.increment(key, amount)
+
+    with db.transaction() as tx:
+        assert [add(tx, "a"), add(tx.space("other:"), "a", 2), add(tx=tx, key="a")] == [1, 3, 4]
+        assert db.get("acct:a") is None
+    assert db.get("acct:a") == 4
+
+    with pytest.raises(InvalidRequest, match="client that decorates"), cluster.client().transaction() as tx:
+        add(tx, "a")
+
+
+def test_a_function_may_take_a_second_transaction(db):
+    @db.transactional
+    def log(tx, other):
+        tx.put("log", other.writes)
+
+    with db.transaction() as outer:
+        log(outer)
+        assert db.get("log") == 0
+
+
+@pytest.mark.detects("nested-function-is-refused")
+@each_strategy
+def test_an_inner_function_is_refused_only_for_a_key_of_the_enclosing_one(db, strategy):
+    add = db.transactional(lambda tx, key: tx.increment(key))
+
+    @db.transactional(strategy=strategy)
+    def outer(tx, key):
+        tx.put("receipt", tx.get("a"))
+        add(key)
+
+    outer("b")
+    with pytest.raises(InvalidRequest, match=r"nothing was written.*function\(tx"):
+        outer("a")
+    assert db.get_many(["a", "b"]) == {"b": 1}
+
+
+def test_a_task_that_the_transaction_does_not_await_commits_after_it(cluster):
+    async def main(db):
+        async with db.transaction() as tx:
+            await tx.increment("a")
+            later = asyncio.create_task(db.run_transaction(lambda tx: tx.increment("a")))
+            await asyncio.sleep(0.5)
+        return await later
+
+    assert cluster.run(main(cluster.async_client())) == 2
