@@ -8,6 +8,7 @@ from kvstore.clocks.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.core.errors import EmptyKey, InvalidRequest, WrongMode
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.mode_names import transaction_advice
+from kvstore.crdt.counter_resets import EXACT_DELETE
 from kvstore.data_model.commands import Condition, check_key
 from kvstore.partitioning.hashing import key_hash
 
@@ -75,7 +76,8 @@ def write_condition_of(
 
         # Even an empty context is sent. Without one, a delete removes all siblings, and a session adds its own.
         seen = b"" if context is None else context_of(route, key, context) or NOTHING_SEEN
-        return WriteCondition(context=seen, ttl_ms=ttl_ms)
+        exactness = EXACT_DELETE if seen and route.info.merges else 0  # a put ignores it
+        return WriteCondition(timestamp=exactness, context=seen, ttl_ms=ttl_ms)
     if context is not None:
         context_of(route, key, context)  # raises WrongMode
     return WriteCondition(*_condition_of(route, key, if_absent, if_version), ttl_ms=ttl_ms)

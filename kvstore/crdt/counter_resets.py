@@ -27,6 +27,10 @@ HISTORY_MAX: Final = 8
 """Earlier sums in the history of a part. A delete that has missed no more additions finds the sum that it has seen."""
 UNUSED_RESETS_MAX: Final = 256
 """Removed parts that a key keeps in case an addition is in transit, beside those of the latest removal."""
+EXACT_DELETE: Final = 1
+"""The `timestamp` of a delete that is refused unless it removes exactly what its context has seen. Older clients do not
+set it, because those of version 0.5 send the same command for a plain `delete`, which must not fail.
+"""
 
 Path = tuple[str, ...]
 
@@ -119,8 +123,10 @@ def with_reset(resets: Leaf, removed: list[Part], histories: Leaf, dot: Dot, tim
         return resets
 
     continued = continued_sums(histories)
-    latest = {(each.path_hash, each.actor): each for each in sorted([*removed_parts(resets), *removed])}
-    relevant = set(latest.values())
+    oldest_first = sorted([*removed_parts(resets), *removed])
+    of_actors = {(each.path_hash, each.actor): each for each in oldest_first}
+    of_sums = {(each.path_hash, each.actor, each.first): each for each in oldest_first}
+    relevant = {*of_actors.values(), *(each for each in of_sums.values() if (each.actor, each.first) in continued)}
 
     kept: Leaf = {dot: (timestamp, tuple(sorted(set(removed))))}
     count = 0

@@ -73,10 +73,13 @@ def update_counter(store: Leaf, update: Update, dot: Dot, timestamp: int, seen: 
     amount, *bounds = update.arguments
     if bounds and not bounds[0] <= counter_value(store) + amount <= bounds[1]:
         raise BoundsExceeded()
-    mine = amount + sum(part for (actor, _), part in store.items() if actor == dot[0])
+
+    # An actor has several sums if it has begun a new one after an expiry, which a renewal has then overruled.
+    previous = max((each for each in store if each[0] == dot[0]), default=dot)
+    mine = amount + store.get(previous, 0)
     if not -INTEGER_MAX <= mine <= INTEGER_MAX:
         raise OverflowError(f"the counter would leave 64 bits by adding {amount}")
-    return {**{each: part for each, part in store.items() if each[0] != dot[0]}, dot: mine}
+    return {**{each: part for each, part in store.items() if each != previous}, dot: mine}
 
 
 def counter_value(store: Leaf) -> Any:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain, compress, count
 from types import UnionType
-from typing import Annotated, Any, NamedTuple, get_args
+from typing import Annotated, Any, Final, NamedTuple, get_args
 
 import msgspec
 
@@ -20,6 +20,9 @@ from kvstore.crdt.data_types import EMPTY_STORE, Dot, Leaf, Merge, merged_branch
 from kvstore.crdt.updates import DEPTH_MAX, Element, Scalar, Type, Update, Verb
 
 Fields = dict[int, Store]
+
+NEVER: Final = TIMESTAMP_MAX >> COUNTER_BITS
+"""The largest time in a state, and the deadline of what does not expire."""
 
 
 class TypeDiffers(Exception):
@@ -158,7 +161,7 @@ def _leaf_unpacker(payload: Any) -> Callable[[msgspec.Raw, list[int], int], Stor
 
 _unpack_stamped_leaf = _leaf_unpacker(tuple[int, Any])
 _unpack_number_leaf = _leaf_unpacker(int | float)
-_Time = Annotated[int, msgspec.Meta(ge=0, le=TIMESTAMP_MAX >> COUNTER_BITS)]
+_Time = Annotated[int, msgspec.Meta(ge=0, le=NEVER)]
 _Pairs = tuple[tuple[int, int], ...]
 _Parts = tuple[tuple[int, int, int, int, int], ...]
 
@@ -240,4 +243,6 @@ RULES = {
     int(Type.EXPIRY_SCOPE): _metadata_rules(tuple[_Pairs, _Parts]),
     int(Type.SUM_HISTORY): _metadata_rules(tuple[int, _Pairs]),
     int(Type.RESET): _metadata_rules(tuple[int, _Parts]),
+    int(Type.RUN): _metadata_rules(tuple[int, _Time, _Time, _Time, tuple[tuple[int, int, int], ...]]),
+    int(Type.DEADLINE): _metadata_rules(tuple[int, _Time, _Time, _Pairs, _Parts]),
 }

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from kvstore.clocks.causality import Context, Sibling, Versions, joined
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, ValueTooLarge, WrongType
+from kvstore.core.errors import Corruption, InvalidRequest, KvError, PreconditionFailed, ValueTooLarge, WrongType
 from kvstore.core.text_format import quoted
 from kvstore.core.write_status import Status
 from kvstore.crdt import updates
@@ -196,6 +196,10 @@ class Refusal(NamedTuple):
     detail: int
 
 
+INSEPARABLE: Final = Refusal(Status.FAILED_CONDITION, 1)
+"""A delete cannot tell the additions that it has seen from later ones. No version has this detail as its timestamp."""
+
+
 class Value(NamedTuple):
     """An encoded state."""
 
@@ -241,6 +245,13 @@ def apply_and_encode(
 def error_of(refusal: Refusal, key: bytes) -> KvError | None:
     """Return the error for the client; None if the status is none of these."""
     match refusal.status:
+        case Status.FAILED_CONDITION if refusal == INSEPARABLE:
+            return PreconditionFailed(
+                f"a counter of {quoted(key)} has grown since this context was read, and its later additions cannot be "
+                "separated; nothing was deleted: subtract what you have read with add(-amount), or delete without a "
+                "context",
+                key=key,
+            )
         case Status.WRONG_TYPE:
             there = f"a {updates.Type(refusal.detail).word}" if refusal.detail else "a plain value, not a CRDT"
             return WrongType(f"{quoted(key)} holds {there}", key=key)

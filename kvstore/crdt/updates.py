@@ -40,13 +40,17 @@ class Type(IntEnum):
     MAXIMUM = 7
     MINIMUM = 8
     EXPIRY = 9
-    """Not a value of its own: it holds the expiry of the value beside it (`replication/crdt/expiry.py`)."""
+    """The expiry of the value beside it, below format level 7 (`replication/crdt/older_expiry.py`)."""
     EXPIRY_SCOPE = 10
     """The updates to which each entry of `EXPIRY` applies."""
     SUM_HISTORY = 11
     """Where the parts of counters began (`counter_resets.py`)."""
     RESET = 12
     """The parts of counters that were removed."""
+    RUN = 13
+    """When each actor has updated the value (`replication/crdt/expiry.py`)."""
+    DEADLINE = 14
+    """The calls of `expire` and `persist`."""
 
     @property
     def word(self) -> str:
@@ -54,7 +58,9 @@ class Type(IntEnum):
         return self.name.lower().replace("_", "-")
 
 
-METADATA_TYPES: Final = frozenset({Type.EXPIRY, Type.EXPIRY_SCOPE, Type.SUM_HISTORY, Type.RESET})
+METADATA_TYPES: Final = frozenset(
+    {Type.EXPIRY, Type.EXPIRY_SCOPE, Type.SUM_HISTORY, Type.RESET, Type.RUN, Type.DEADLINE}
+)
 """Replicas store these beside the content of a key. Clients neither get nor write them."""
 
 

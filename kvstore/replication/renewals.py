@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from kvstore.clocks.causality import Sibling, Versions, later_copy
 from kvstore.core.ids import Millis
 from kvstore.core.limits import RECORD_BYTES_MAX, TTL_MS_MAX
+from kvstore.crdt.merge_functions.merger import Merger, has_surplus
 from kvstore.data_model import edits
 from kvstore.data_model.commands import Command
 
@@ -31,6 +32,14 @@ def renewed_values(known: Versions, command: Command, timestamp: int, wall: Mill
             # The previous renewal may come from a faster clock.
             renewed.append(replace(each, expires=expires, renewed=max(timestamp, each.renewed + 1)))
     return tuple(renewed)
+
+
+def replaces_expired(merger: Merger | None, known: Versions) -> bool:
+    """Return whether a write also replaces the values that its replica finds expired, so that they do not accumulate.
+
+    With a merge function a put adds to the value, and the replica may have missed a renewal. So a few of them stay.
+    """
+    return merger is None or has_surplus(known.siblings)
 
 
 def with_renewals(siblings: Iterable[Sibling], copies: Iterable[Sibling]) -> tuple[Sibling, ...]:

@@ -26,10 +26,8 @@ def _merge_as_plain_values(
 
 
 def _reuse_dot(value_instead: Callable[..., ReplacementValue | Refusal]) -> Callable[..., ReplacementValue | Refusal]:
-    def broken(
-        known: Any, command: Any, context: Any, dot: tuple[int, int], *others: Any
-    ) -> ReplacementValue | Refusal:
-        return value_instead(known, command, context, (dot[0], 1), *others)
+    def broken(known: Any, command: Any, context: Any, origin: Any, *others: Any) -> ReplacementValue | Refusal:
+        return value_instead(known, command, context, origin._replace(dot=(origin.dot[0], 1)), *others)
 
     return broken
 

@@ -76,7 +76,9 @@ async def _change_expiry(
     if all(each.value is None for each in edited):
         await _send(view, route, BulkWrite(Kind.DELETE, key, context=context_to_delete(route, known)), deadline)
     elif route.info.merges:
-        await send_crdt_edit(view, route, key, Expire(edit.ttl_ms, edit.expires), deadline, seen=known.context)
+        change = Expire(edit.ttl_ms, edit.expires)
+        if not await send_crdt_edit(view, route, key, change, deadline, seen=known.context):
+            return EditResult(False, 0, result.value)  # the value has ended since the read
     else:
         encoded = edits.encode(replace(edit, returns_value=False))
         renewal = BulkWrite(Kind.EDIT, key, encoded, context=encode_context(known.context))

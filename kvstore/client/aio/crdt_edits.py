@@ -28,13 +28,14 @@ async def send_crdt_edit(
     *,
     ttl_ms: int = 0,
     seen: Context | None = None,
-) -> Version:
-    """Send an edit of a stored key to a replica that has the writes in `seen`."""
+) -> Version | None:
+    """Send an edit of a stored key to a replica that has the writes in `seen`. Return None if it finds no value."""
     require_level(Feature.CRDT_EDITS, view.runtime.cluster_map.level)
     request_type = UnretriableWrites if isinstance(edit, edits.Increment) else SingleWrites
     batcher = view.runtime.batchers.writes(route, view.options.write_mode(route.info), batch_type=request_type)
     context = encode_context(seen) if seen else b""
-    version: Version = await batcher.submit(Kind.EDIT.value, key, edits.encode(edit), 0, 0, deadline, context, ttl_ms)
+    encoded = edits.encode(edit)
+    version: Version | None = await batcher.submit(Kind.EDIT.value, key, encoded, 0, 0, deadline, context, ttl_ms)
     return version
 
 

@@ -6,7 +6,8 @@ concurrent, so a value has metadata beside its content:
     causal_writes.py    applies an update or a delete
     causal_records.py   what readers get, and when a record can be removed
     expiry.py           when each update expires
-    older_expiry.py     the same in the form of format level 5
+    expiry_writes.py    how a write changes that
+    older_expiry.py     both in the forms of format levels 5 and 6
     imports.py          adds an exported value to the present one, or refuses it
 
 `exports.py` ties an exported value to its key.

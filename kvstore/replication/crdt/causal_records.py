@@ -12,11 +12,11 @@ from kvstore.core.format_levels import FIRST_LEVEL, Feature
 from kvstore.core.ids import Millis
 from kvstore.crdt import counter_resets
 from kvstore.crdt.data_types import EMPTY_STORE
-from kvstore.crdt.maps import Fields
+from kvstore.crdt.maps import NEVER, Fields
 from kvstore.crdt.state import State, encode, merge_states
 from kvstore.crdt.updates import METADATA_TYPES, Type
 from kvstore.replication.crdt import older_expiry
-from kvstore.replication.crdt.expiry import NEVER, ExpiryTimes
+from kvstore.replication.crdt.expiry import Deadlines
 
 
 def visible_at(record: bytes, wall: Millis) -> bytes:
@@ -28,45 +28,63 @@ def visible_at(record: bytes, wall: Millis) -> bytes:
         return record
     known = causality.decode(record)
     state = merge_states(known)
-    times = ExpiryTimes(state)
+    times = Deadlines(state)
     content, expires = _content_at(state, times, wall)
-    last_expiry = times.last if expires and times.last != NEVER else 0
+    last = times.last if expires and times.last != NEVER else 0
 
     value = encode(State(state.seen, content)) if content else None
     sibling = replace(max(known.siblings, key=write_order), value=value, expires=expires)
-    return causality.encode_merged(known.context, sibling, expires, last_expiry)
+    return causality.encode_merged(known.context, sibling, expires, last)
 
 
 def content_at(state: State, wall: int) -> tuple[Fields, int]:
     """Return what readers find at this time, and when that or a part of it expires; 0: never."""
-    return _content_at(state, ExpiryTimes(state), wall)
+    return _content_at(state, Deadlines(state), wall)
 
 
-def _content_at(state: State, times: ExpiryTimes, wall: int) -> tuple[Fields, int]:
-    content = times.content_at(wall)
+def _content_at(state: State, times: Deadlines, wall: int) -> tuple[Fields, int]:
+    passed = times.passed_at(wall)
+    content = times.content_without(passed)
 
     if histories := state.fields.get(Type.SUM_HISTORY):
         removed = counter_resets.removed_parts(state.fields.get(Type.RESET, EMPTY_STORE))
-        content = counter_resets.subtracted(content, histories, removed + times.expired_parts(wall))
+        expired = [part for part in times.seen_parts() if times.of(part.dot) in passed] if passed else []
+        content = counter_resets.subtracted(content, histories, removed + expired)
 
     expires = times.next_after(wall)
     return content, 0 if expires == NEVER else expires
 
 
+def last_expiry(state: State) -> int:
+    """Return the time from which readers find nothing; it may be `NEVER`."""
+    return Deadlines(state).last
+
+
 def stored_expiry(state: State) -> int:
     """Return the `expires` of the sibling that has this state."""
     if Feature.CRDT_RESETS.is_at(level_of(state.fields)):
-        return ExpiryTimes(state).last
+        return last_expiry(state)
     return older_expiry.stored_expiry(state.fields)
 
 
 def gone_from(known: Versions) -> Millis | None:
     """Like `causality.fully_expired_at`, for a CRDT. The expiry of one sibling may apply to the others, too."""
     if len(known.siblings) > 1 and any(each.expires for each in known.siblings):
-        gone: Millis | None = Millis(ExpiryTimes(merge_states(known)).last)
+        gone: Millis | None = Millis(last_expiry(merge_states(known)))
     else:
         gone = fully_expired_at(known)
     return None if gone == NEVER else gone
+
+
+def hides_from(known: Versions) -> Millis | None:
+    """Return the time from which a record has something to remove: all of it, or expired content beside the rest."""
+    state = merge_states(known) if any(each.expires for each in known.siblings) else None
+    if state is None or not Feature.CRDT_DEADLINES.is_at(level_of(state.fields)):
+        return gone_from(known)
+
+    deadlines = Deadlines(state)
+    first = min([deadlines.last, *deadlines.passed_at(NEVER)])
+    return None if first == NEVER else Millis(first)
 
 
 def level_of(fields: Fields) -> int:
@@ -74,4 +92,6 @@ def level_of(fields: Fields) -> int:
     metadata = METADATA_TYPES.intersection(fields)
     if not metadata:
         return FIRST_LEVEL
+    if Type.RUN in metadata or Type.DEADLINE in metadata:
+        return Feature.CRDT_DEADLINES.level
     return Feature.CRDT_EDITS.level if metadata == {Type.EXPIRY} else Feature.CRDT_RESETS.level

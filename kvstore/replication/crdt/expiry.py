@@ -1,148 +1,212 @@
-"""The expiry of a CRDT in the modes leaderless and multileader.
+"""When each update of a CRDT expires, in the modes leaderless and multileader.
 
-The expiry is a part of the state: a register of the type `Type.EXPIRY` beside the content. So it is merged, repaired
-and backed up like any update, and of concurrent changes the newest counts. The state does not change when it expires.
-Readers do not find the expired content, and the next write removes it, as a delete does.
+docs/concepts/crdts.md states the rule, and `tests/replication/crdt/test_expiry_rule.py` checks the code against it.
 
-An expiry ends only the updates that it has seen, and those that have seen it. So each entry of the register has a scope
-(`Type.EXPIRY_SCOPE`), which is the context of its write, and each update repeats the present expiry under its own dot.
-An update outside all scopes does not expire, because it may have been made after the expiry. The scope also has the
-parts of counters that the write has seen, which count as removed after the expiry (`crdt/counter_resets.py`).
+A state does not change when it expires. It has two dot stores beside its content, from which `Deadlines` computes what
+readers find. So they are merged, repaired and backed up like any update, and a late renewal shows content again.
 
-For example, one side of a network partition gives a set an expiry, and the other side adds an element. When the time
-has come, the earlier elements are gone, and the new one stays. `ExpiryTimes` makes these decisions for one state:
-begin with its `content_at`.
+    Type.RUN        {dot of an actor's last update: Run}    when updates were made, and the deadline they were made with
+    Type.DEADLINE   {dot of an expire or persist: Expiry}   the changes of the deadline
 
-The register maps the dot of each write to an `Expiry`, and the scopes map the same dot to (context, parts). An entry in
-the format of releases before 0.6 has no scope, and applies to all updates (`older_expiry.py`).
+A run has one time for all its updates, because a counter has only the sum of an actor's additions. An actor continues
+its run until it finds that run expired. All times are milliseconds since 1970.
 """
 
-from functools import reduce
-from typing import Final, NamedTuple
+from bisect import bisect_left
+from collections.abc import Collection
+from functools import cached_property, partial
+from typing import NamedTuple
 
-from kvstore.clocks.causality import Context, descends, joined
-from kvstore.clocks.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
-from kvstore.core.limits import TTL_MS_MAX
+from kvstore.clocks.causality import Context
+from kvstore.clocks.hybrid_clock import timestamp_at
+from kvstore.core.ids import Millis
 from kvstore.crdt import deltas
 from kvstore.crdt.counter_resets import Part, continued_sums
-from kvstore.crdt.data_types import EMPTY_STORE, Dot, Leaf
-from kvstore.crdt.maps import Fields
+from kvstore.crdt.data_types import EMPTY_STORE, Dot
+from kvstore.crdt.maps import NEVER, Fields
 from kvstore.crdt.state import EMPTY_EXPIRES, State
 from kvstore.crdt.updates import METADATA_TYPES, Type
-from kvstore.data_model.edits import Expire
+from kvstore.replication.crdt.older_expiry import OlderExpiry
 
-NEVER: Final = TIMESTAMP_MAX >> COUNTER_BITS
-"""The time that `persist` assigns. Removing the register instead would lose to any concurrent update."""
+Span = tuple[int, int, int]
+"""An actor, and the first and the last counter of some of its writes."""
+
+
+class Run(NamedTuple):
+    """Consecutive updates of one actor."""
+
+    first: int
+    """The counter from which on the actor's updates belong to it."""
+    began: int
+    updated: int
+    deadline: int
+    """That of the key at the last update. It counts unless an `Expiry` applies."""
+    imported: tuple[Span, ...] = ()
+    """The dots of other actors that imports have brought."""
+
+    def spans(self, dot: Dot) -> tuple[Span, ...]:
+        """Return its updates, given the dot under which it is stored."""
+        return ((dot[0], self.first, dot[1]), *self.imported)
 
 
 class Expiry(NamedTuple):
-    """One entry of the register. The times are milliseconds since 1970."""
+    """One call of `expire` or `persist`."""
 
     timestamp: int
-    """When it was assigned."""
-    expires: int
+    deadline: int
     created: int
-    """When the key was created, or got its first expiry; 0: unknown. What had expired by then does not return."""
+    """When the value that it found was created. It overrules all older deadlines, except those up to that time."""
+    seen: tuple[Dot, ...]
+    """Its context. These updates are known to precede the deadline, even if their run goes on after it."""
+    parts: tuple[Part, ...]
+    """The sums that it found, which readers subtract from those of such a run."""
 
 
-def merged_entry(entries: Leaf) -> Expiry:
-    """Return the value of a register that has entries."""
-    timestamp, expires, _ = max(entries.values())
-    return Expiry(timestamp, expires, max(created for _, _, created in entries.values()))
+class Life(NamedTuple):
+    """The time from a creation of the key to a deadline that was not overruled."""
+
+    timestamp: int
+    created: int
+    deadline: int
+    seen: Context
+    parts: tuple[Part, ...]
+    dots: tuple[Dot, ...]
+    """Those of its `Expiry`, and of the overruled ones."""
 
 
-def time_of(edit: Expire, wall: int) -> int:
-    """Return the expiry that an edit assigns."""
-    expires = wall + edit.ttl_ms if edit.ttl_ms else edit.expires
-    return min(expires, wall + TTL_MS_MAX) or NEVER
+def _lives_of(expiries: dict[Dot, Expiry]) -> list[Life]:
+    """Return the lives of a key, oldest first."""
+    lives: list[Life] = []
+    for dot in sorted(expiries, key=lambda dot: (expiries[dot].timestamp, dot), reverse=True):
+        expiry = expiries[dot]
+        if lives and _overrules(lives[-1].created, expiry.deadline):
+            newer = lives[-1]
+            lives[-1] = newer._replace(created=min(newer.created, expiry.created), dots=(*newer.dots, dot))
+        else:
+            seen = dict(expiry.seen)
+            lives.append(Life(expiry.timestamp, expiry.created, expiry.deadline, seen, expiry.parts, (dot,)))
+    return lives[::-1]
 
 
-class ExpiryTimes:
-    """When each update of one state expires."""
+def _overrules(created: int, deadline: int) -> bool:
+    """Return whether the renewal of a value that was created at this time overrules an older deadline."""
+    return created < deadline
+
+
+def _precedes_deadline(life: Life, dot: Dot, updated: int) -> bool:
+    return updated < life.deadline or life.seen.get(dot[0], 0) >= dot[1]
+
+
+class Deadlines:
+    """The deadlines of the updates in one state."""
 
     def __init__(self, state: State) -> None:
-        self.content = {kind: store for kind, store in state.fields.items() if kind not in METADATA_TYPES}
+        fields = state.fields
+        self.content = {kind: store for kind, store in fields.items() if kind not in METADATA_TYPES}
         """All of it, whether it has expired or not."""
-        self._entries = state.fields.get(Type.EXPIRY, EMPTY_STORE)
-        self._scopes = state.fields.get(Type.EXPIRY_SCOPE, EMPTY_STORE)
-        self._histories = state.fields.get(Type.SUM_HISTORY, EMPTY_STORE)
-        self.newest = merged_entry(self._entries) if self._entries else None
+        self.runs = {dot: Run(*each) for dot, each in fields.get(Type.RUN, EMPTY_STORE).items()}
+        self.expiries = {dot: Expiry(*each) for dot, each in fields.get(Type.DEADLINE, EMPTY_STORE).items()}
+        self.lives = _lives_of(self.expiries) if self.expiries else []
+        self.older = OlderExpiry(fields) if Type.EXPIRY in fields else None
+        self._histories = fields.get(Type.SUM_HISTORY, EMPTY_STORE)
 
-        newest_first = sorted(self._entries, key=self._entries.__getitem__, reverse=True)
-        self._times = [(self._time_of_entry(dot), self._scope_of(dot, state.seen)) for dot in newest_first]
-        self._all_times = self._times_of_content(state.seen)
+        # Neighbouring dots share a deadline. So it is computed only at the end of each range, and looked up for others.
+        may_expire = self.lives or self.older or any(run.deadline != NEVER for run in self.runs.values())
+        self._ends = self._range_ends(state.seen) if may_expire else []
+        self._times = list(map(self._compute, self._ends)) or [NEVER]
+        self._of_content = self.of_all(self.content)
 
-    def _time_of_entry(self, dot: Dot) -> int:
-        assert self.newest is not None, "the register has this entry"
-        expires: int = self._entries[dot][1]
-        if expires <= self.newest.created:
-            # It had expired before the key was created again. `EMPTY_EXPIRES` is a time long ago.
-            return EMPTY_EXPIRES
-        # A newer expiry can prolong the updates that it has not seen, but it cannot end them earlier.
-        return max(expires, self.newest.expires)
+    def _range_ends(self, seen: Context) -> list[Dot]:
+        ends = set(seen.items())
+        for (actor, first, last), _ in self._spans:
+            ends.update([(actor, first - 1), (actor, last)])
+        for life in self.lives:
+            ends.update(life.seen.items())
+        if self.older:
+            ends.update(self.older.range_ends())
+        return sorted(dot for dot in ends if dot[1])
 
-    def _scope_of(self, dot: Dot, everything: Context) -> Context:
-        return dict(self._scopes[dot][0]) if dot in self._scopes else everything
+    @cached_property
+    def _spans(self) -> list[tuple[Span, Run]]:
+        return [(span, run) for dot, run in sorted(self.runs.items()) for span in run.spans(dot)]
 
-    def _times_of_content(self, seen: Context) -> set[int]:
-        if not (self.content and self._entries):
-            return {NEVER} if self.content else set()
-        times = {time for time, _ in self._times}
-        if len(times) == 1 and descends(reduce(joined, (scope for _, scope in self._times)), seen):
-            return times  # the usual case, which saves a pass over a large set
-        return set(map(self.of, set(deltas.dots_in(self.content))))
+    def _run_of(self, dot: Dot) -> Run | None:
+        for (actor, first, last), run in self._spans:
+            if actor == dot[0] and first <= dot[1] <= last:
+                return run
+        return None
+
+    def _compute(self, dot: Dot) -> int:
+        run = self._run_of(dot)
+        older = self.older.of(dot) if self.older else None
+        deadline = run.deadline if run else older or NEVER
+        updated = run.updated if run else deadline - 1  # older versions have stored no time
+        assigned: int = timestamp_at(Millis(updated))
+
+        life = next((life for life in self.lives if _precedes_deadline(life, dot, updated)), None)
+        if life and _overrules(life.created, deadline):
+            deadline = life.deadline
+            assigned = life.timestamp
+
+        # An offline leader of an older version may have renewed the value since.
+        if self.older and older and self.older.newest.timestamp > assigned:
+            return older if _overrules(self.older.newest.created, deadline) else deadline
+        return deadline
 
     def of(self, dot: Dot) -> int:
-        """Return when an update expires. The newest entry that has it in its scope decides."""
-        if dot in self._entries and self._time_of_entry(dot) == EMPTY_EXPIRES:
-            return EMPTY_EXPIRES
-        actor, counter = dot
-        return next((time for time, scope in self._times if scope.get(actor, 0) >= counter), NEVER)
+        """Return the deadline of one of the state's updates."""
+        return self._times[bisect_left(self._ends, dot)]
+
+    def of_all(self, content: Fields) -> set[int]:
+        """Return the deadlines of some of the state's content."""
+        times = set(self._times)
+        if content and len(times) == 1:
+            return times  # the usual case, which saves a pass over a large set
+        ranges = set(map(partial(bisect_left, self._ends), deltas.dots_in(content)))
+        return {self._times[each] for each in ranges}
 
     @property
     def last(self) -> int:
         """The time from which readers find nothing."""
-        return max(self._all_times, default=EMPTY_EXPIRES)
+        return max(self._of_content, default=EMPTY_EXPIRES)
 
     def next_after(self, wall: int) -> int:
         """Return when more of the content expires. That may be only the earlier additions within a sum."""
-        times = set(self._all_times)
-        if self.last > wall and (parts := self._seen_parts()):
-            continued = continued_sums(self._histories)
-            times.update(self.of(part.dot) for part in parts if (part.actor, part.first) in continued)
-        return min((time for time in times if time > wall), default=NEVER)
+        times = self._of_content.union(self.of(part.dot) for part in self.continued_parts())
+        return min((time for time in times if wall < time <= self.last), default=NEVER)
 
-    def content_at(self, wall: int) -> Fields:
-        """Return the content that has not expired."""
-        wall = max(wall, EMPTY_EXPIRES)
-        if self.last <= wall:
-            return {}
-        if min(self._all_times) > wall:
+    def passed_at(self, wall: int) -> list[int]:
+        """Return the deadlines that have passed, and of which the state still has something, oldest first."""
+        times = self._of_content.union(life.deadline for life in self.lives)
+        if self.older:
+            times.update(self.of(part.dot) for part in self.continued_parts())
+        return sorted(time for time in times if time <= max(wall, EMPTY_EXPIRES))
+
+    def content_without(self, deadlines: Collection[int]) -> Fields:
+        """Return the content that has none of these deadlines."""
+        if self._of_content.isdisjoint(deadlines):
             return self.content
-        return deltas.filtered(self.content, lambda dot: self.of(dot) > wall)
+        if self._of_content.issubset(deadlines):
+            return {}
+        return deltas.filtered(self.content, lambda dot: self.of(dot) not in deadlines)
 
-    def expired_parts(self, wall: int) -> list[Part]:
-        """Return the parts of counters that an expiry has seen, and has ended by this time."""
-        return [part for part in self._seen_parts() if self.of(part.dot) <= wall]
+    def seen_parts(self) -> list[Part]:
+        """Return the parts of counters that the expiries have found."""
+        parts = [Part(*each) for life in self.lives for each in life.parts]
+        return parts + self.older.seen_parts() if self.older else parts
 
-    def _seen_parts(self) -> list[Part]:
-        return [Part(*each) for _, parts in self._scopes.values() for each in parts]
+    def continued_parts(self) -> list[Part]:
+        """Return those of `seen_parts` whose sums are still in the content."""
+        parts = self.seen_parts() if self._histories else []
+        continued = continued_sums(self._histories) if parts else set()
+        return [part for part in parts if (part.actor, part.first) in continued]
 
-    def repeated(self, dot: Dot, seen: Context) -> Fields:
-        """Return the register and its scopes after an update that keeps the newest expiry."""
-        assert self.newest is not None, "there is an expiry to keep"
-        after = assigned(self.newest, dot, seen, [])
+    def is_final(self, until: int, stable: Context) -> bool:
+        """Return whether no renewal can overrule the deadlines up to a time.
 
-        # The assignment itself stays if it has parts. To repeat those would make each delta as large as the map.
-        for other, (scope, parts) in self._scopes.items():
-            # `[:2]` compares `timestamp` and `expires`. The merged entry may have another `created`.
-            if parts and self._entries.get(other, ())[:2] == self.newest[:2]:
-                after[Type.EXPIRY][other] = self._entries[other]
-                after[Type.EXPIRY_SCOPE][other] = (scope, parts)
-        return after
-
-
-def assigned(entry: Expiry, dot: Dot, seen: Context, parts: list[Part]) -> Fields:
-    """Return a register with this one entry, and its scope."""
-    scope = (tuple(sorted(seen.items())), tuple(sorted(parts)))
-    return {Type.EXPIRY: {dot: entry}, Type.EXPIRY_SCOPE: {dot: scope}}
+        The state must have all writes that any replica has made by that time, or before it had applied `stable`. A
+        replica that lacks one of these deadlines could still renew the value after it.
+        """
+        dots = [dot for life in self.lives if life.deadline <= until for dot in life.dots]
+        dots += [dot for dot in self.runs if self.of(dot) <= until]
+        return all(stable.get(actor, 0) >= counter for actor, counter in dots)

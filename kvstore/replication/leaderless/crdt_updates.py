@@ -9,7 +9,7 @@ attempts of one operation may replace the other, as is done for plain values (`r
 A put carries a whole CRDT, which is merged into the present one.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from kvstore.clocks.causality import Context, Versions, includes, joined
@@ -26,7 +26,8 @@ from kvstore.crdt.state import (
 )
 from kvstore.data_model.commands import Command, Kind
 from kvstore.replication.crdt import causal_records
-from kvstore.replication.crdt.causal_writes import CrdtWrite
+from kvstore.replication.crdt.causal_writes import CrdtWrite, Origin
+from kvstore.replication.crdt.expiry import Deadlines
 from kvstore.replication.crdt.imports import imported_with_history
 
 _PUT = int(Kind.PUT)
@@ -60,21 +61,15 @@ class ReplacementValue(NamedTuple):
 
 
 def replacement_for(
-    known: Versions,
-    command: Command,
-    context: Context,
-    dot: Dot,
-    timestamp: int,
-    bytes_max: int,
-    wall: Millis,
-    level: int,
+    known: Versions, command: Command, context: Context, origin: Origin, bytes_max: int
 ) -> ReplacementValue | Refusal:
     """Return the value after an update, after a delete of what `context` covers, or with a whole value merged in.
 
     A delete leaves a value as well, which has a context but no content. Otherwise a concurrent update by a
     coordinator that had not received the delete would restore everything. Raise InvalidRequest or Corruption.
     """
-    write = CrdtWrite(merge_states(known), command, context if command.context else None, dot, timestamp, wall)
+    write = CrdtWrite(merge_states(known), command, context if command.context else None, origin)
+    dot = origin.dot
     context = {actor: counter for actor, counter in context.items() if actor > 0}  # the vector part of a dotted context
     everything = joined(known.context, context)
 
@@ -90,7 +85,10 @@ def replacement_for(
     if isinstance(after, Refusal):
         return after
 
-    whole = State(after.seen, write.with_metadata(after, level))
+    fields = write.with_metadata(after)
+    if isinstance(fields, Refusal):
+        return fields
+    whole = State(after.seen, fields)
     value = write.encode_within_limit(whole, bytes_max)
     if isinstance(value, Refusal):
         return value
@@ -99,8 +97,22 @@ def replacement_for(
 
 
 def has_expired(known: Versions, wall: Millis) -> bool:
-    """Return whether an update may have to remove expired content.
+    """Return whether an update would create the key again.
 
     Its coordinator first fetches the records of the others, because it may have missed a later expiry.
     """
     return any(EMPTY_EXPIRES < each.expires <= wall for each in known.siblings)
+
+
+def hides_content(known: Versions, wall: int) -> bool:
+    """Return whether a record has content that had expired by this time. An update removes it if `is_final`."""
+    return EMPTY_EXPIRES < (causal_records.hides_from(known) or 0) <= wall
+
+
+def is_final(known: Versions, until: int, contexts: Iterable[Context]) -> bool:
+    """Return whether no renewal can overrule the deadlines up to a time.
+
+    `contexts` are those of the records that all other replicas have sent after that time, and that `known` includes.
+    """
+    deadlines = Deadlines(merge_states(known))
+    return all(includes(known.context, each) and deadlines.is_final(until, each) for each in contexts)

@@ -1,4 +1,4 @@
-"""Deletes the CRDTs that have expired, and the resets that deleted counters leave (`crdt/counter_resets.py`).
+"""Deletes the expired content of CRDTs, and the resets that deleted counters leave (`crdt/counter_resets.py`).
 
 A leader cannot remove such a row on its own, as it does with a plain value. Writes are changes of the value, so a
 concurrent one would leave different rows at the leaders. It writes a delete instead, which all leaders apply.
@@ -9,13 +9,16 @@ stable, because a leader that has not applied it may still add to an old sum. Wh
 
 from typing import TYPE_CHECKING, Final
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Sibling, Versions, descends
+from kvstore.clocks.causality import Context, Sibling, Versions, descends
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis
 from kvstore.crdt import deltas
+from kvstore.crdt.data_types import Dot
 from kvstore.crdt.state import merge_states
-from kvstore.crdt.updates import Type
+from kvstore.crdt.updates import METADATA_TYPES
 from kvstore.replication.crdt import causal_records
+from kvstore.replication.crdt.causal_writes import without_expired
+from kvstore.replication.crdt.expiry import Deadlines
 from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.vector_rounds import INTERVAL_MS_MIN
 from kvstore.replication.table_scans import Tombstones
@@ -29,8 +32,8 @@ BYTES_PER_TICK: Final = 256 << 10
 
 
 def due_at(replica: "MultileaderReplica", known: Versions) -> Millis | None:
-    """Return when a value has expired by the clocks of all leaders; None if this leader never deletes it."""
-    gone = causal_records.gone_from(known)
+    """Return when some content has expired by the clocks of all leaders; None if this leader never deletes it."""
+    gone = causal_records.hides_from(known)
     if not gone or replica.is_offline_leader:  # it does not know the other offline leaders
         return None
     return Millis(gone + replica.clock.ahead_ms_max)
@@ -40,29 +43,43 @@ def delete_some(replica: "MultileaderReplica", now: Instant, due: Tombstones, un
     """Delete some of the rows that were due by the time `until`."""
     size = 0
     for key in due.pop_due(until, KEYS_PER_TICK):
+        if size >= BYTES_PER_TICK:
+            due.retry_at([key], until)
+            continue
+
+        dot = (replica.actor, replica.counter + 1)
+        timestamp = replica.clock.reserve(now.wall, 1)
         try:
             replica.row_repair.check(replica, key)
             known = replica.table.known(key)
-            if not descends(stable, known.context):
-                due.retry_at([key], Millis(now.wall + INTERVAL_MS_MIN))
-            elif size < BYTES_PER_TICK:
-                size += _delete(replica, now, key, known)
-            else:
-                due.retry_at([key], until)
+            removal = removal_of(known, dot, timestamp, until - replica.clock.ahead_ms_max, stable)
         except Corruption:
             continue  # its repair records it again
 
+        if removal is None:
+            due.retry_at([key], Millis(now.wall + INTERVAL_MS_MIN))
+        else:
+            change = Change(key, Sibling(*dot, timestamp, removal))
+            replica.step_log.write(replica, change, replica.settings.policy.after(known, change))
+            size += len(removal)
 
-def _delete(replica: "MultileaderReplica", now: Instant, key: bytes, known: Versions) -> int:
-    """Delete a value, and return the size of that write. Raises Corruption before it changes anything."""
-    removal = deltas.encode(deltas.Delta(removed=merge_states(known).fields, added={}))
-    write = Sibling(replica.actor, replica.counter + 1, replica.clock.reserve(now.wall, 1), removal)
-    replica.step_log.write(replica, Change(key, write), EMPTY_VERSIONS)
-    return len(removal)
+
+def removal_of(known: Versions, dot: Dot, timestamp: int, until: int, stable: Context) -> bytes | None:
+    """Return the encoded delta that removes what had expired by a confirmed time; None if that has to wait."""
+    state = merge_states(known)
+    gone = causal_records.gone_from(known)
+    is_whole = gone is not None and gone <= until
+
+    # A busy row is never stable as a whole, but its expired content is.
+    if not (descends(stable, known.context) if is_whole else Deadlines(state).is_final(until, stable)):
+        return None
+    left = {} if is_whole else without_expired(state, dot, timestamp, until)
+    return deltas.encode(deltas.between(state.fields, left))
 
 
-def removes_only_resets(change: Change) -> bool:
-    """Return whether the change of a CRDT is such a delete, of a counter whose own delete watches have received."""
+def removes_only_metadata(change: Change) -> bool:
+    """Return whether the change of a CRDT is such a delete, of a value whose own delete watches have received."""
     if change.sibling.client or change.sibling.value is None:
         return False
-    return deltas.decode(change.sibling.value).removed.keys() == {Type.RESET}
+    removed, added = deltas.decode(change.sibling.value)
+    return not added and METADATA_TYPES.issuperset(removed)

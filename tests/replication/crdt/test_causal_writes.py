@@ -1,4 +1,7 @@
-"""CRDTs with expiry and deletes, on replicas of both modes that exchange their writes at random times."""
+"""CRDTs with expiry and deletes, on replicas of both modes that exchange their writes at random times.
+
+`test_expiry_rule.py` checks the exact results of short histories. This file has long ones, maps, bounds and old forms.
+"""
 
 from itertools import count, product
 from random import Random
@@ -7,12 +10,14 @@ import pytest
 
 from kvstore.clocks import causality
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.crdt import counter_resets, updates
 from kvstore.crdt.state import Refusal, merge_states, merged, value_of
 from kvstore.crdt.updates import Type, Update, Verb
 from kvstore.data_model import edits
 from kvstore.data_model.commands import Command, Kind
 from kvstore.replication.crdt import causal_records
+from kvstore.replication.crdt.causal_writes import Origin
 from kvstore.replication.leaderless.crdt_updates import replacement_for
 from kvstore.replication.multileader.conflict_policies import CRDT, ProposedWrite
 from tests.support.seeds import heavy_after
@@ -22,7 +27,7 @@ END = 10_000
 
 
 class Replica:
-    level = 6
+    level = 7
     bytes_max = 1 << 20
 
     def __init__(self, actor):
@@ -39,7 +44,9 @@ class Replica:
 
 class Leaderless(Replica):
     def execute(self, command, dot, wall, seen):
-        new = replacement_for(self.known, command, seen, dot, wall, self.bytes_max, wall, self.level)
+        new = replacement_for(
+            self.known, command, seen, Origin(dot, timestamp_at(wall), wall, self.level), self.bytes_max
+        )
         assert not isinstance(new, Refusal)
         self.known = causality.after_write(self.known, Sibling(*dot, wall, new.value, expires=new.expires), new.context)
 
@@ -49,7 +56,7 @@ class Leaderless(Replica):
 
 class Multileader(Replica):
     def execute(self, command, dot, wall, seen):
-        proposed = ProposedWrite(command, seen, Sibling(*dot, wall, b""), {}, wall, self.level)
+        proposed = ProposedWrite(command, seen, Sibling(*dot, timestamp_at(wall), b""), {}, wall, self.level)
         self.log[dot] = CRDT.change(self.known, proposed, self.bytes_max)
         self.known = CRDT.after(self.known, self.log[dot])
 
@@ -98,8 +105,9 @@ def exchange(*replicas):
 
 
 @pytest.mark.parametrize("kind", ["set", "counter", "map"])
+@pytest.mark.parametrize("upgraded_at", [0, 12, END])
 @pytest.mark.parametrize("seed", heavy_after(1, range(20)))
-def test_replicas_converge_and_lose_exactly_what_was_deleted_or_could_expire(replica, kind, seed):
+def test_replicas_converge_and_lose_exactly_what_was_deleted_or_could_expire(replica, kind, upgraded_at, seed):
     rng = Random(seed)
     for _ in range(25):
         replicas = [replica(actor) for actor in (1, 3, 5)]
@@ -107,6 +115,7 @@ def test_replicas_converge_and_lose_exactly_what_was_deleted_or_could_expire(rep
         added, deleted, expiring, last_expiry, states = set(), set(), set(), 0, []
         for wall in range(2, rng.randint(8, 50)):
             one = rng.choice(replicas)
+            one.level = 7 if wall >= upgraded_at else 6
             found = additions_in(one.value(wall))
             assert found <= added
 
@@ -142,7 +151,7 @@ def test_replicas_converge_and_lose_exactly_what_was_deleted_or_could_expire(rep
 
 
 @pytest.mark.parametrize(("ttl_ms", "left"), [(5, 1), (500, 101)])
-def test_an_unseen_expiry_prolongs_an_update_but_does_not_shorten_it(replica, ttl_ms, left):
+def test_an_update_after_an_unseen_deadline_keeps_its_own(replica, ttl_ms, left):
     one, other = replica(1), replica(3)
     other.write(add(100), 10)
     other.write(expire(89), 11)
@@ -171,13 +180,59 @@ def test_a_sum_that_outlasts_an_expiry_shows_when_its_earlier_additions_end(repl
     other.write(add(100), 10)
     one.receive(other)
     one.write(expire(9), 11)
-    other.write(add(1), 12)
+    other.write(add(1), 20)
     one.receive(other)
     assert causal_records.content_at(merge_states(one.known), 13)[1] == 20
     assert [one.value(19), one.value(20)] == [101, 1]
 
-    one.write(add(1), 14)
-    assert one.value(20) is None
+
+def test_a_rate_limit_hides_a_bounded_number_of_windows_and_keeps_the_first(replica):
+    one, away = replica(1), replica(3)
+    one.write(add(1000), 1000)
+    one.write(expire(5), 1001)
+    away.receive(one)
+    away.write(expire(0), 1002)
+
+    sizes = []
+    for wall in range(1010, 1400, 10):
+        one.write(add(1), wall)
+        one.write(expire(5), wall + 1)
+        assert one.value(wall + 2) == 1
+        sizes.append(len(causality.encode(one.known)))
+    assert sizes[-1] == sizes[20]
+
+    away.write(expire(0), 1400)
+    one.receive(away)
+    assert one.value() > 1000
+
+
+@pytest.mark.parametrize("kind", ["set", "counter"])
+def test_a_renewal_does_not_bring_back_what_was_removed_while_it_was_hidden(replica, kind):
+    one, other = replica(1), replica(3)
+    one.write(addition_of(kind, 1), 10)
+    one.write(expire(5), 11)
+    other.receive(one)
+    other.write(expire(0), 12)
+    one.write(addition_of(kind, 1), 20)
+    one.write(update(Type.SET, Verb.REMOVE, (1,)) if kind == "set" else DELETE, 21)
+    exchange(one, other)
+    assert one.value() is None
+
+
+@pytest.mark.parametrize("levels", [(5, 7), (6, 7), (7, 6), (7, 5)])
+def test_a_key_keeps_its_deadline_and_can_be_renewed_at_another_level(replica, levels):
+    one = replica(1)
+    one.level = levels[0]
+    for command, wall in ((add(100), 10), (expire(2), 11), (add(10), 15), (expire(14), 16)):
+        one.write(command, wall)
+
+    one.level = levels[1]
+    one.write(add(1), 20)
+    assert [one.value(29), one.value(30)] == [11, None]
+    one.write(expire(19), 21)
+    assert [one.value(39), one.value(40)] == [11, None]
+    one.write(add(5), 41)
+    assert one.value() == 5
 
 
 def test_removed_fields_leave_a_bounded_trace_that_does_not_count_towards_the_size(replica, monkeypatch):
@@ -195,7 +250,8 @@ def test_removed_fields_leave_a_bounded_trace_that_does_not_count_towards_the_si
     assert len(merge_states(one.known).fields[Type.RESET]) == 7
 
 
-def test_an_expiry_of_level_5_still_counts_at_level_6(replica):
+@pytest.mark.parametrize("level", [6, 7])
+def test_an_expiry_of_level_5_still_counts_at_later_levels(replica, level):
     one, other = replica(1), replica(3)
     one.level = other.level = 5
     for wall, command in enumerate((add(100), expire(9), add(10)), 10):
@@ -204,7 +260,7 @@ def test_an_expiry_of_level_5_still_counts_at_level_6(replica):
     other.write(add(5), 19)
     assert causal_records.level_of(merge_states(other.known).fields) == 5
 
-    one.level = 6
+    one.level = level
     assert [one.value(19), one.value(20)] == [110, None]
     one.write(add(1), 21)
     exchange(one, other)

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.ids import NodeId
-from kvstore.crdt.state import decode, value_of
+from kvstore.crdt.state import decode
 from kvstore.crdt.updates import Type, Update, Verb
 from kvstore.replication.events import RowDamaged
 from kvstore.replication.multileader.conflict_policies import CRDT, SIBLINGS
@@ -126,4 +126,4 @@ def test_the_applied_writes_of_such_records_are_kept(policy, monkeypatch):
     leave_only_records_ahead(cluster, monkeypatch)
     for name in (N1, N2, N3):
         [value] = read(cluster, name, b"k")
-        assert (value_of(decode(value)) if policy is CRDT else {value}) == {b"applied"}
+        assert (set(decode(value).fields[Type.SET]) if policy is CRDT else {value}) == {b"applied"}
