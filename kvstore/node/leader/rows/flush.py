@@ -25,8 +25,8 @@ History is limited by time, which removes many versions in one range, and by cou
 version of a key at each of its writes. So versions that exceed the count before they reach the disk are not written.
 Those on disk are examined only when `behind` in the current row shows that there may be `SLACK` times too many, which
 takes that many overwrites. So the disk has at most `SLACK` times the configured versions (up to
-`COUNTED_VERSIONS_MAX` of them; larger settings are limited by time alone). Versions that exceed the count cannot be
-read in any case.
+`COUNTED_VERSIONS_MAX` of them; larger settings are limited by time alone). Of large values it has only a quarter more.
+Versions that exceed the count cannot be read in any case.
 
 A deletion moves the old value into history, which takes space before it frees any. So when the disk is nearly full, a
 flush writes no older versions (and records that in `past_from`, like `Reclaimer.collect`), and slices are small.
@@ -62,6 +62,8 @@ from kvstore.storage.prefetch import Keys
 
 SLACK = 4
 COUNTED_VERSIONS_MAX = BEHIND_MAX // SLACK
+LARGE_VALUE_BYTES = 4_096
+"""From this size on, the space of surplus versions costs more than the search for them."""
 
 NARROW_BYTES = 64 << 20
 NARROW_ROWS_MAX = 8
@@ -110,6 +112,7 @@ class Flush:
         self._expiring = expiring or bool(table.expiries)
         self._behind_max = SLACK * versions if versions <= COUNTED_VERSIONS_MAX else BEHIND_MAX
         """The number of versions behind a current row above which the surplus ones are deleted."""
+        self._large_behind_max = min(self._behind_max, versions + versions // 4)
         self._behind: list[int] = []
         """For each write so far: how many versions may be on disk behind it."""
 
@@ -306,9 +309,11 @@ class Flush:
             return [0] * len(keys)
         behind = list(map(self._behind.__getitem__, places))
         numbers = self.table.numbers
-        if self._may_exceed_count or max(behind, default=0) > self._behind_max:
+        if self._may_exceed_count or max(behind, default=0) > self._large_behind_max:
             for at, (key, place) in enumerate(zip(keys, places, strict=True)):
-                if numbers[place] >= self._versions or behind[at] > self._behind_max:
+                is_large = len(self.table.values[place] or b"") >= LARGE_VALUE_BYTES
+                behind_max = self._large_behind_max if is_large else self._behind_max
+                if numbers[place] >= self._versions or behind[at] > behind_max:
                     behind[at] = self._delete_surplus(batch, key, numbers[place], behind[at])
         return behind
 

@@ -322,7 +322,10 @@ def test_a_hot_key_leaves_no_more_on_disk_than_its_versions(versions: int) -> No
 
 @pytest.mark.parametrize("versions", [2, 5, 16])
 @pytest.mark.parametrize("at_once", [1, 3])
-def test_a_key_that_is_written_repeatedly_keeps_a_bounded_history_on_disk(versions: int, at_once: int) -> None:
+@pytest.mark.parametrize("is_large", [False, True])
+def test_a_key_that_is_written_repeatedly_keeps_a_bounded_history_on_disk(versions, at_once, is_large, monkeypatch):
+    if is_large:
+        monkeypatch.setattr(flush, "LARGE_VALUE_BYTES", 1)
     replica, sequence, most = Replica((versions, 10**6)), 1, 0
     for _ in range(200):
         sequence = written(replica, sequence, [b"slow"] * at_once)
@@ -331,7 +334,7 @@ def test_a_key_that_is_written_repeatedly_keeps_a_bounded_history_on_disk(versio
         assert [value for _, value, _ in reported] == [
             b"%d" % (sequence - 1 - i) for i in range(min(versions, sequence - 1))
         ]
-    assert most <= flush.SLACK * versions + at_once
+    assert most <= (1.25 if is_large else flush.SLACK) * versions + at_once
 
 
 def test_a_very_high_version_limit_leaves_only_the_time_limit() -> None:
