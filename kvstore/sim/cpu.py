@@ -1,4 +1,4 @@
-"""A finite CPU for a simulated machine: after each step, the next one has to wait for the time that this one has cost.
+"""A finite CPU for a simulated machine: a step takes time, and its answers, frames and disk writes leave at its end.
 
 The cost follows from what a step has received and produced, so it is the same on every computer. The default prices are
 those of a very slow node, which about 100 writes of 9 KB a second keep busy. So an overload needs only a few calls.
