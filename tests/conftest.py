@@ -107,7 +107,7 @@ def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """
     for name in ("TIMEOUT_S_MIN", "LEADER_TIMEOUT_S", "WELCOME_TIMEOUT_S"):
         monkeypatch.setattr(f"kvstore.client.rpc.request_timeouts.{name}", 10.0)
-    monkeypatch.setattr("kvstore.client.rpc.write_attempts.SLOW_S_MIN", 10.0)
+    monkeypatch.setattr("kvstore.client.rpc.routing.ClusterMap.set_slow", lambda *_, **__: None)
 
 
 @cache

@@ -50,6 +50,10 @@ class Distances(msgspec.Struct):
         kept = [each for each in self.entries if distance.zones and set(each.zones) != set(distance.zones)]
         self.entries = [*kept, distance]
 
+    def round_trips_ms(self, node: str) -> dict[str, int]:
+        """Return the round trips to the nodes that are distant from this one."""
+        return {peer: 2 * us // MILLI for peer in self.zone_of if (us := self.one_way_us(node, peer))}
+
     def one_way_us(self, sender: str, receiver: str) -> Micros:
         """Return the delay between two nodes; 0 if one of them is in no zone."""
         if not self.entries:

@@ -233,6 +233,7 @@ class InjectedFaults(msgspec.Struct):
 
         faults = pb.Faults(
             links=links,
+            distances_ms=self.distances.round_trips_ms(node),
             fsync_us_min=own.fsync_us[0],
             fsync_us_max=own.fsync_us[1],
             pauses_repair=self.is_repair_paused,

@@ -59,7 +59,8 @@ class DiskWrites:
 
     def submit(self, out: StepOutput) -> None:
         """Move the writes of a step into its effects, and hold back the messages that depend on them."""
-        if out.batch.operations or out.snapshot_groups:
+        is_probe = out.probes_disk and not (self._pending_writes.batches or self._disk_space.is_full)
+        if out.batch.operations or out.snapshot_groups or is_probe:
             self._disk_space.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
             self._peer_disks.save(out.batch, out.now.monotonic, at_once=self._open_requests.stopping)
             self._disk_history.advance(out.batch)

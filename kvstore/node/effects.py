@@ -8,7 +8,7 @@ already: no message waits for them, and they may be written in parallel with bat
 """
 
 from collections.abc import Iterable, Sequence
-from enum import IntEnum
+from enum import IntEnum, StrEnum
 
 import msgspec
 
@@ -47,6 +47,29 @@ class DiskCondition(IntEnum):
     FULL = 2
     STALLED = 3
     """It completes no writes, or did not a moment ago."""
+
+
+class Part(StrEnum):
+    """What can make a node slow (`members/rating.py`). A slow CPU delays the other two, so it comes first."""
+
+    CPU = "CPU"
+    DISK = "disk"
+    LINKS = "links"
+
+
+class Timings(msgspec.Struct, frozen=True, gc=False):
+    """What a node has measured in the last seconds (`members/timings.py`)."""
+
+    disk_us: int = 0
+    """An fsync; 0 if there was none."""
+    cpu_us: int = 0
+    """A fixed piece of work; 0 if it is not timed."""
+    links_us: int = 0
+    """The delay of its best link, beyond the usual round trip."""
+    written_bytes: int = 0
+
+    def of(self, part: Part) -> int:
+        return self.disk_us if part is Part.DISK else self.cpu_us if part is Part.CPU else self.links_us
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
@@ -93,6 +116,12 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """The peers that are down for the sender; empty in an extra heartbeat."""
     busy_replica_sets: list[ReplicaSetId] = []
     """The sender's replicas at which the receiver's writes wait for the CPU; empty in an extra heartbeat."""
+    timings: Timings | None = None
+    """None in an extra heartbeat, and if the sender's release has no rating (`members/rating.py`)."""
+    is_avoided: bool = False
+    """Whether the sender is so slow that others should serve in its place."""
+    shortest_round_trip_ms: int = 0
+    """The shortest one to the receiver that the sender remembers; 0 if it has none."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):
@@ -250,6 +279,13 @@ class CpuMeasured(msgspec.Struct, frozen=True, gc=False):
     idle_cores: float
 
 
+class CpuTimed(msgspec.Struct, frozen=True, gc=False):
+    """How long a fixed piece of work takes, and for which share of the time the node ran or waited for a core."""
+
+    work_us: float
+    busy_share: float
+
+
 ConnectionEvent = (
     LinkLost
     | OfflineLeaderConnected
@@ -262,6 +298,7 @@ ConnectionEvent = (
 Event = (
     TimePassed
     | CpuMeasured
+    | CpuTimed
     | FrameArrived
     | ConnectionEvent
     | ClientRequest

@@ -54,6 +54,8 @@ class StepOutput(msgspec.Struct, eq=False):
     refusals: list[tuple[int, Answer]] = []
     """Answers to requests that were not admitted."""
     replies_after_fsync: list[tuple[int, Answer]] = []
+    probes_disk: bool = False
+    """Whether an idle disk gets a batch in any case, so that it is timed (`members/rating.py`)."""
     read_effort: int = 0
     """What the reads of this step have cost, in bytes (`leader/serving/reads.py`)."""
     replicated_bytes: int = 0

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from kvstore.node.effects import Effects, Event, FrameArrived, TimePassed
+from kvstore.node.effects import CpuTimed, Effects, Event, FrameArrived, TimePassed
 
 
 def describe_step(events: list[Event], effects: Effects) -> Iterator[str]:
@@ -11,7 +11,7 @@ def describe_step(events: list[Event], effects: Effects) -> Iterator[str]:
         if isinstance(event, FrameArrived):
             for replica_set_id, message in event.messages:
                 yield f"<- {event.sender} [{replica_set_id}] {message}"
-        elif not isinstance(event, TimePassed):
+        elif not isinstance(event, TimePassed | CpuTimed):
             yield f"<- {event}"
     for peer, messages in effects.send.items():
         for replica_set_id, message in messages:

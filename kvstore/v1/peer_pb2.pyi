@@ -358,7 +358,7 @@ class RecoveryReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., nonce: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class NodeHeartbeat(_message.Message):
-    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic", "echo", "leader_zone", "pause_ms", "down", "busy_replica_sets")
+    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic", "echo", "leader_zone", "pause_ms", "down", "busy_replica_sets", "timings", "is_avoided", "shortest_round_trip_ms")
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
     WALL_FIELD_NUMBER: _ClassVar[int]
@@ -381,6 +381,9 @@ class NodeHeartbeat(_message.Message):
     PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
     DOWN_FIELD_NUMBER: _ClassVar[int]
     BUSY_REPLICA_SETS_FIELD_NUMBER: _ClassVar[int]
+    TIMINGS_FIELD_NUMBER: _ClassVar[int]
+    IS_AVOIDED_FIELD_NUMBER: _ClassVar[int]
+    SHORTEST_ROUND_TRIP_MS_FIELD_NUMBER: _ClassVar[int]
     incarnation: int
     boot: int
     wall: int
@@ -403,7 +406,22 @@ class NodeHeartbeat(_message.Message):
     pause_ms: int
     down: _containers.RepeatedScalarFieldContainer[str]
     busy_replica_sets: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ..., echo: _Optional[int] = ..., leader_zone: _Optional[str] = ..., pause_ms: _Optional[int] = ..., down: _Optional[_Iterable[str]] = ..., busy_replica_sets: _Optional[_Iterable[int]] = ...) -> None: ...
+    timings: Timings
+    is_avoided: bool
+    shortest_round_trip_ms: int
+    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ..., echo: _Optional[int] = ..., leader_zone: _Optional[str] = ..., pause_ms: _Optional[int] = ..., down: _Optional[_Iterable[str]] = ..., busy_replica_sets: _Optional[_Iterable[int]] = ..., timings: _Optional[_Union[Timings, _Mapping]] = ..., is_avoided: _Optional[bool] = ..., shortest_round_trip_ms: _Optional[int] = ...) -> None: ...
+
+class Timings(_message.Message):
+    __slots__ = ("disk_us", "cpu_us", "links_us", "written_bytes")
+    DISK_US_FIELD_NUMBER: _ClassVar[int]
+    CPU_US_FIELD_NUMBER: _ClassVar[int]
+    LINKS_US_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_BYTES_FIELD_NUMBER: _ClassVar[int]
+    disk_us: int
+    cpu_us: int
+    links_us: int
+    written_bytes: int
+    def __init__(self, disk_us: _Optional[int] = ..., cpu_us: _Optional[int] = ..., links_us: _Optional[int] = ..., written_bytes: _Optional[int] = ...) -> None: ...
 
 class Ping(_message.Message):
     __slots__ = ("channel", "sent_at", "is_reply")

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Ring(_message.Message):
-    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level", "raft_groups", "next_keyspace", "base_epoch", "dropped", "restricted_to", "staged")
+    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level", "raft_groups", "next_keyspace", "base_epoch", "dropped", "restricted_to", "staged", "slow_part")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
@@ -20,6 +20,7 @@ class Ring(_message.Message):
     DROPPED_FIELD_NUMBER: _ClassVar[int]
     RESTRICTED_TO_FIELD_NUMBER: _ClassVar[int]
     STAGED_FIELD_NUMBER: _ClassVar[int]
+    SLOW_PART_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     cluster: str
     timeline: int
@@ -32,7 +33,8 @@ class Ring(_message.Message):
     dropped: _containers.RepeatedScalarFieldContainer[int]
     restricted_to: RingRestriction
     staged: _containers.RepeatedCompositeFieldContainer[RingKeyspace]
-    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ..., raft_groups: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., next_keyspace: _Optional[int] = ..., base_epoch: _Optional[int] = ..., dropped: _Optional[_Iterable[int]] = ..., restricted_to: _Optional[_Union[RingRestriction, _Mapping]] = ..., staged: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ...) -> None: ...
+    slow_part: str
+    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ..., raft_groups: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., next_keyspace: _Optional[int] = ..., base_epoch: _Optional[int] = ..., dropped: _Optional[_Iterable[int]] = ..., restricted_to: _Optional[_Union[RingRestriction, _Mapping]] = ..., staged: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., slow_part: _Optional[str] = ...) -> None: ...
 
 class RingRestriction(_message.Message):
     __slots__ = ("user", "keyspaces")

@@ -24,27 +24,31 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18kvstore/v1/testing.proto\x12\nkvstore.v1\"\x99\x02\n\x06\x46\x61ults\x12%\n\x05links\x18\x01 \x03(\x0b\x32\x16.kvstore.v1.LinkFaults\x12$\n\x07\x63lients\x18\x02 \x01(\x0b\x32\x13.kvstore.v1.Weather\x12\x14\n\x0c\x66sync_us_min\x18\x03 \x01(\r\x12\x14\n\x0c\x66sync_us_max\x18\x04 \x01(\r\x12\x11\n\tdisk_full\x18\x05 \x01(\x08\x12\x15\n\rfailing_fsync\x18\x06 \x01(\x04\x12\x16\n\x0ewall_offset_ms\x18\x07 \x01(\x12\x12\x12\n\nclock_rate\x18\x08 \x01(\r\x12)\n\nfailpoints\x18\t \x03(\x0b\x32\x15.kvstore.v1.Failpoint\x12\x15\n\rpauses_repair\x18\n \x01(\x08\"p\n\nLinkFaults\x12\x0c\n\x04peer\x18\x01 \x01(\t\x12\x0e\n\x06is_cut\x18\x02 \x01(\x08\x12\r\n\x05holds\x18\x03 \x01(\x08\x12\x0f\n\x07is_deaf\x18\x04 \x01(\x08\x12$\n\x07weather\x18\x05 \x01(\x0b\x32\x13.kvstore.v1.Weather\"\x87\x02\n\x07Weather\x12\x14\n\x0c\x64\x65lay_us_min\x18\x01 \x01(\r\x12\x14\n\x0c\x64\x65lay_us_max\x18\x02 \x01(\r\x12\x16\n\x0eslow_per_mille\x18\x03 \x01(\r\x12\x13\n\x0bslow_us_max\x18\x04 \x01(\r\x12\x16\n\x0eloss_per_mille\x18\x05 \x01(\r\x12\x18\n\x10repeat_per_mille\x18\x06 \x01(\r\x12\x15\n\rrepeat_us_max\x18\x07 \x01(\r\x12\x19\n\x11\x63orrupt_per_mille\x18\x08 \x01(\r\x12\x17\n\x0freset_per_mille\x18\t \x01(\r\x12\x11\n\tovertakes\x18\n \x01(\x08\x12\x13\n\x0b\x62ytes_per_s\x18\x0b \x01(\r\"L\n\tFailpoint\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\r\n\x05point\x18\x02 \x01(\t\x12\x0e\n\x06visits\x18\x03 \x01(\r\x12\x10\n\x08stall_ms\x18\x04 \x01(\r\"m\n\tFaultsSet\x12\x31\n\x06\x63ounts\x18\x01 \x03(\x0b\x32!.kvstore.v1.FaultsSet.CountsEntry\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\x41\n\x07Testing\x12\x36\n\tSetFaults\x12\x12.kvstore.v1.Faults\x1a\x15.kvstore.v1.FaultsSetb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18kvstore/v1/testing.proto\x12\nkvstore.v1\"\x88\x03\n\x06\x46\x61ults\x12%\n\x05links\x18\x01 \x03(\x0b\x32\x16.kvstore.v1.LinkFaults\x12$\n\x07\x63lients\x18\x02 \x01(\x0b\x32\x13.kvstore.v1.Weather\x12\x14\n\x0c\x66sync_us_min\x18\x03 \x01(\r\x12\x14\n\x0c\x66sync_us_max\x18\x04 \x01(\r\x12\x11\n\tdisk_full\x18\x05 \x01(\x08\x12\x15\n\rfailing_fsync\x18\x06 \x01(\x04\x12\x16\n\x0ewall_offset_ms\x18\x07 \x01(\x12\x12\x12\n\nclock_rate\x18\x08 \x01(\r\x12)\n\nfailpoints\x18\t \x03(\x0b\x32\x15.kvstore.v1.Failpoint\x12\x39\n\x0c\x64istances_ms\x18\x0b \x03(\x0b\x32#.kvstore.v1.Faults.DistancesMsEntry\x12\x15\n\rpauses_repair\x18\n \x01(\x08\x1a\x32\n\x10\x44istancesMsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"p\n\nLinkFaults\x12\x0c\n\x04peer\x18\x01 \x01(\t\x12\x0e\n\x06is_cut\x18\x02 \x01(\x08\x12\r\n\x05holds\x18\x03 \x01(\x08\x12\x0f\n\x07is_deaf\x18\x04 \x01(\x08\x12$\n\x07weather\x18\x05 \x01(\x0b\x32\x13.kvstore.v1.Weather\"\x87\x02\n\x07Weather\x12\x14\n\x0c\x64\x65lay_us_min\x18\x01 \x01(\r\x12\x14\n\x0c\x64\x65lay_us_max\x18\x02 \x01(\r\x12\x16\n\x0eslow_per_mille\x18\x03 \x01(\r\x12\x13\n\x0bslow_us_max\x18\x04 \x01(\r\x12\x16\n\x0eloss_per_mille\x18\x05 \x01(\r\x12\x18\n\x10repeat_per_mille\x18\x06 \x01(\r\x12\x15\n\rrepeat_us_max\x18\x07 \x01(\r\x12\x19\n\x11\x63orrupt_per_mille\x18\x08 \x01(\r\x12\x17\n\x0freset_per_mille\x18\t \x01(\r\x12\x11\n\tovertakes\x18\n \x01(\x08\x12\x13\n\x0b\x62ytes_per_s\x18\x0b \x01(\r\"L\n\tFailpoint\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\r\n\x05point\x18\x02 \x01(\t\x12\x0e\n\x06visits\x18\x03 \x01(\r\x12\x10\n\x08stall_ms\x18\x04 \x01(\r\"m\n\tFaultsSet\x12\x31\n\x06\x63ounts\x18\x01 \x03(\x0b\x32!.kvstore.v1.FaultsSet.CountsEntry\x1a-\n\x0b\x43ountsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\x41\n\x07Testing\x12\x36\n\tSetFaults\x12\x12.kvstore.v1.Faults\x1a\x15.kvstore.v1.FaultsSetb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvstore.v1.testing_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_FAULTS_DISTANCESMSENTRY']._loaded_options = None
+  _globals['_FAULTS_DISTANCESMSENTRY']._serialized_options = b'8\001'
   _globals['_FAULTSSET_COUNTSENTRY']._loaded_options = None
   _globals['_FAULTSSET_COUNTSENTRY']._serialized_options = b'8\001'
   _globals['_FAULTS']._serialized_start=41
-  _globals['_FAULTS']._serialized_end=322
-  _globals['_LINKFAULTS']._serialized_start=324
-  _globals['_LINKFAULTS']._serialized_end=436
-  _globals['_WEATHER']._serialized_start=439
-  _globals['_WEATHER']._serialized_end=702
-  _globals['_FAILPOINT']._serialized_start=704
-  _globals['_FAILPOINT']._serialized_end=780
-  _globals['_FAULTSSET']._serialized_start=782
-  _globals['_FAULTSSET']._serialized_end=891
-  _globals['_FAULTSSET_COUNTSENTRY']._serialized_start=846
-  _globals['_FAULTSSET_COUNTSENTRY']._serialized_end=891
-  _globals['_TESTING']._serialized_start=893
-  _globals['_TESTING']._serialized_end=958
+  _globals['_FAULTS']._serialized_end=433
+  _globals['_FAULTS_DISTANCESMSENTRY']._serialized_start=383
+  _globals['_FAULTS_DISTANCESMSENTRY']._serialized_end=433
+  _globals['_LINKFAULTS']._serialized_start=435
+  _globals['_LINKFAULTS']._serialized_end=547
+  _globals['_WEATHER']._serialized_start=550
+  _globals['_WEATHER']._serialized_end=813
+  _globals['_FAILPOINT']._serialized_start=815
+  _globals['_FAILPOINT']._serialized_end=891
+  _globals['_FAULTSSET']._serialized_start=893
+  _globals['_FAULTSSET']._serialized_end=1002
+  _globals['_FAULTSSET_COUNTSENTRY']._serialized_start=957
+  _globals['_FAULTSSET_COUNTSENTRY']._serialized_end=1002
+  _globals['_TESTING']._serialized_start=1004
+  _globals['_TESTING']._serialized_end=1069
 # @@protoc_insertion_point(module_scope)

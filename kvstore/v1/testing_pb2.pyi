@@ -7,7 +7,14 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Faults(_message.Message):
-    __slots__ = ("links", "clients", "fsync_us_min", "fsync_us_max", "disk_full", "failing_fsync", "wall_offset_ms", "clock_rate", "failpoints", "pauses_repair")
+    __slots__ = ("links", "clients", "fsync_us_min", "fsync_us_max", "disk_full", "failing_fsync", "wall_offset_ms", "clock_rate", "failpoints", "distances_ms", "pauses_repair")
+    class DistancesMsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     LINKS_FIELD_NUMBER: _ClassVar[int]
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
     FSYNC_US_MIN_FIELD_NUMBER: _ClassVar[int]
@@ -17,6 +24,7 @@ class Faults(_message.Message):
     WALL_OFFSET_MS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_RATE_FIELD_NUMBER: _ClassVar[int]
     FAILPOINTS_FIELD_NUMBER: _ClassVar[int]
+    DISTANCES_MS_FIELD_NUMBER: _ClassVar[int]
     PAUSES_REPAIR_FIELD_NUMBER: _ClassVar[int]
     links: _containers.RepeatedCompositeFieldContainer[LinkFaults]
     clients: Weather
@@ -27,8 +35,9 @@ class Faults(_message.Message):
     wall_offset_ms: int
     clock_rate: int
     failpoints: _containers.RepeatedCompositeFieldContainer[Failpoint]
+    distances_ms: _containers.ScalarMap[str, int]
     pauses_repair: bool
-    def __init__(self, links: _Optional[_Iterable[_Union[LinkFaults, _Mapping]]] = ..., clients: _Optional[_Union[Weather, _Mapping]] = ..., fsync_us_min: _Optional[int] = ..., fsync_us_max: _Optional[int] = ..., disk_full: _Optional[bool] = ..., failing_fsync: _Optional[int] = ..., wall_offset_ms: _Optional[int] = ..., clock_rate: _Optional[int] = ..., failpoints: _Optional[_Iterable[_Union[Failpoint, _Mapping]]] = ..., pauses_repair: _Optional[bool] = ...) -> None: ...
+    def __init__(self, links: _Optional[_Iterable[_Union[LinkFaults, _Mapping]]] = ..., clients: _Optional[_Union[Weather, _Mapping]] = ..., fsync_us_min: _Optional[int] = ..., fsync_us_max: _Optional[int] = ..., disk_full: _Optional[bool] = ..., failing_fsync: _Optional[int] = ..., wall_offset_ms: _Optional[int] = ..., clock_rate: _Optional[int] = ..., failpoints: _Optional[_Iterable[_Union[Failpoint, _Mapping]]] = ..., distances_ms: _Optional[_Mapping[str, int]] = ..., pauses_repair: _Optional[bool] = ...) -> None: ...
 
 class LinkFaults(_message.Message):
     __slots__ = ("peer", "is_cut", "holds", "is_deaf", "weather")

@@ -5,6 +5,7 @@ discovery.py               whether a node with a list of peers bootstraps, joins
 member_tracker.py          keeps the peers equal to the members; `address_book.py` has their addresses
 liveness.py                what heartbeats say about the peers; `failure_detector.py` rates their delays
 round_trip.py              measures the distance of a peer by its heartbeats
+rating.py                  whether this node is much slower than its peers, by the results of `timings.py`
 pings.py                   finds out whether unanswered messages are lost
 zones.py                   gives the distances to quorum reads, and the leader zone to Raft groups
 heartbeat_pauses.py        fewer heartbeats for the peers that share no replica with this node

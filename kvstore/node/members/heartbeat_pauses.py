@@ -26,19 +26,19 @@ class HeartbeatPauses:
         self._liveness = liveness
         self._heartbeat_ms = heartbeat_ms
         self._ring: Ring | None = None
-        self._others: set[NodeId] = set()
+        self.others: set[NodeId] = set()
         """The nodes of that ring which are no partners."""
 
     def next_receivers(self, ring: Ring | None) -> dict[NodeId, int]:
         """Return the peers that get this heartbeat, each with the milliseconds of the pause after it."""
         if ring is not self._ring:
             self._ring = ring
-            self._others = set() if ring is None else _without_common_partition(ring, self._liveness.identity.me)
-        skipped = min(SKIPPED_MAX, ceil(len(self._others) / OTHERS_PER_HEARTBEAT) - 1)
+            self.others = set() if ring is None else _without_common_partition(ring, self._liveness.identity.me)
+        skipped = min(SKIPPED_MAX, ceil(len(self.others) / OTHERS_PER_HEARTBEAT) - 1)
 
         receivers = {}
         for name, peer in self._liveness.peers.items():
-            may_wait = name in self._others and self._is_up_to_date(peer)
+            may_wait = name in self.others and self._is_up_to_date(peer)
             if may_wait and peer.heartbeats_to_skip:
                 peer.heartbeats_to_skip -= 1
             else:

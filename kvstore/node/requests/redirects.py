@@ -58,8 +58,8 @@ class Redirects:
         return self.find_replica(out, place)
 
     def _works(self, peer: NodeId, now: Millis) -> bool:
-        is_avoided = self._forwards.avoided_ms(peer, now) > 0
-        return self._liveness.is_up(peer) and not self._liveness.has_stalled(peer) and not is_avoided
+        has_failed = self._forwards.avoided_ms(peer, now) > 0
+        return self._liveness.is_up(peer) and not self._liveness.is_avoided(peer) and not has_failed
 
     def find_replica(self, out: StepOutput, place: Place) -> NodeId | None:
         """Return a replica that is up.
@@ -92,19 +92,19 @@ class Redirects:
     def preferred_replica(self, out: StepOutput, replicas: tuple[NodeId, ...]) -> NodeId | None:
         """Return a replica that is up. It leads, or knows the leader.
 
-        Prefer one whose disk works, then one without recent errors, then a fast one, then a near one.
+        Prefer one that is not slow, then one without recent errors, then a responsive one, then a near one.
         """
         nodes = self._replicas.ring.nodes if self._replicas.ring is not None else {}
         zone = self._config.node.zone
         now = out.now.monotonic
 
         def distance(peer: NodeId) -> tuple[bool, int, float, int, bool]:
-            has_stalled = self._liveness.has_stalled(peer)
+            is_slow = self._liveness.is_avoided(peer)
             avoided_ms = self._forwards.avoided_ms(peer, now)
             slowness = self._liveness.slowness(peer, now)
             round_trip_ms = self._liveness.peers[peer].round_trip.ms
             is_far = peer not in nodes or nodes[peer].zone != zone
-            return has_stalled, avoided_ms, slowness, round_trip_ms, is_far
+            return is_slow, avoided_ms, slowness, round_trip_ms, is_far
 
         return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
 
@@ -114,7 +114,7 @@ class Redirects:
         Only the transactions of one leader are checked against each other, so all nodes try the leaders in one order.
         """
         for node in commit_order(place.partition.id, place.partition.replicas):
-            if node == self._me:
+            if node == self._me and not self._liveness.is_avoided(node):
                 break
             if self._works(node, out.now.monotonic):
                 self._forwards.forward(out, request_id, request, node)
@@ -132,7 +132,7 @@ class Redirects:
         return other is not None
 
     def _substitutes(self, request: Request, partition: CausalReplica) -> tuple[NodeId, ...]:
-        """Return the replicas that serve a request while this one recovers, arrives, leaves or has a stalled disk."""
+        """Return the replicas that serve a request while this one recovers, arrives, leaves or has a slow disk."""
         if isinstance(partition, LeaderlessPartition):
             is_serving = partition.replica.is_coordinator or isinstance(request, OutcomeRequest)
         else:

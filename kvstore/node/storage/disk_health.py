@@ -1,4 +1,4 @@
-"""Keeps the leaders of Raft groups away from disks that are full or have stalled.
+"""Keeps the leaders of Raft groups away from disks that are full or have stalled, and from slow nodes.
 
 Each node rates its own disk, and sends the rating with its heartbeats. A group treats the nodes with bad disks like
 drained ones (`replication/raft/leader_transfer.py`): they transfer their leaderships, campaign late, and are not
@@ -11,6 +11,8 @@ refuses writes while its quorum depends on a full disk.
 A stall moves a leader only if the other disks are a quorum, because votes have to be written. Otherwise the group would
 lose a leader that still serves reads, and could not elect another. In the other modes a stalled node forwards its
 requests (`requests/redirects.py`).
+
+A slow node (`members/rating.py`) is treated in the same way, but no leader leaves its preferred zone because of it.
 
 The node calls `on_heartbeat`, and `WriteAdmission` calls `check_write`. A disk has two queues that can stall: one for
 log entries and votes, and one for the rows of flushes (`node/disk_writes.py`).
@@ -61,6 +63,7 @@ class DiskHealth:
         """For how long the same disks have been bad."""
         self._bad: dict[NodeId, DiskCondition] = {}
         """The running nodes whose disks are not good."""
+        self._slow: set[NodeId] = set()
 
     @property
     def is_stalled(self) -> bool:
@@ -81,11 +84,14 @@ class DiskHealth:
         self._settled_ms = self._settled_ms + self._heartbeat_ms if self._bad.keys() == before.keys() else 0
         if conditions[self._me] is DiskCondition.STALLED and self._settled_ms < SETTLE_MS:
             return
-        if not before and not self._bad:
+
+        was_any_slow = bool(self._slow)
+        self._slow = set(filter(self._liveness.is_avoided, conditions))
+        if not (before or self._bad or was_any_slow or self._slow):
             return
 
         for group in list(self._replicas.raft_groups()):
-            unfit = self._unfit_to_lead(group.raft)
+            unfit = self._unfit_to_lead(group.raft, group.favoured_to_lead)
             if unfit != group.unfit_to_lead:
                 self._replicas.touch(group.id)
                 group.avoid_as_leaders(out, unfit)
@@ -136,12 +142,17 @@ class DiskHealth:
         self._probation_left_ms = PROBATION_MS
         return condition
 
-    def _unfit_to_lead(self, raft: RaftReplica) -> frozenset[NodeId]:
+    def _unfit_to_lead(self, raft: RaftReplica, favoured: frozenset[NodeId]) -> frozenset[NodeId]:
+        """Return as many of the nodes with a problem as the quorum can do without, the worst problems first."""
         bad = self._bad.keys() & raft.voters
-        if self._has_quorum_without(raft, bad):
-            return frozenset(bad)
         stalled = {name for name in bad if self._bad[name] is DiskCondition.STALLED}
-        return frozenset(stalled if self._has_quorum_without(raft, stalled) else ())
+
+        slow = self._slow.intersection(raft.voters)
+        if favoured.intersection(raft.voters) <= slow | bad:
+            slow -= favoured  # the zone has no better node
+
+        choices = (bad | slow, bad, stalled)
+        return frozenset(next((each for each in choices if self._has_quorum_without(raft, each)), ()))
 
     def _has_quorum_without(self, raft: RaftReplica, nodes: set[NodeId]) -> bool:
         running = [name for name in raft.voters if name == self._me or self._liveness.is_up(name)]

@@ -51,7 +51,7 @@ Deviations from the thesis:
 - *A busy leader sends at once only to a quorum*; the other followers get several entries together (deferral.py).
 - *Idle groups send nothing* and rely on the liveness of nodes (quiesce.py).
 - *Leaders are spread*: a group may have a preferred leader, which gets the leadership once it keeps up; and a leader
-  with a slow disk transfers to a follower that is ahead of it (leader_transfer.py).
+  on a drained or slow node transfers to another one (leader_transfer.py).
 
 Not implemented: sessions and exactly-once semantics (the state machine above provides them).
 """

@@ -35,8 +35,6 @@ class LeaderState:
         "_configuration",
         "_counted",
         "_is_simple",
-        "awaited_index",
-        "awaited_since",
         "caught_up_index",
         "commit_sample",
         "commit_sampled_at",
@@ -87,8 +85,6 @@ class LeaderState:
         self.preferred_since = now  # since when the preferred leader has kept up
         self.preferred_upto = Index(0)  # index that it must reach to have kept up …
         self.preferred_upto_at = now  # … soon after this time
-        self.awaited_index = first_index  # an entry that this disk has not confirmed yet …
-        self.awaited_since = now  # … and since when it is being written
         self.drain_at = now  # a drained leader tries no transfer before
         self.has_tried_to_leave = False  # whether it began a transfer because it is not among the new voters
 

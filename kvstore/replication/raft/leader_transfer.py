@@ -1,4 +1,4 @@
-"""Leader transfer: on request, to the preferred leader, and away from a slow disk or a drained node (thesis §3.10).
+"""Leader transfer: on request, to the preferred leader, and away from a drained node (thesis §3.10).
 
 The leader stops accepting proposals, brings the target up to date and lets it campaign at once. Voters grant that
 campaign although their leader is alive, so the lease must end first: it is not used during a transfer, and never again
@@ -89,7 +89,6 @@ def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effe
             on_transfer_leadership(replica, now, TransferLeadership(None), out)
         else:
             _transfer_to_preferred(replica, now, leadership, out)
-            _transfer_from_slow_disk(replica, now, leadership, out)
             _transfer_from_drained(replica, now, leadership, out)
         return
 
@@ -149,19 +148,6 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
         begin(replica, now, leadership, preferred, out)
 
 
-def _transfer_from_slow_disk(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
-    """Transfer to a follower that is ahead of this disk: a leader with a slow disk delays all writes."""
-    log = replica.log
-    if log.persisted >= leadership.awaited_index:
-        leadership.awaited_index = log.last.index
-        leadership.awaited_since = now
-    elif now - leadership.awaited_since >= replica.settings.slow_disk_ms and leadership.transfer is None:
-        leadership.awaited_since = now
-        best = best_follower(replica, leadership)
-        if best is not None and best not in replica.drained and leadership.progress[best].match > log.persisted:
-            begin(replica, now, leadership, best, out)
-
-
 def _transfer_from_drained(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
     """Transfer to a follower that has caught up. Attempts are far apart, because each delays writes."""
     best = _successor_of_drained(replica, leadership)
@@ -173,5 +159,14 @@ def _transfer_from_drained(replica: "RaftReplica", now: Millis, leadership: Lead
 
 
 def _successor_of_drained(replica: "RaftReplica", leadership: LeaderState) -> NodeId | None:
-    best = best_follower(replica, leadership) if replica.me in replica.drained else None
+    if replica.me not in replica.drained:
+        return None
+
+    # Any other successor would have to transfer once more, and may be in a distant zone.
+    for progress in leadership.followers:
+        has_caught_up = progress.match >= leadership.caught_up_index
+        if progress.peer == replica.preferred_leader and has_caught_up and can_lead(replica, progress):
+            return progress.peer
+
+    best = best_follower(replica, leadership)
     return None if best in replica.drained else best

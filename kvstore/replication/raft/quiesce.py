@@ -139,7 +139,6 @@ def wake(replica: "RaftReplica", now: Millis, out: Effects) -> None:
 
     # The silence was agreed. It must count neither for a transfer nor for check-quorum.
     leadership.preferred_since = now
-    leadership.awaited_since = now
     for progress in leadership.followers:
         progress.replied_at = now
     lease.broadcast_heartbeat(replica, now, leadership, out)

@@ -68,6 +68,8 @@ class NodeFaultInjector(Collector):
             FailpointEnvironment(self._environment, self._points) if self._points else self._environment
         )
         self._links.set_faults(links)
+        for name, peer in self._runtime.node.liveness.peers.items():
+            peer.round_trip.distance_ms = faults.distances_ms.get(name, 0)
         self.client_interceptor.set_conditions(faults.clients)
         self._disk.set_fsync_delay(faults.fsync_us_min, faults.fsync_us_max)
         self._disk.fail_next(faults.failing_fsync)

@@ -51,6 +51,7 @@ class ClusterEventLog:
         self._disk_state = (True, False)
         """Whether the disk has enough space, and whether it is full."""
         self._is_stalled = False
+        self._is_slow = False
         self._is_recovering = False
         self._incarnations: dict[str, int] = {}
         self._discards = 0
@@ -181,6 +182,13 @@ class ClusterEventLog:
         if node.replicas.discards > self._discards:
             self._discards = node.replicas.discards
             self._log(WARNING, "the outdated rows of a group were deleted to make room for its snapshot")
+
+    def log_slowness(self, node: "Node") -> None:
+        """Log that the node is much slower than its peers, and that it is well again."""
+        slowness = node.rating.slowness
+        if (slowness is not None) != self._is_slow:
+            self._is_slow = slowness is not None
+            self._log(WARNING, "%s", slowness.describe(node.me) if slowness else "the node is no longer slow")
 
     def log_stall(self, is_stalled: bool) -> None:
         """Log that the disk has stalled, and that it writes again."""

@@ -1,4 +1,4 @@
-"""Leader transfer: on request, to the preferred leader, away from a slow disk, and never while holding a lease."""
+"""Leader transfer: on request, to the preferred leader, and never while holding a lease."""
 
 import pytest
 
@@ -186,28 +186,3 @@ class Handovers(StepObserver):
     def left(self, cluster: RaftCluster, sender: NodeId, to: NodeId, message: object) -> None:
         if isinstance(message, TimeoutNow):
             self.at.append(cluster.now)
-
-
-def test_a_slow_disk_hands_over_only_to_one_that_is_ahead() -> None:
-    cluster = led_by_n1(slow_disk_ms=500)
-    for node in cluster.nodes.values():
-        node.holds_disk = True  # all disks are slow
-    cluster.propose("n1", "a")
-    cluster.run(2_000)
-    assert cluster["n1"].is_leader and cluster["n1"].term == 1
-    cluster.sync("n3")
-    cluster.nodes[N3].holds_disk = cluster.nodes[N2].holds_disk = False
-    cluster.sync("n2")
-    cluster.run(1_500)
-    assert not cluster["n1"].is_leader
-
-
-def test_a_disk_that_is_merely_busy_is_not_slow() -> None:
-    """Each write takes 400 ms, and one is always in progress."""
-    cluster = led_by_n1(slow_disk_ms=500)
-    cluster.nodes[N1].holds_disk = True
-    for _ in range(10):
-        cluster.propose("n1", "a")
-        cluster.run(400)
-        cluster.sync("n1")
-    assert cluster["n1"].is_leader and cluster["n1"].term == 1

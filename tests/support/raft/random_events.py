@@ -47,7 +47,6 @@ class RandomRun:
             snapshot_timeout_ms=Millis(2_000),
             quiesce_after_ms=Millis(rng.choice((200, 400, 100_000))),
             prefer_after_ms=Millis(rng.choice((300, 1_000))),
-            slow_disk_ms=Millis(rng.choice((200, 2_000))),
         )
         voters = rng.choice((3, 3, 3, 5))
         names = [f"n{number}" for number in range(1, max(voters, nodes) + 1)]
