@@ -80,7 +80,7 @@ class ReplicationBacklog:
         """Return the replicas to which each peer should send no more for now (`requests/busy_replicas.py`)."""
         busy: dict[NodeId, list[ReplicaSetId]] = {}
         for source, waiting in self.deferred.items():
-            # A multileader write in the peer's queue would hold up the calls behind it, which need no other replica.
+            # A multi-leader replica limits by itself the few writes that need other replicas.
             may_hold_writes = not isinstance(waiting[0].message, Commits)
             if may_hold_writes and waiting[-1].arrived_at - waiting[0].arrived_at >= BUSY_MS:
                 busy.setdefault(source.sender, []).append(source.replica_set_id)

@@ -45,6 +45,7 @@ FIRST_PAGES_BYTES: Final = 256 << 10
 """Approximate size in bytes of the first pages of a client together: the link may be slow."""
 PAGE_S: Final = 1.0
 """Pages are sized to arrive within this many seconds."""
+TOGETHER_S: Final = 0.005
 
 Page = tuple[list[PageRow], bytes]
 """Rows, and the start of the next page; empty if there is none."""
@@ -142,6 +143,7 @@ class ScanCursor:
         self._find_route = find_route
         self._range = what
         self._deadline = until
+        self._shared_deadline = 0.0
         self.options = options
         self._left = what.limit
         """The number of rows that the limit still allows; always 0 without a limit."""
@@ -253,10 +255,17 @@ class ScanCursor:
         pages += await self._send_all([self._call_for_subscan([partition_id]) for partition_id in missing])
         return joined(pages)
 
+    def _page_deadline(self) -> float:
+        """Give pages that are requested together one deadline, so that a window sends all of them or none."""
+        deadline = self._deadline()
+        if not 0 <= deadline - self._shared_deadline < TOGETHER_S:
+            self._shared_deadline = deadline
+        return self._shared_deadline
+
     def _call_for_subscan(self, subscan: list[PartitionId]) -> ScanPageCall:
         page = self._first_page_of(subscan)
         page.beside.extend(map(self._number_of, subscan[1:]))
-        return ScanPageCall(self.route, subscan[0], self._deadline(), page)
+        return ScanPageCall(self.route, subscan[0], self._page_deadline(), page)
 
     def _first_page_of(self, subscan: list[PartitionId]) -> pb.Page:
         """Build the request for the part of the scan's first page that some of its partitions have."""
@@ -321,7 +330,7 @@ class ScanCursor:
 
     def _request_page(self, partition_id: PartitionId, start: bytes) -> "Future[Any]":
         page = self._page(partition_id, start)
-        batch = ScanPageCall(self.route, partition_id, self._deadline(), page, self._mode.session)
+        batch = ScanPageCall(self.route, partition_id, self._page_deadline(), page, self._mode.session)
         self._requested[partition_id] = self._requested.get(partition_id, 0) + 1
         future = batch.create_future(self._runtime.loop)
         future.add_done_callback(partial(self._resize_pages, partition_id, page, self._runtime.clock()))

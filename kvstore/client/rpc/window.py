@@ -9,6 +9,9 @@ fails unsent if a later one can make better use of the node.
 
 All nodes of a keyspace share the window. With a window for each node, the parts of a bulk operation would be sent or
 dropped independently, and hardly any operation would be complete.
+
+A commit is never held, so the reads of a transaction count with the size of recent commits. Multi-leader writes that
+need several disks may wait for busy replicas at an idle node. While only they wait, the window holds nothing else.
 """
 
 from asyncio import Handle
@@ -17,9 +20,12 @@ from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from kvstore.client.rpc.read_requests import ReadCall
 from kvstore.client.rpc.request_batch import HELD, QUEUED, SENT, UNASSIGNED, RequestBatch
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.write_attempts import awaits_replicas
 from kvstore.core.errors import DeadlineExceeded, KvError
+from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
@@ -42,6 +48,8 @@ PAUSE_S_MAX: Final = 0.8
 CHECK_S: Final = 0.025
 QUEUE_ALLOWANCE_S_MAX: Final = 0.6
 """A call needs at most this much of its time for the node's queue. Longer waits are those of a burst, and pass."""
+TRANSACTION_CALLS: Final = 3
+"""The first read of a transaction needs the time for about this many calls."""
 NEEDED_SHARE_MAX: Final = 0.75
 """A call is always sent if it has this share of the time that the latest call has left."""
 
@@ -67,13 +75,17 @@ class Window:
         self._queued_s = self._service_s = 0.0
         """How long recent calls have waited at their nodes, and how long they took besides."""
         self._pause_s = 0.0
+        self._holds_all = False
+        self._commit_bytes = 0
+        for batch in self._sent:
+            self._note_commit(batch)
 
         self._is_release_due = False
         self._timer: Handle = self._loop.call_later(LIFE_S, self._release)
 
     def holds(self, batch: RequestBatch) -> bool:
         """Keep a batch until it is its turn, and return whether it was kept."""
-        if batch.poll_s:
+        if not self._applies_to(batch):
             return False
         if batch.is_renewal:
             batch.seal()  # other operations must not overtake with it
@@ -89,6 +101,9 @@ class Window:
         self._release_soon()  # a new batch is still empty
         return True
 
+    def _applies_to(self, batch: RequestBatch) -> bool:
+        return not batch.poll_s and (self._holds_all or awaits_replicas(batch))
+
     def seal(self) -> None:
         """Let no more operations join the batches that wait."""
         for batch in self._held:
@@ -97,8 +112,9 @@ class Window:
     # --- replies ------------------------------------------------------------------------------------------------------
 
     def on_answered(self, batch: RequestBatch, queued_s: float) -> None:
-        if batch.poll_s:
+        if batch.poll_s or not (queued_s or self._applies_to(batch)):
             return
+        self._note_commit(batch)
         service_s = max(0.0, self._clock() - batch.last_sent - queued_s)
         self._service_s += (service_s - self._service_s) / 4
         self._queued_s = max(queued_s, self._queued_s * 0.9)
@@ -121,9 +137,24 @@ class Window:
         self._queued_s = max(self._queued_s, now - batch.last_sent)
         self._shrink(batch)
 
+    def on_expired(self, batch: RequestBatch) -> None:
+        """Handle a call that got no answer in time. Its answer would have reported the wait."""
+        if self._applies_to(batch):
+            self._shrink(batch)
+
+    def _note_commit(self, batch: RequestBatch) -> None:
+        if batch.is_write and batch.continues_work and batch.count:
+            size = batch.size // batch.count
+            self._commit_bytes = (3 * (self._commit_bytes or size) + size) // 4
+
+    def _cost(self, batch: RequestBatch) -> int:
+        commits = len(batch.futures) if _is_read_of_transactions(batch) else 0
+        return CALL_BYTES + batch.size + commits * self._commit_bytes
+
     def _shrink(self, batch: RequestBatch) -> None:
         now = self._clock()
         self._ends_at = now + LIFE_S
+        self._holds_all |= not awaits_replicas(batch)
         if batch.last_sent >= self._shrunk_at:  # earlier calls say nothing about the present size
             self._size = max(WINDOW_BYTES_MIN, min(self._size, self._bytes_in_flight(now)) / 2)
             self._shrunk_at = self._grows_at = now
@@ -150,9 +181,9 @@ class Window:
             self._send(now, room=self._size - self._bytes_in_flight(now))
 
         # Single operations join a batch while it waits, but a window should have room for several calls.
-        batch_bytes_max = max(WINDOW_BYTES_MIN, self._size / 4)
+        batch_bytes_max = max(WINDOW_BYTES_MIN, min(self._size / 4, BULK_BYTES))
         for batch in self._held:
-            if batch.open_batches is not None and batch.size >= batch_bytes_max:
+            if batch.open_batches is not None and self._cost(batch) >= batch_bytes_max:
                 batch.seal()
         self._timer = self._loop.call_later(CHECK_S if self._held else LIFE_S / 4, self._release)
 
@@ -162,14 +193,14 @@ class Window:
         while held:
             batch = held[0]
             is_further_part = batch.deadline == self._sent_deadline
-            if batch.state is HELD and room <= 0 and not (is_further_part and _cost(batch) - room <= BULK_BYTES):
+            if batch.state is HELD and room <= 0 and not (is_further_part and self._cost(batch) - room <= BULK_BYTES):
                 return
 
             if batch.state is HELD and not is_further_part:
                 self._drop_late(batch, now)
             held.popleft()
             if batch.state is HELD:
-                room -= _cost(batch)
+                room -= self._cost(batch)
                 self._sent[batch] = None
                 self._sent_deadline = batch.deadline
                 batch.state = UNASSIGNED
@@ -179,6 +210,8 @@ class Window:
         """Fail the operations of a batch that would probably not be answered in time."""
         # A node lets a call wait for less than half of its time.
         needed_s = 3 * self._service_s + min(3 * self._queued_s, QUEUE_ALLOWANCE_S_MAX)
+        if _is_read_of_transactions(batch):
+            needed_s *= TRANSACTION_CALLS
         latest_held = max(self._held[-1].deadlines, default=now)
         latest_left_s = self._in_flight_limit.last_deadline(otherwise=latest_held) - now
         due = now + min(needed_s, NEEDED_SHARE_MAX * latest_left_s)
@@ -192,7 +225,7 @@ class Window:
             for batch in self._sent
             if batch.state is QUEUED or (batch.state is SENT and batch.last_sent > stuck_before)
         }
-        return sum(map(_cost, self._sent))
+        return sum(map(self._cost, self._sent))
 
     def close(self) -> None:
         self._timer.cancel()
@@ -210,8 +243,8 @@ def unsent_error() -> KvError:
     )
 
 
-def _cost(batch: RequestBatch) -> int:
-    return CALL_BYTES + batch.size
+def _is_read_of_transactions(batch: RequestBatch) -> bool:
+    return isinstance(batch, ReadCall) and batch.mode.level == pb.READ_LEVEL_SNAPSHOT
 
 
 def _order_of_calls(batch: RequestBatch) -> tuple[float, int]:

@@ -7,7 +7,7 @@ and by its result; only the first answer counts.
 
 from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.requests.forwards import Forwards
-from kvstore.node.requests.messages import Answer, Failure
+from kvstore.node.requests.messages import Answer, Failure, Found, PageFound
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.request_ids import is_client_request
 from kvstore.node.requests.request_queue import RequestQueue
@@ -35,6 +35,8 @@ class Answers:
         for request_id, answer in out.effects.replies:
             if not self._open_requests.close(request_id):
                 continue  # it was answered before
+            if type(answer) is Found or type(answer) is PageFound:
+                self._queue.read_costs.on_answer(answer)
             if self._queue.long_waits:
                 answer = self._queue.with_wait(request_id, answer)
 

@@ -4,8 +4,8 @@
 means that a request came from a peer and not from a client. The node completes the step for each replica that got work;
 in leader mode that is the partition's Raft group.
 
-Pages are expensive, so each step has a budget for them (`STEP_EFFORT_MAX`), and further ones wait in a backlog. A
-client in the same process can read a single key without a request or a step (`read_key`).
+The request queue can only estimate what pages cost, so those beyond `STEP_EFFORT_MAX` wait in a backlog. A client in
+the same process can read a single key without a request or a step (`read_key`).
 """
 
 from collections.abc import Iterator

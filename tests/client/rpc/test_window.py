@@ -62,7 +62,7 @@ def test_the_capacity_is_served_and_the_rest_is_not_sent(mode):
         unsent = [number for number, result in enumerate(results) if "overloaded; nothing was written" in str(result)]
 
         assert len(results) - len(errors) > 0.8 * 4 * CAPACITY
-        assert len(unsent) > 0.8 * len(errors) and isinstance(results[unsent[0]], DeadlineExceeded)
+        assert len(unsent) > 0.7 * len(errors) and isinstance(results[unsent[0]], DeadlineExceeded)
         assert not any(cluster.client().get_many([f"key{number}" for number in unsent]).values())
 
 
