@@ -18,6 +18,8 @@ if IS_POSIX:
 
 REFUSED: Final = f"[Errno {errno.ECONNREFUSED}]"
 """How the message of a refused connection begins."""
+WRITE_ERRORS: Final = (OSError, RuntimeError)
+"""What a write to a transport may raise. uvloop raises RuntimeError if it has closed the transport."""
 _NAMES_ON_MACOS: Final = {"TCP_KEEPIDLE": "TCP_KEEPALIVE"}
 
 

@@ -19,6 +19,7 @@ from kvstore.server.sessions.session import ServerSession
 from kvstore.server.tls.listener import TlsListener, bind_all
 from kvstore.server.tls.node_tls import NodeTls
 from kvstore.server.tls.origin import origin_of
+from kvstore.system.sockets import WRITE_ERRORS
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
 
@@ -214,7 +215,10 @@ class FramedConnection(asyncio.Protocol):
         return not self._is_blocked and not self._transport.is_closing()
 
     def write(self, message: pb.SessionReply) -> None:
-        self._transport.write(encode_session_frame(message))
+        try:
+            self._transport.write(encode_session_frame(message))
+        except WRITE_ERRORS:  # this runs in a step, where an exception would end the node
+            self.abort()
         if self._open_call is not None and self._open_call in [reply.id for reply in message.replies[:]]:
             self._open_call = None
             if self._is_dismissed:
@@ -234,13 +238,13 @@ class FramedConnection(asyncio.Protocol):
             self.abort()
             return
         self._abort_timer = asyncio.get_running_loop().call_later(LINGER_S, self.abort)
-        self._transport.resume_reading()
         try:
+            self._transport.resume_reading()
             if self._transport.can_write_eof():
                 self._transport.write_eof()
             elif not self._transport.is_closing():
                 self._transport.close()  # TLS sends its own end, and waits for that of the client
-        except OSError:  # the client has reset the connection
+        except WRITE_ERRORS:  # the client has reset the connection
             self.abort()
 
     def abort(self) -> None:

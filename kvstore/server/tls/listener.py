@@ -133,7 +133,8 @@ class TlsListener:
                     await self._shake_hands(connection, address)
                 elif first and self._refusal is None:
                     self._observer.on_plain()
-                    await self._loop.connect_accepted_socket(self._factory, connection.dup())
+                    # If this were cancelled after `connection_made`, uvloop would never call `connection_lost`.
+                    await asyncio.shield(self._loop.connect_accepted_socket(self._factory, connection.dup()))
                 elif first:
                     self._observer.on_refused(address, "it does not use TLS")
                     await self._end(connection, self._refusal or b"")

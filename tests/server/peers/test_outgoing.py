@@ -1,6 +1,8 @@
 """The connections to one peer: heartbeats pass waiting data, but not data that has stalled, and all end together."""
 
 import asyncio
+import socket
+from unittest.mock import Mock
 
 import pytest
 
@@ -77,3 +79,36 @@ async def test_a_send_queue_that_shrinks_or_is_refilled_has_not_stalled(
     sizes = (100_000 + number * growth_bytes for number in range(4))
     monkeypatch.setattr(outgoing, "unacknowledged_bytes", lambda socket: next(sizes))
     assert [link.main.stalled_s(now) for now in range(4)][-1] == stalled_s
+
+
+async def test_a_write_that_raises_ends_only_its_link(connected):
+    link, receivers = connected
+    link.main._transport = Mock(wraps=link.main._transport, write=Mock(side_effect=RuntimeError("it is closed")))
+    link.write([b"entries"], Channel.MAIN)
+    await until(lambda: len(receivers) == 5 and link.main.connected, "it is not dialled again")
+
+
+def test_a_dial_that_times_out_as_it_succeeds_leaves_no_transport(monkeypatch):
+    uvloop = pytest.importorskip("uvloop")
+    timeouts, has_failed = [], asyncio.Event()
+    timeout = asyncio.timeout
+    monkeypatch.setattr(asyncio, "timeout", lambda seconds: timeouts.append(timeout(seconds)) or timeouts[-1])
+
+    class Late(OutgoingPeerConnection):
+        def connection_made(self, transport):
+            super().connection_made(transport)
+            timeouts[-1].reschedule(0)
+
+        async def _pause(self, seconds):
+            has_failed.set()
+            await asyncio.Event().wait()
+
+    async def dial(listener):
+        connection = Late("n2", "{}:{}".format(*listener.getsockname()), b"hello", 1 << 20, Metrics())
+        async with timeout(30):
+            await has_failed.wait()
+        assert not connection.connected
+        await connection.close()
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        uvloop.run(dial(listener))
