@@ -23,9 +23,9 @@ from kvstore.gateway.redis.replies import ERROR_WORDS
 from kvstore.gateway.redis.scripts import Scripts
 from kvstore.gateway.redis.shared_commits import SharedCommits
 from kvstore.node.config.schema import split_address
+from kvstore.server.accepting import FLOODED, Listener
 from kvstore.server.monitoring.metrics import Durations
 from kvstore.server.runtime import NodeRuntime
-from kvstore.server.tls.listener import TlsListener
 
 NEEDS_TLS: Final = b"-ERR this port accepts only TLS: use rediss://, or redis-cli --tls\r\n"
 CLOSE_S_MAX: Final = 2.0
@@ -48,7 +48,7 @@ class RedisServer:
         self.started = monotonic()
         self.cursors: CursorCache = {}
         self.connection_ids = count(1)
-        self._listener: asyncio.Server | TlsListener | None = None
+        self._listener: asyncio.Server | Listener | None = None
         registry = runtime.metrics.registry
         self.command_seconds = Durations(
             "kvstore_redis_command_seconds", "Time from a Redis command's arrival to its end.", registry, ["command"]
@@ -61,13 +61,20 @@ class RedisServer:
     async def open(self) -> None:
         """Listen. Raises ConfigError."""
         try:
-            self._listener = await self.runtime.tls.listen(
-                lambda: Connection(self), *split_address(self.address), refusal=NEEDS_TLS
+            self._listener = await self.runtime.tls.listen_for_gateway(
+                lambda: Connection(self),
+                *split_address(self.address),
+                refusal=NEEDS_TLS,
+                in_flood=self._refuse_in_flood,
             )
         except OSError as error:
             raise ConfigError(
                 f"listen.redis: cannot listen on {self.address} (is the port in use?): {error}"
             ) from error
+
+    def _refuse_in_flood(self, _: bytes) -> bytes:
+        self.count_error("TRYAGAIN")
+        return f"-TRYAGAIN in {FLOODED.retry_after_ms} ms: {FLOODED}\r\n".encode()
 
     def _close_lost_logins(self) -> None:
         for connection in self.connections:

@@ -242,6 +242,14 @@ def _refusal_of(error: HttpProcessingError) -> HttpError:
     )
 
 
+def as_last_bytes(response: Response) -> bytes:
+    """Encode a response for a connection that is closed before aiohttp gets it."""
+    assert isinstance(response.body, bytes), "a stream needs the connection"
+    headers = "".join(f"{name}: {value}\r\n" for name, value in _headers_of(response).items())
+    head = f"HTTP/1.1 {response.status.value} {response.status.phrase}\r\n{headers}Connection: close\r\n\r\n"
+    return head.encode() + response.body
+
+
 def _headers_of(response: Response) -> dict[str, str]:
     headers = {**DEFAULT_HEADERS, **response.headers}
     if response.status not in _WITHOUT_BODY:

@@ -139,6 +139,8 @@ def problem_of(error: errors.KvError | HttpError, *, writes: bool = False) -> Pr
             title=status.phrase, status=status, code=error.code, detail=detail, maybe_applied=False, retryable=is_late
         )
     status = next(_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
+    if isinstance(error, errors.DeadlineExceeded) and error.definite:  # an overload has kept the call from being sent
+        status = HTTPStatus.TOO_MANY_REQUESTS
     maybe_applied = writes and error.maybe_applied
     return Problem(
         title=status.phrase,

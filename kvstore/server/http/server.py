@@ -15,11 +15,12 @@ from aiohttp import web
 
 from kvstore.core.errors import KvError, UnknownError, UnknownKeyspace
 from kvstore.node.config.schema import split_address
+from kvstore.server.accepting import FLOODED, Listener
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.views import metrics_for, problems_for, status_for, unknown_keyspace_for
 from kvstore.server.http.access import BrowserRules, challenge_of, credentials_of
 from kvstore.server.http.bodies import BodyLimits
-from kvstore.server.http.connection import HttpConnection
+from kvstore.server.http.connection import HttpConnection, as_last_bytes
 from kvstore.server.http.may_stop import MayStopRoute
 from kvstore.server.http.messages import (
     JSON,
@@ -32,7 +33,6 @@ from kvstore.server.http.messages import (
     problem_response,
 )
 from kvstore.server.runtime import NodeRuntime
-from kvstore.server.tls.listener import TlsListener
 
 log = logging.getLogger("kvstore.server.http")
 
@@ -46,6 +46,7 @@ _NEEDS_TLS: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"this port accepts only TLS: use https://\n"
 )
+_FLOODED: Final = as_last_bytes(error_response(FLOODED))
 
 
 class HttpServer:
@@ -55,7 +56,7 @@ class HttpServer:
         self._runtime = runtime
         config = runtime.config
         self._host, self._port = split_address(address)
-        self._server: asyncio.Server | TlsListener | None = None
+        self._server: asyncio.Server | Listener | None = None
         self._web = web.Server(self._serve)
 
         self._limits = BodyLimits(
@@ -78,12 +79,21 @@ class HttpServer:
 
     async def open(self) -> None:
         """Open the port. Raises OSError if it is taken."""
-        self._server = await self._runtime.tls.listen(
+        self._server = await self._runtime.tls.listen_for_gateway(
             lambda: HttpConnection(self._web, self._runtime.gate.connections, self._limits),
             self._host,
             self._port,
             refusal=_NEEDS_TLS,
+            in_flood=self._refuse_in_flood,
         )
+
+    def _refuse_in_flood(self, request: bytes) -> bytes | None:
+        """Refuse only calls of the API, so that health checks, metrics and the console get through."""
+        _, _, target = request.partition(b" ")
+        if request and not target.startswith(b"/v1/"):
+            return None
+        self._runtime.metrics.http_seconds.labels("other", str(HTTPStatus.TOO_MANY_REQUESTS.value)).observe(0)
+        return _FLOODED
 
     async def close(self) -> None:
         if self._server is not None:

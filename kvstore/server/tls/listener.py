@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final, Protocol, Self
 
 from kvstore.core.errors import ConfigError
+from kvstore.server.accepting import Listener, ProtocolFactory
 from kvstore.server.tls.origin import format_address
 from kvstore.tls.failures import explain
 
@@ -22,12 +23,9 @@ HANDSHAKES_MAX: Final = 512
 """Unfinished handshakes of one listener. One more ends the oldest, so that silent connections block no client."""
 LINGER_S: Final = 1.0
 """Seconds for the other side to read the end of a connection."""
-ACCEPT_RETRY_S: Final = 0.1
 BACKLOG: Final = 1_024
 TLS_HANDSHAKE: Final = b"\x16"
 """The first byte of a TLS client. No plain protocol of a node begins with it."""
-
-ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 
 
 async def bind_all(host: str, port: int) -> list[socket.socket]:
@@ -78,8 +76,8 @@ class Observer(Protocol):
         ...
 
 
-class TlsListener:
-    """Accepts connections on listening sockets, which it owns."""
+class TlsListener(Listener):
+    """A port with TLS."""
 
     def __init__(
         self,
@@ -90,31 +88,20 @@ class TlsListener:
         refusal: bytes | None,
     ) -> None:
         """A plain client gets `refusal`; with None it is served."""
-        self.sockets = sockets
+        super().__init__(sockets)
         self._factory = factory
         self._context = context
         self._observer = observer
         self._refusal = refusal
-        self._loop = asyncio.get_running_loop()
         self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
-        for listening in sockets:
-            listening.setblocking(False)
-            self._resume(listening)
 
-    def _resume(self, listening: socket.socket) -> None:
-        if listening in self.sockets:
-            self._loop.add_reader(listening.fileno(), self._accept, listening)
+    def _on_accept_failed(self, error: OSError) -> None:
+        self._observer.on_refused("a client", f"cannot accept it: {error.strerror}")
 
-    def _accept(self, listening: socket.socket) -> None:
-        try:
-            connection, address = listening.accept()
-        except (BlockingIOError, ConnectionAbortedError):
+    def _on_readable(self, listening: socket.socket) -> None:
+        if (accepted := self._accept(listening)) is None:
             return
-        except OSError as error:  # no file descriptor is left
-            self._observer.on_refused("a client", f"cannot accept it: {error.strerror}")
-            self._loop.remove_reader(listening.fileno())
-            self._loop.call_later(ACCEPT_RETRY_S, self._resume, listening)
-            return
+        connection, address = accepted
         if len(self._handshakes) >= HANDSHAKES_MAX:
             # End the oldest handshake that is not ending already.
             next((task for task in self._handshakes if not task.cancelling()), next(iter(self._handshakes))).cancel()
@@ -170,11 +157,7 @@ class TlsListener:
 
     def close(self) -> None:
         """Stop listening, and end unfinished handshakes."""
-        sockets = self.sockets
-        self.sockets = []
-        for listening in sockets:
-            self._loop.remove_reader(listening.fileno())
-            listening.close()
+        super().close()
         for task in self._handshakes:
             task.cancel()
 

@@ -14,8 +14,9 @@ from prometheus_client import Counter, Gauge
 
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import NodeConfig
+from kvstore.server.accepting import Listener, ProtocolFactory, Refusal, SheddingListener
 from kvstore.server.monitoring.metrics import Metrics
-from kvstore.server.tls.listener import ProtocolFactory, TlsListener, bind_all
+from kvstore.server.tls.listener import TlsListener, bind_all
 from kvstore.server.tls.node_certificates import NodeCertificates
 from kvstore.server.tls.origin import Origin, origin_of
 from kvstore.tls.certificates import NODE_UNIT
@@ -87,6 +88,14 @@ class NodeTls:
             return await asyncio.get_running_loop().create_server(factory, host, port)
         answer = None if self.config.transitional else refusal
         return self.accept(await bind_all(host, port), factory, refusal=answer, needs_certificate=needs_certificate)
+
+    async def listen_for_gateway(
+        self, factory: ProtocolFactory, host: str, port: int, *, refusal: bytes, in_flood: Refusal
+    ) -> asyncio.Server | Listener:
+        """Like `listen`, but a port without TLS refuses connections during a flood."""
+        if self.is_enabled:
+            return await self.listen(factory, host, port, refusal=refusal)
+        return SheddingListener(await bind_all(host, port), factory, in_flood)
 
     def accept(
         self,
