@@ -7,6 +7,7 @@ from typing import Final
 from chaos.checkers.verdict import Checked, Verdict, verdict_of
 
 GOODPUT_MIN: Final = 0.7
+SHARE_OF_DEAD_MIN: Final = 0.8
 RECOVERY_S_MAX: Final = 3.0
 
 
@@ -23,6 +24,8 @@ class Progress:
     """The calls that succeeded in time, as a share of those that the cluster has the capacity for."""
     recovery_s: float | None = None
     """Seconds from the end of the load until all new calls succeeded again."""
+    share_of_dead: float | None = None
+    """The calls that succeeded beside a slow node, as a share of those after it was killed."""
 
 
 def check_progress(*loads: Progress) -> Verdict:
@@ -41,3 +44,5 @@ def _findings(progress: Progress) -> Iterator[str]:
         yield f"goodput fell to {progress.goodput:.0%} of the capacity"
     if progress.recovery_s is not None and progress.recovery_s > RECOVERY_S_MAX:
         yield f"calls still failed {progress.recovery_s:.1f} s after its end"
+    if progress.share_of_dead is not None and progress.share_of_dead < SHARE_OF_DEAD_MIN:
+        yield f"clients got {progress.share_of_dead:.0%} of what they get without that node"

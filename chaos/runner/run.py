@@ -21,6 +21,7 @@ from chaos.runner.overload import PAUSE_S, Overload
 from chaos.runner.planned import PlannedOperations
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
+from chaos.runner.slow_node import SlowNode
 from chaos.runner.splits import count_partitions
 from chaos.runner.synchronous_worker import SynchronousWorker
 from chaos.schedules import ScheduledFault
@@ -82,8 +83,8 @@ class Run:
     member_changes: MemberChanges = field(init=False)
     planned: PlannedOperations | None = None
     """Set in a run with planned operations only."""
-    overload: Overload | Imports | None = None
-    """Set in a run that overloads the nodes or their links."""
+    overload: Overload | Imports | SlowNode | None = None
+    """Set in a run that overloads or slows the nodes or their links."""
     hand_overs: int = 0
     doublings: int = 0
     """How often splits have doubled the partitions of the keyspace."""

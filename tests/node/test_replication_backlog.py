@@ -34,9 +34,9 @@ def with_slow_replicas(mode, count):
         yield cluster, slow
 
 
-async def flood(cluster, watched, seconds=SECONDS, **options):
+async def flood(cluster, watched, seconds=SECONDS, client=None, **options):
     """Return the number of puts that succeeded, and the seconds of the longest step of a machine."""
-    client = cluster.async_client(timeout=2)
+    client = client or cluster.async_client(timeout=2)
     puts = []
     longest_us = 0
     for number in range(RATE * seconds):
@@ -60,7 +60,13 @@ def test_one_slow_replica_keeps_its_steps_short_and_holds_up_no_write(mode):
 @pytest.mark.detects("writes-wait-for-busy-replicas")
 @pytest.mark.parametrize(
     ("mode", "slow_count", "options"),
-    [("leader", 2, {}), ("leaderless", 2, {}), ("leader", 1, {"acks": "all"}), ("leaderless", 1, {"write": 3})],
+    [
+        ("leader", 2, {}),
+        ("leaderless", 2, {}),
+        ("leader", 1, {"acks": "all"}),
+        ("leaderless", 1, {"write": 3}),
+        ("multileader", 2, {"write": 2}),
+    ],
 )
 def test_writes_are_served_at_the_rate_of_a_slow_quorum(mode, slow_count, options):
     with with_slow_replicas(mode, slow_count) as (cluster, slow):
@@ -70,7 +76,8 @@ def test_writes_are_served_at_the_rate_of_a_slow_quorum(mode, slow_count, option
 
 def test_multileader_writes_that_wait_for_slow_replicas_hold_up_none_that_need_one_disk():
     async def flood_with_both(cluster, watched):
-        return await asyncio.gather(flood(cluster, watched, write=2), flood(cluster, watched, write=1))
+        client = cluster.async_client(timeout=2)
+        return await asyncio.gather(*(flood(cluster, watched, client=client, write=disks) for disks in (2, 1)))
 
     with with_slow_replicas("multileader", 2) as (cluster, slow):
         _, (served, _) = cluster.run(flood_with_both(cluster, slow[0]))

@@ -108,7 +108,11 @@ def test_under_load_a_distant_preferred_leader_takes_over_and_one_with_a_slow_di
     async def main(db):
         (place,) = await db.partitions()
         preferred, other, _ = place.replicas
-        cluster.slow(preferred, 75) if is_distant else cluster.inject(SlowDisk(preferred, 120_000, 120_000))
+        if is_distant:
+            for node in place.replicas[1:]:
+                cluster.set_distance(cluster.zone_of(preferred), cluster.zone_of(node), round_trip_ms=150)
+        else:
+            cluster.inject(SlowDisk(preferred, 120_000, 120_000))
         await db.transfer_leader(place.group, other)
         began = cluster.now
         for _ in range(250):

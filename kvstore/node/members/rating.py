@@ -121,7 +121,7 @@ class Rating:
             self._on_slow_period()
 
         # Without writes, a disk could neither confirm a suspicion nor show that it is well again.
-        if self._earlier_finding(Part.DISK) is not None:
+        if self._earlier_finding(Part.DISK) is not None and self.meter.is_disk_idle:
             out.probes_disk = True
 
     def _on_slow_period(self) -> None:

@@ -14,6 +14,7 @@ from kvstore.node.effects import CpuTimed, Timings
 
 PERIOD_MS: Final = 500
 PERIODS: Final = 6
+IDLE_PERIODS: Final = 2
 BULK_BATCH_BYTES: Final = 16 << 10
 BULK_BYTES: Final = 128 << 10
 """Batches of the first size may fill a thin link if they add up to the second."""
@@ -72,6 +73,10 @@ class TimingMeter:
     @property
     def busy_share(self) -> float:
         return _median(each.busy_share for each in self._cpu)
+
+    @property
+    def is_disk_idle(self) -> bool:
+        return not any(each.fsyncs for each in list(self._periods)[-IDLE_PERIODS:])
 
     @property
     def writes_in_bulk(self) -> bool:

@@ -33,7 +33,8 @@ def test_it_cannot_be_combined_with_faults():
 def test_the_cluster_makes_progress(mode):
     recording = recording_of(mode)
     assert recording.answer is Answer.VALID, recording.check_results
-    assert dict(recording.injected) == {"spike": 1, "herd": 1, "large-values": 1, "backlog": 1}
+    floods = {"spike", "herd", "large-values", "scans", "transactions", "backlog"}
+    assert set(dict(recording.injected)) == floods | ({"two-disks"} if mode == "multileader" else set())
 
 
 @pytest.mark.heavy

@@ -44,7 +44,7 @@ def test_spread_clients_stay_spread_over_equally_distant_nodes_although_disks_ar
     with SimCluster(mode="multileader") as cluster:
         for node in cluster.nodes:
             cluster.slow(node, one_way_ms)
-        cluster.inject(SlowDisk("n1", 15_000, 20_000))
+            cluster.inject(SlowDisk(node, 15_000, 20_000) if node == "n1" else SlowDisk(node, 5_000, 6_000))
         clients = Counter()
         for _ in range(12):
             db = cluster.client()

@@ -30,7 +30,7 @@ def test_clients_spill_over_within_their_zone_and_return(mode, monkeypatch):
         in_its_zone = [cluster.async_client(near=common) for _ in range(4)]
 
         machine = cluster._cluster.machines[common]
-        machine.cpu = Cpu(request_us=10_000)
+        machine.cpu = Cpu(request_us=5_000)
         cluster.run(flood(clients + in_its_zone))
         machine.cpu = None
         assert cluster.run(coordinators(clients)) == set(cluster.nodes)

@@ -78,6 +78,23 @@ def test_a_node_protects_itself_from_clients_without_a_window(monkeypatch):
         assert sum(isinstance(error, Overloaded) for error in errors) > 0.7 * len(errors)
 
 
+@pytest.mark.detects("answers-count-as-work")
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_a_flood_of_scans_is_served_at_the_capacity(mode):
+    async def main():
+        db = cluster.async_client(timeout=1, near=1)
+        await db.put_many({f"row{number}": VALUE for number in range(4)})
+
+        async def scan(_):
+            return [row async for row in db.scan("row", limit=4)]
+
+        return await offer(scan, 2 * CAPACITY, 4)
+
+    with slow_cluster(mode) as cluster:
+        results = cluster.run(main())
+    assert len(results) - len(errors_of(results)) > 0.7 * 4 * CAPACITY
+
+
 def test_a_bulk_writer_is_only_slowed_and_keeps_its_order():
     async def main():
         db = cluster.async_client(timeout=5)

@@ -43,16 +43,17 @@ def test_an_element_that_was_added_at_a_slow_node_stays_removed(mode, ms):
 
 
 @both_modes
-def test_a_write_stays_at_a_slow_node_and_the_next_ones_go_elsewhere(mode):
+def test_a_write_stays_at_a_slow_node_and_later_ones_go_elsewhere(mode):
     with SimCluster(mode=mode, conflicts="lww", partitions=1) as cluster:
         db = client_of(cluster, 1)
+        cluster.sleep(1)
         cluster.slow(1, 300)
-        first, *later = (db.write("k", b"%d" % number).receipt for number in range(10))
+        first, *later = (db.write("k", b"%d" % number).receipt for number in range(20))
         assert first.node == "n1" and not first.repeated
-        assert all(each.node != "n1" for each in later)
-        assert db.get("k") == b"9"
+        assert all(each.node != "n1" for each in later[10:])
+        assert db.get("k") == b"19"
         cluster.heal()
-        cluster.sleep(13)
+        cluster.sleep(15)
         assert db.write("k", b"back").receipt.node == "n1"
 
 

@@ -1,0 +1,144 @@
+"""Leaders and clients leave a node that is much slower than its peers, and no other node."""
+
+import pytest
+
+from kvstore.faults import NetworkFaults, SlowDisk, Weather, between
+from kvstore.node.members.round_trip import HALF_DAY_MS, RoundTrip
+from kvstore.sim.cpu import Cpu
+from kvstore.testing import SimCluster
+
+MODES = ["leader", "leaderless", "multileader"]
+
+
+def servers(cluster, db, seconds, value=b"", pause_s=0.2):
+    """Write for a while, and return the node that has served each write."""
+    end = cluster.now + seconds
+    nodes = []
+    while cluster.now < end:
+        nodes.append(db.write(f"key{cluster.now}", value).receipt.node)
+        cluster.sleep(pause_s)
+    return nodes
+
+
+def warnings_of(db):
+    return [warning for node in db.status().nodes for warning in node.get("warnings", ())]
+
+
+def slow_down(cluster, part, *nodes):
+    for node in nodes:
+        if part == "disk":
+            cluster.inject(SlowDisk(node, 80_000, 80_000))
+        elif part == "links":
+            cluster.slow(node, 25)
+    for name, machine in cluster._cluster.machines.items() if part == "CPU" else ():
+        machine.cpu = Cpu(step_us=5_000 if name in nodes else 100)
+
+
+def mend(cluster):
+    cluster.mend()
+    slow_down(cluster, "CPU")
+
+
+@pytest.mark.detects("slow-nodes-are-avoided")
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("part", ["disk", "CPU", "links"])
+def test_a_slow_node_is_named_and_avoided_until_it_has_been_well_for_a_while(mode, part):
+    with SimCluster(seed=1, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        cluster.sleep(12)
+        (node,) = set(servers(cluster, db, 1))
+        slow_down(cluster, part, node)
+        assert servers(cluster, db, 9)[-1] != node
+
+        cluster.sleep(20)  # an idle cluster does not forget it
+        (warning,) = warnings_of(db)
+        assert warning.startswith(f"{node}'s {part} take")
+
+        mend(cluster)
+        assert node not in servers(cluster, db, 9)
+        cluster.sleep(20)
+        assert servers(cluster, db, 1)[-1] == node and not warnings_of(db)
+
+
+@pytest.mark.detects("ratings-are-relative")
+@pytest.mark.parametrize(("part", "nodes"), [("disk", 3), ("disk", 9), ("CPU", 3), ("links", 3)])
+def test_nothing_moves_if_all_nodes_are_slow(part, nodes):
+    with SimCluster(nodes, seed=1, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client()
+        before = servers(cluster, db, 1)
+        slow_down(cluster, part, *cluster.nodes)
+        assert set(servers(cluster, db, 8)) == set(before) and not warnings_of(db)
+
+
+def test_a_short_incident_moves_nothing_and_a_relapse_doubles_the_probation():
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near=1)
+
+        def seconds_away_after(slow_s):
+            slow_down(cluster, "disk", "n1")
+            servers(cluster, db, slow_s)
+            mend(cluster)
+            return sum(node != "n1" for node in servers(cluster, db, 25, pause_s=1))
+
+        assert [seconds_away_after(slow_s) // 10 for slow_s in (2, 8, 8)] == [0, 1, 2]
+
+
+@pytest.mark.detects("load-is-no-slowness")
+def test_a_node_that_fills_its_thin_links_is_only_busy():
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client(near=1)
+        cluster.sleep(1)
+        cluster.inject(Weather(NetworkFaults(bytes_per_s=250_000)))
+        assert set(servers(cluster, db, 9, bytes(100_000), pause_s=0.001)) == {"n1"} and not warnings_of(db)
+
+
+@pytest.mark.detects("load-is-no-slowness")
+def test_a_node_with_long_steps_is_only_busy():
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near=1)
+        cluster.sleep(1)
+        for machine in cluster._cluster.up():
+            machine.cpu = Cpu(request_us=60_000)
+        assert set(servers(cluster, db, 9, pause_s=0.001)) == {"n1"} and not warnings_of(db)
+
+
+def test_a_distant_node_is_not_slow_and_keeps_its_clients_while_its_disk_costs_less_than_the_distance():
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near=3)
+        cluster.sleep(1)
+        for other in (1, 2):
+            cluster.set_distance(cluster.zone_of(3), cluster.zone_of(other), round_trip_ms=200)
+        assert set(servers(cluster, db, 8)) == {"n3"} and not warnings_of(db)
+
+        slow_down(cluster, "disk", "n3")
+        assert set(servers(cluster, db, 8)) == {"n3"} and "no faster node is near" in warnings_of(db)[0]
+
+
+def test_a_client_on_the_side_of_a_leader_with_slow_links_stays_and_a_restart_does_not_hide_them():
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        cluster.sleep(1)
+        cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=50_000), between(["n1"], ["n2", "n3"])))
+        cluster.kill(1)
+        cluster.start(1)
+        cluster.sleep(8)
+        db = cluster.client(near=1)
+        assert set(servers(cluster, db, 2)) == {"n1"} and "n1's links" in warnings_of(db)[0]
+
+
+@pytest.mark.parametrize("nodes", [3, 4])
+def test_a_leader_stays_in_its_zone(nodes):
+    with SimCluster(nodes, seed=1, replicas=nodes, partitions=1, settings={"raft": {"leader_zone": "z0"}}) as cluster:
+        db = cluster.client()
+        cluster.sleep(15)
+        slow_down(cluster, "disk", servers(cluster, db, 1)[-1])
+        assert set(servers(cluster, db, 9)) == {node for node in cluster.nodes if cluster.zone_of(node) == "z0"}
+
+
+def test_a_delay_that_lasts_for_a_day_is_distance():
+    link = RoundTrip()
+    delays_ms = []
+    for half_days, ms in enumerate([1, 51, 51]):
+        now = 1_000 + half_days * HALF_DAY_MS
+        link.on_echo(now - ms, now)
+        delays_ms.append(link.delay_ms(now))
+    assert delays_ms == [0, 50, 0]
