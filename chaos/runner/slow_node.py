@@ -7,6 +7,7 @@ move.
 
 import asyncio
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import astuple
 from random import Random
@@ -70,7 +71,10 @@ class SlowNode:
         )
         await asyncio.sleep(SETTLE_S)
 
-        faults = {"slow-disk": self._slow_disk, "slow-links": self._slow_links}
+        faults: dict[str, Callable[[NodeId], Awaitable[str]]] = {
+            "slow-disk": self._slow_disk,
+            "slow-links": self._slow_links,
+        }
         if isinstance(testbed, SimTestbed):
             faults["slow-cpu"] = self._slow_cpu
 

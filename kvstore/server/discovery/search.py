@@ -23,6 +23,7 @@ from kvstore.node.config.peer_list import parse_peers
 from kvstore.node.config.schema import split_address
 from kvstore.node.members.discovery import Bootstrap, Join, NodeState, Wait, decide, name_of
 from kvstore.partitioning.nodes import NODE_ID, is_address
+from kvstore.server.accepting import ProtocolFactory
 from kvstore.server.discovery.decisions import config_after, resumed_config, store_decision
 from kvstore.server.discovery.inquiry import ANSWER_S_MAX, inquire
 from kvstore.server.discovery.own_names import resolves, wait_for_listen_hosts
@@ -30,7 +31,7 @@ from kvstore.server.exposure import check_new_node
 from kvstore.server.monitoring.metrics import Metrics
 from kvstore.server.preflight import check_writable
 from kvstore.server.process.systemd import notify_service_manager
-from kvstore.server.tls.listener import ProtocolFactory, close_server, port_error
+from kvstore.server.tls.listener import close_server, port_error
 from kvstore.server.tls.node_tls import NodeTls
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import GREETING_BYTES_MAX, FrameReader, encode_node_state
