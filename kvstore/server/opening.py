@@ -1,10 +1,11 @@
 """Opens a node on its data directory, for a process of its own or for an embedded database."""
 
 import shutil
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
-from kvstore.core.errors import KvError
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import TIB, NodeConfig
 from kvstore.server.merge_functions import admit
@@ -13,40 +14,42 @@ from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
 
 
-def open_runtime(config: NodeConfig) -> NodeRuntime:
-    """Open the node on its data directory, without listeners. Raises KvError."""
-    directory = DataDirectory.open_or_create(
-        Path(config.node.data), ClusterId(config.cluster.id), NodeId(config.node.id)
-    )
-    config = _with_size_limit(config)
-    storage = config.storage
+def open_runtime(config: NodeConfig, *, owns_signals: bool = False) -> NodeRuntime:
+    """Open the node on its data directory, without listeners. Raises KvError.
 
+    `owns_signals`: the node has the process for itself, and may install signal handlers.
+    """
     # Whatever is open when a later step fails is closed again, so that the directory can be opened once more.
-    try:
-        engine = directory.open_engine(
-            map_bytes_max=storage.map_bytes_max,
-            map_bytes_start=storage.map_bytes_start,
-            snapshot_ms_max=Millis(storage.reader_age_ms_max),
+    with ExitStack() as opened:
+        directory = DataDirectory.open_or_create(
+            Path(config.node.data), ClusterId(config.cluster.id), NodeId(config.node.id)
         )
+        opened.callback(directory.close)
         try:
-            journal = directory.open_journal(engine, storage.journal_bytes)
-            # The journal's content must fit into the data file.
-            engine.reserve_disk(DISK_RESERVE_BYTES + storage.journal_bytes)
-        except KvError:
-            engine.close()
-            raise
-    except KvError:
-        directory.close()
-        raise
+            directory.check_if_suspect()
+            directory.note_crashes(owns_signals=owns_signals)
+            runtime = _open_files(_with_size_limit(config), directory, opened)
+        except Corruption as error:
+            raise directory.report_damage(str(error)) from error
+        opened.pop_all()
+    return runtime
 
-    try:
-        return NodeRuntime(config, directory, engine, journal, admit(config.merge.functions))
-    except BaseException:
-        if journal is not None:
-            journal.close()
-        engine.close()
-        directory.close()
-        raise
+
+def _open_files(config: NodeConfig, directory: DataDirectory, opened: ExitStack) -> NodeRuntime:
+    storage = config.storage
+    engine = directory.open_engine(
+        map_bytes_max=storage.map_bytes_max,
+        map_bytes_start=storage.map_bytes_start,
+        snapshot_ms_max=Millis(storage.reader_age_ms_max),
+    )
+    opened.callback(engine.close)
+
+    journal = directory.open_journal(engine, storage.journal_bytes)
+    if journal is not None:
+        opened.callback(journal.close)
+    engine.reserve_disk(DISK_RESERVE_BYTES + storage.journal_bytes)  # the journal's content must fit into the data file
+
+    return NodeRuntime(config, directory, engine, journal, admit(config.merge.functions))
 
 
 def _with_size_limit(config: NodeConfig) -> NodeConfig:

@@ -1,7 +1,8 @@
 """The data file of a simulated disk, as the node reads it: without the rows that only the journal has.
 
 A real engine shows log writes some time after they are durable (`server/storage/disk_writer.py`). A node that relies on
-reading them earlier must fail in a simulation, too.
+reading them earlier must fail in a simulation, too. A real engine also notices damaged keys, so a read that meets them
+raises Corruption.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,17 +21,22 @@ _Durable = TypeVar("_Durable", bound=Reader)
 class _WithoutJournal(Generic[_Durable]):
     """Reads durable rows, but the earlier versions of those that are in the journal."""
 
-    def __init__(self, durable: _Durable, earlier: dict[bytes, bytes | None]) -> None:
+    def __init__(self, durable: _Durable, earlier: dict[bytes, bytes | None], engine: MemoryEngine) -> None:
+        self._engine = engine
         self._durable = durable
         self._earlier = earlier
 
     def get(self, key: bytes) -> bytes | None:
+        if self._engine.damaged_gaps:
+            self._engine.check_range(key, key)
         return self._earlier[key] if key in self._earlier else self._durable.get(key)
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         return [self.get(key) for key in keys]
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
+        if self._engine.damaged_gaps:
+            self._engine.check_range(start, end)
         rows = self._durable.scan(start, end, reverse=reverse)
         earlier = {key: value for key, value in self._earlier.items() if start <= key < end}
         if not earlier:
@@ -48,8 +54,9 @@ class DataFile(_WithoutJournal[MemoryEngine]):
     """The `Engine` of one process. Sizes include the journal."""
 
     def __init__(self, engine: MemoryEngine) -> None:
-        super().__init__(engine, {})
+        super().__init__(engine, {}, engine)
         self.commit = engine.commit
+        self.audit = engine.audit
         self.close = engine.close
         self.allocate = engine.allocate
         self.prefetcher = engine.prefetcher
@@ -63,7 +70,7 @@ class DataFile(_WithoutJournal[MemoryEngine]):
         return next((key for key, _ in self.scan(start, end, reverse=True)), None)
 
     def snapshot(self) -> Snapshot:
-        return _Snapshot(self._durable.snapshot(), self._earlier.copy())
+        return _Snapshot(self._durable.snapshot(), self._earlier.copy(), self._engine)
 
     def hide(self, keys: Iterable[bytes]) -> None:
         """Keep the present versions of the rows that the journal is about to change."""

@@ -6,6 +6,10 @@ committed batches only; the node keeps uncommitted writes in memory itself.
 
 The size limit is soft: a batch is refused with StorageFull if the data would be over the limit and larger than before,
 so deletes and rewrites always pass. Above the limit there is a reserve, which only `urgent` batches may use.
+
+Damage. Readers verify values, and get a damaged one from another replica. The engine verifies keys and pages. If those
+are damaged, it raises Corruption and refuses all writes. The node then ends without the effects of that step, so it
+does not matter whether a reader has caught the error.
 """
 
 from collections.abc import Iterator
@@ -19,7 +23,10 @@ Row = tuple[bytes, bytes]
 Operation = tuple[bytes, bytes | None, bytes | None]
 
 ROW_KEY_BYTES_MAX = 511
-"""LMDB's limit for keys; core.limits.KEY_BYTES_MAX leaves room for kvstore's prefixes."""
+"""LMDB's limit for keys; core.limits.KEY_BYTES_MAX leaves room for kvstore's prefixes. The key that is one zero
+byte belongs to the engine.
+"""
+AFTER_ALL_KEYS = b"\xff" * (ROW_KEY_BYTES_MAX + 1)
 
 
 def check_row_key(key: bytes) -> None:
@@ -132,6 +139,13 @@ class Engine(Reader, Protocol):
         ...
 
     def snapshot(self) -> Snapshot: ...
+
+    def audit(self, rows_max: int, bytes_max: int) -> int | None:
+        """Read the next rows of a pass that checks whether the engine has exactly the rows that were committed.
+
+        Return their size, or None at the end of the pass. Raises Corruption.
+        """
+        ...
 
     def size_bytes(self) -> int:
         """Return the size to which the limit applies: the committed data, without the space that deletes freed."""

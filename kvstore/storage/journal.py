@@ -18,14 +18,15 @@ The salt is drawn when the file is created and stored only in row `j`. So record
 and a client cannot store a value that reads as a record.
 
 Recovery reads the records from the beginning on, as long as each is complete and has the next number. The last one may
-be torn; its write was never acknowledged. A broken record with a valid successor was complete on disk and was damaged
-later: Corruption. (For the very last record damaged and torn cannot be distinguished.) Corruption is also raised for a
-file that is shorter than it was created, and for one that begins with later records than `j` expects.
+be torn; its write was never acknowledged. A broken record with any valid one of a higher number behind it was complete
+on disk and was damaged later: Corruption. (Damage that reaches the last record looks like a torn write.) Corruption is
+also raised for a file that is shorter than it was created, and for one that begins with later records than `j` expects.
 
 A batch goes to the journal if it consists of log writes (`engine.DiskBatch`). Any other batch goes to the data file, as
 one transaction with all that the journal holds. The main cases are compaction and the chunks of a snapshot.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from struct import Struct
 from typing import NamedTuple
@@ -44,10 +45,12 @@ _POSITION = Struct(">QQI")
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(list[tuple[bytes, bytes | None, bytes | None]])
 _BYTES_OR_NONE = (bytes, type(None))
-_HOW_TO_RECOVER = (
-    "Restore the node's directory; or move it away, so that the node starts empty, under a new incarnation, "
-    "and fetches its data from the other replicas"
+_FIRST_OPERATION = re.compile(
+    rb"\x93(?:(?<=(\0\0.{14})[\x91-\x9f].)|(?<=(\0\0.{14})\xdc...)|(?<=(\0\0.{14})\xdd.{5}))", re.DOTALL
 )
+"""An array of three, behind a head and one of the three headers of a MessagePack array. The group is the head. The
+pattern begins with a fixed byte, so that the search passes quickly over zeroes and values.
+"""
 
 
 # ── position of the data file in the journal ──────────────────────────────────────────────────────────────────────────
@@ -97,27 +100,26 @@ def read_records(data: bytes, saved: JournalPosition) -> list[list[Operation]]:
     `data` is the whole file. Raises Corruption as described in the module.
     """
     if len(data) < saved.size_bytes:
-        raise Corruption(
-            f"the journal was cut off: {len(data)} of {saved.size_bytes} bytes are there. {_HOW_TO_RECOVER}"
-        )
+        raise Corruption(f"the journal was cut off: {len(data)} of {saved.size_bytes} bytes are there")
     records: list[list[Operation]] = []
     position, number = 0, None
     while (found := _record_at(data, position, number, saved.salt)) is not None:
         number, body = found
         if number > saved.number + 1 + len(records):
-            raise Corruption(
-                f"the journal begins with record {number}, {_describe_gap(saved.number + 1)}. {_HOW_TO_RECOVER}"
-            )
+            raise Corruption(f"the journal begins with record {number}, {_describe_gap(saved.number + 1)}")
         position += _HEAD.size + len(body)
         if number > saved.number:
             records.append(_decode(number, body))
         number += 1
     broken = saved.number + 1 + len(records)
-    if any(True for _ in _find_records(data, broken + 1, position, saved.salt)):
-        raise Corruption(
-            f"record {broken} of the journal is damaged, and records after it are whole. {_HOW_TO_RECOVER}"
-        )
+    if any(_records_after(data, broken, position, saved.salt)):
+        raise Corruption(f"record {broken} of the journal is damaged, and records after it are whole")
     return records
+
+
+def intact_records(data: bytes, saved: JournalPosition) -> list[list[Operation]]:
+    """Like `read_records`, but skip the damaged ones."""
+    return [_decode(number, body) for number, body in _records_after(data, saved.number, 0, saved.salt)]
 
 
 def _describe_gap(number: int) -> str:
@@ -136,14 +138,14 @@ def _record_at(data: bytes, position: int, number: int | None, salt: int) -> tup
     return (found, body) if checksum == _checksum(found, body, salt) else None
 
 
-def _find_records(data: bytes, number: int, start: int, salt: int) -> Iterator[int]:
-    """Yield the offsets after `start` where a complete record with this number begins."""
-    head = _NUMBER.pack(number)
-    position = data.find(head, start)
-    while position >= 0:
-        if _record_at(data, position, number, salt) is not None:
-            yield position
-        position = data.find(head, position + 1)
+def _records_after(data: bytes, number: int, start: int, salt: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the complete records behind the offset `start` that have a higher number. Damage may span many records."""
+    possible = range(number + 1, number + len(data) // _HEAD.size + 1)
+    for match in _FIRST_OPERATION.finditer(data, start):
+        position = match.start(match.lastindex or 0)
+        (found,) = _NUMBER.unpack_from(data, position)
+        if found in possible and (record := _record_at(data, position, found, salt)) is not None:
+            yield record
 
 
 def _checksum(number: int, body: bytes, salt: int) -> int:

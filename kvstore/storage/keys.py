@@ -31,7 +31,7 @@
     pl                           lost writes that no operator has acknowledged (see `node/storage/lost_writes.py`)
     pt partition                 what a replica knew of its rows at an orderly stop (see `node/causal/stop_summary.py`)
 
-No table begins with byte 0: the engine keeps the pieces of large rows there (see `lmdb_engine/split_rows.py`).
+No table begins with byte 0: the engine keeps its summary and the pieces of large rows there (see `lmdb_engine`).
 
 `storage` is the storage id, a 32-bit number that a node assigns to one copy of a replica's state. A snapshot is
 received under a new storage id; pointing the replica at it is one small write, and the old copy is deleted gradually

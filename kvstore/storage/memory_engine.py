@@ -17,8 +17,8 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from random import Random
 
-from kvstore.core.errors import StorageFull, Unavailable
-from kvstore.storage.engine import DiskBatch, Row, check_row_key
+from kvstore.core.errors import Corruption, StorageFull, Unavailable
+from kvstore.storage.engine import AFTER_ALL_KEYS, DiskBatch, Row, check_row_key
 from kvstore.storage.prefetch import Prefetcher
 
 ROW_BYTES = 16
@@ -49,6 +49,10 @@ class MemoryEngine:
         self._unsynced_rows: Plan = {}  # the net effect of all unsynced plans
         self._unsynced_bytes = 0
         self._closed = False
+        self.damaged_gaps: list[tuple[bytes, bytes]] = []
+        """The intact keys on both sides of each place that `damage_keys` has hit."""
+        self.damage = ""
+        """Set once `check_range` has met one of them."""
 
     def get(self, key: bytes) -> bytes | None:
         self._check_open()
@@ -68,6 +72,16 @@ class MemoryEngine:
         """Return a view. This is cheap, but the engine's next write copies all rows while the snapshot is open."""
         self._check_open()
         return MemorySnapshot(self._rows)
+
+    def audit(self, rows_max: int, bytes_max: int) -> int | None:
+        self.check_range(b"", AFTER_ALL_KEYS)
+        return None
+
+    def check_range(self, start: bytes, end: bytes) -> None:
+        """Raise Corruption if keys in this range are damaged, as the engine on disk does when it reads them."""
+        if any(below < end and start < above for below, above in self.damaged_gaps):
+            self.damage = "the data file is damaged"
+            raise Corruption(self.damage)
 
     def commit(self, batch: DiskBatch) -> None:
         self.commit_unsynced(batch)
@@ -121,11 +135,28 @@ class MemoryEngine:
         self._own_rows().values[key] = bytes(value)
         return key
 
+    def damage_keys(self, rng: Random) -> None:
+        """Simulate a damaged page: a bit of one key flips, or some adjacent rows are lost."""
+        keys = [b"", *self._rows.between(b"", AFTER_ALL_KEYS), AFTER_ALL_KEYS]
+        if len(keys) == 2:
+            return
+        first = rng.randrange(1, len(keys) - 1)
+        hit = keys[first:-1][: rng.choice((1, 8, 64))]
+        self.damaged_gaps.append((keys[first - 1], keys[first + len(hit)]))
+
+        plan: Plan = dict.fromkeys(hit)
+        altered = hit[0][:-1] + bytes([hit[0][-1] ^ 1])
+        if len(hit) == 1 and keys[first - 1] < altered < keys[first + 1]:
+            plan[altered] = self._rows.values[hit[0]]
+        self._size_bytes += self._growth(plan)
+        self._own_rows().apply(plan)
+
     def copy(self) -> "MemoryEngine":
         """Return another engine with the durable rows: a copy of the disk."""
         duplicate = MemoryEngine(self.size_bytes_max, self.reserve_bytes)
         duplicate._rows = self._rows.copy()
         duplicate._size_bytes = self._size_bytes
+        duplicate.damaged_gaps = self.damaged_gaps.copy()
         return duplicate
 
     def size_bytes(self) -> int:

@@ -14,6 +14,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invaria
 from kvstore.core.errors import EmptyKey, KeyTooLarge, StorageFull, Unavailable
 from kvstore.storage.engine import DiskBatch, Engine, Operation, Row, Snapshot
 from kvstore.storage.lmdb_engine import LmdbEngine
+from kvstore.storage.lmdb_engine.key_checksums import SUMMARY_KEY
 from kvstore.storage.memory_engine import MemoryEngine
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -30,6 +31,7 @@ def make_engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Make
             made.append(MemoryEngine(limit, reserve_bytes=MIB))
         else:
             made.append(LmdbEngine.open(tmp_path / "data", map_bytes_max=limit, reserve_bytes=2 * MIB))
+            made[-1].add_key_checksums()
         return made[-1]
 
     yield make
@@ -264,8 +266,8 @@ def test_a_merged_batch_is_urgent_only_if_every_part_is() -> None:
 
 # ── against a dict ──
 
-KEYS = st.binary(min_size=1, max_size=3).filter(lambda key: key[:2] != b"\0\xc1") | st.sampled_from(
-    [b"a", b"b", b"c", b"\x00", b"\xff"]
+KEYS = st.binary(min_size=1, max_size=3).filter(lambda key: key[:2] not in (b"\0", b"\0\xc1")) | st.sampled_from(
+    [b"a", b"b", b"c", b"\0\0", b"\xff"]
 )
 VALUES = st.binary(max_size=20) | st.integers(0, 9).map(lambda number: b"%d" % number * 700)
 PUTS = st.tuples(KEYS, VALUES, st.none())
@@ -427,6 +429,17 @@ class LmdbMachine(EngineMachine):
     def open(self) -> LmdbEngine:
         return LmdbEngine.open(Path(self.folder.name) / "data")
 
+    @rule(count=st.sampled_from([1, 3, 1_000]))
+    def add_key_checksums(self, count: int) -> None:
+        transaction = self.engine.begin()
+        transaction.add_key_checksums(count, MIB)
+        transaction.commit()
+
+    @invariant()
+    def an_audit_between_the_commits_finds_nothing(self) -> None:
+        self.engine.audit(4, MIB)
+        assert not self.engine.health.damage
+
     @rule()
     def reopen(self) -> None:
         self.engine.close()
@@ -446,7 +459,7 @@ class SplittingMachine(LmdbMachine):
     def commit_split(self, operations: list[Operation]) -> None:
         self.engine.may_have_split_rows = True
         transaction = self.engine.begin()
-        transaction.apply(batch_of(*operations), split_at=19)
+        transaction.apply(batch_of(*operations), split_at=23)
         transaction.commit()
         self.engine.may_have_dead_pieces = True
         apply(self.model, operations)
@@ -457,6 +470,7 @@ class SplittingMachine(LmdbMachine):
             return
         with self.engine._environment.begin() as transaction:
             rows = dict(transaction.cursor())
+        rows.pop(SUMMARY_KEY, None)
         split = [key for key in self.model if b"\0\xc1s" + key in rows]
         assert len(rows) == len(self.model) + sum(1 + -(-len(self.model[key]) // 3) for key in split)
 

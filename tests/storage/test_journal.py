@@ -158,10 +158,19 @@ def test_damage_before_whole_records_is_reported(at: int) -> None:
     for byte in range(len(records[at - 1])):
         data = bytearray(written(records))
         data[start + byte] ^= 1
-        with pytest.raises(Corruption, match=f"record {at} of the journal is damaged.*fetches its data"):
+        with pytest.raises(Corruption, match=f"record {at} of the journal is damaged"):
             found(bytes(data))
         with pytest.raises(Corruption, match=f"record {at} "):
             found(bytes(data), at - 1)
+
+
+@pytest.mark.parametrize("operations", [1, 15, 16, 1 << 16])
+@pytest.mark.parametrize("lost", [2, 300])
+def test_damage_that_spans_many_records_is_reported(lost, operations):
+    last = encode_record(2 + lost, [(b"key", None, None)] * operations, 7)
+    data = encode_record(1, [(b"key", b"value", None)], 7) + bytes(30 * lost) + last
+    with pytest.raises(Corruption, match="record 2 of the journal is damaged"):
+        read_records(data, JournalPosition(0, len(data), 7))
 
 
 def test_damage_to_records_that_the_data_file_has_is_ignored() -> None:

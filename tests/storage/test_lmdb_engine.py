@@ -368,14 +368,13 @@ def test_a_file_that_is_no_database_is_refused(open_engine: Open, folder: Path) 
 
 
 def test_a_page_of_garbage_is_reported_as_corruption(open_engine: Open, folder: Path) -> None:
-    open_engine().commit(many(1_000, 1_000))
-    open_engine().close()
-    data = bytearray((folder / DATA_FILE).read_bytes())
-    for page in range(2, len(data) // 4096):  # all but the two meta pages
-        data[page * 4096 : page * 4096 + 16] = b"\xaa" * 16
-    (folder / DATA_FILE).write_bytes(data)
     engine = open_engine()
+    engine.commit(many(1_000, 1_000))
     snapshot = engine.snapshot()
+    with (folder / DATA_FILE).open("r+b") as file:
+        for page in range(2, engine.file_bytes() // 4096):  # all but the two meta pages
+            file.seek(page * 4096)
+            file.write(b"\xaa" * 16)
     for _ in range(3):
         with pytest.raises(Corruption):
             engine.get(b"row000001")

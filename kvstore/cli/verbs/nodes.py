@@ -1,6 +1,7 @@
 """kvstore node and kvstore merge: run a node in this process, and check its configuration, functions and data."""
 
 import os
+import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
 from pathlib import Path
@@ -158,13 +159,33 @@ def verify(context: Context, parsed: Parsed) -> CliResult:
             {"place": with_plain_keys(place), "problem": with_plain_keys(problem)} for place, problem in found.findings
         ],
         "omitted": found.omitted,
+        "advice": found.advice,
     }
     blocks: list[StyledLine | TableResult] = [
         StyledLine(f"{folder}: {whose}, {size(found.size_bytes)}: {tables}"),
         *findings,
+        *([StyledLine(found.advice)] if found.advice else []),
         verdict,
     ]
     return ReportResult(blocks=blocks, document=document, exit_code=0 if found.is_intact else DAMAGED)
+
+
+def salvage(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.server.storage.salvage import salvage_directory
+
+    source = str(parsed.word("dir"))
+    target = str(parsed.word("new_dir"))
+    manifest = salvage_directory(Path(source), Path(target))
+
+    if manifest.cluster == "embedded":
+        next_step = f"Export each keyspace with `kvstore -c {shlex.quote(target)} export`"
+    else:
+        next_step = f"Start the node with `--data {shlex.quote(target)}`, export each keyspace with `kvstore export`"
+    lines = (
+        f"{target} has what is intact of {source}. Keys may be missing or outdated, and deleted ones may be back.",
+        f"{next_step}, and import it into a new database.",
+    )
+    return ReportResult(blocks=[StyledLine(line) for line in lines], document={"dir": source, "new_dir": target})
 
 
 def accept_older(context: Context, parsed: Parsed) -> CliResult:
@@ -349,6 +370,21 @@ COMMANDS = (
         ),
         examples=(Example("node verify ./n1"),),
         about="Reads every record and verifies its checksum. Changes nothing. The node must not be running.",
+    ),
+    CliCommand(
+        ("node", "salvage"),
+        "copy what is intact of a damaged data directory, for an export",
+        salvage,
+        section="nodes",
+        where=Availability.CLI,
+        advice={"ConfigError": "", "Corruption": "", "Unavailable": ""},
+        arguments=(
+            Argument("dir", ArgumentType.FOLDER, metavar="DIR", help="the damaged directory, which is not changed"),
+            Argument("new_dir", ArgumentType.FOLDER, metavar="NEW_DIR", help="the copy, which must not exist yet"),
+        ),
+        examples=(Example("node salvage ./notes ./notes-salvaged"),),
+        about="For a single node or an embedded database without a backup. A node of a larger cluster starts empty\n"
+        "instead, and fetches its data from the others.",
     ),
     CliCommand(
         ("node", "accept-older"),

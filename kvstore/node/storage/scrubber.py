@@ -6,6 +6,9 @@ leaderless replica requests the key from others, one in leader mode gets a snaps
 from memory. Rows that change during the pass are read as they are when it gets there. Rows that are only in memory or
 in the log are not read.
 
+A pass ends with the engine's audit of the whole file, which finds lost and outdated rows. Those cannot be repaired one
+by one, so the node ends then (`storage/engine.py`).
+
 The node calls `step` at `wake_at`, and `request_pass` when an operator asks for a scrub. The storage id of a partition
 changes when a snapshot replaces its rows.
 """
@@ -54,7 +57,7 @@ class _ScrubPass:
 
     def __init__(self, partitions: Iterator[PartitionId], began: Millis) -> None:
         self.partitions_left = partitions
-        self.is_complete = False
+        self.has_read_partitions = False
         self.began = began
         self.position: _Position | None = None
         self.rows = 0
@@ -116,16 +119,17 @@ class Scrubber:
             first = self._boot // 100 % max(1, len(partitions))
             self._pass = _ScrubPass(chain([METADATA_PARTITION], partitions[first:], partitions[:first]), now)
         size = self._slice(out, replicas, self._pass)
-        self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
+        audited = self._engine.audit(SLICE_ROWS, SLICE_BYTES) if self._pass.has_read_partitions else 0
+        self._free_at = max(self._free_at, float(now)) + (size + (audited or 0)) / self._bytes_per_ms
         self.wake_at = Millis(int(self._free_at) + 1)
-        if self._pass.is_complete:
+        if audited is None:
             self._end(out, self._pass)
 
     def _slice(self, out: StepOutput, replicas: Replicas, scrub: _ScrubPass) -> int:
         """Read some rows. Return their size."""
         bytes_before = scrub.bytes
         rows_left = SLICE_ROWS
-        while rows_left > 0 and scrub.bytes - bytes_before < SLICE_BYTES and not scrub.is_complete:
+        while rows_left > 0 and scrub.bytes - bytes_before < SLICE_BYTES and not scrub.has_read_partitions:
             if scrub.position is None:
                 self._next_partition(replicas, scrub)
             elif replicas.storage_id_of(scrub.position.partition) != scrub.position.storage_id:
@@ -168,7 +172,7 @@ class Scrubber:
     @staticmethod
     def _next_partition(replicas: Replicas, scrub: _ScrubPass) -> None:
         partition = next(scrub.partitions_left, None)
-        scrub.is_complete = partition is None
+        scrub.has_read_partitions = partition is None
         if partition is not None and (storage_id := replicas.storage_id_of(partition)) is not None:
             scrub.position = _Position(partition, storage_id, 0, table_range(STATE_TABLES[0], storage_id)[0])
 

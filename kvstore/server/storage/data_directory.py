@@ -1,6 +1,7 @@
 """Data directory: a folder that belongs to one node, and is open in one process at a time.
 
-    DIR/lock                 locked with flock while a process has the directory open; contains its process id
+    DIR/lock                 locked with flock while a process has the directory open; contains its process id, and
+                             a note if the data is suspect (see storage/damage.py)
     DIR/manifest.json        which node the data belongs to; replaced whole, never edited
     DIR/manifest.json.new    space for the next manifest, so that nodes can join when the disk is full; never read
     DIR/addresses.json       peer addresses of the last start (see storage/address_file.py); optional
@@ -27,6 +28,7 @@ its rows.
 At format 2 it may also have `member_list` (`partitioning/member_list.py`).
 """
 
+import faulthandler
 import fcntl
 import os
 import secrets
@@ -49,6 +51,7 @@ from kvstore.core.format_levels import Feature
 from kvstore.core.ids import ClusterId, Incarnation, Millis, NodeId, ReplicaSetId, TimelineId
 from kvstore.node.storage.older_disk import accept
 from kvstore.partitioning.member_list import MemberList
+from kvstore.server.storage.damage import NOT_CLOSED, check_suspect_file, way_back
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.journal import load_position
 from kvstore.storage.lmdb_engine import DATA_FILE, MAP_BYTES_MAX_DEFAULT, MAP_BYTES_START, SNAPSHOT_MS_MAX, LmdbEngine
@@ -77,6 +80,12 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     @property
     def is_founded(self) -> bool:
         return bool(self.members)
+
+    @property
+    def has_peers(self) -> bool:
+        if self.member_list is msgspec.UNSET:
+            return len(self.members) > 1
+        return bool(self.member_list.peers_of(self.node))
 
     def as_founded(self, members: Mapping[NodeId, Incarnation], timeline: TimelineId = NO_TIMELINE) -> "Manifest":
         """Return the manifest to write once the cluster is founded."""
@@ -142,6 +151,9 @@ OLD_MANIFEST_FILE = "manifest.json.old"
 GROWTH_BYTES = 16 << 10
 """The next manifest has space for this much more than the present one: some fifty members."""
 LOCK_FILE = "lock"
+_NOTE_AT = 32
+"""The lock file has the process id before this offset."""
+_NOTE_BYTES_MAX = 64 << 10
 PROTECTED_FILE = "protected"
 DISCOVERY_FILE = "discovery.json"
 ENGINE_FOLDER = "data"
@@ -156,6 +168,8 @@ class DataDirectory:
         self.manifest = manifest
         self._lock: int | None = lock
         self._engine: LmdbEngine | None = None
+        self._process = os.getpid()
+        self._notes_crashes = False
 
     @classmethod
     def open_or_create(cls, path: Path, cluster: ClusterId, node: NodeId) -> Self:
@@ -242,6 +256,37 @@ class DataDirectory:
     def _pass_level_to_engine(self) -> None:
         if self._engine is not None:
             self._engine.may_split_rows = Feature.SHARED_GROUPS.is_at(self.manifest.format)
+            self._engine.may_add_key_checksums = Feature.KEY_CHECKSUMS.is_at(self.manifest.format)
+
+    def check_if_suspect(self) -> None:
+        """Check the data file if the last process has left a note. Raises Corruption."""
+        with translate_errors(self.path):
+            check_suspect_file(self.path / ENGINE_FOLDER, self._read_note())
+        self._write_note("")
+
+    def note_crashes(self, *, owns_signals: bool) -> None:
+        """Leave a note if the process crashes before `close`."""
+        assert self._lock is not None, "closed"
+        if owns_signals:
+            os.lseek(self._lock, _NOTE_AT, os.SEEK_SET)
+            faulthandler.enable(self._lock)
+            self._notes_crashes = True
+        else:
+            self._write_note(NOT_CLOSED)
+
+    def report_damage(self, problem: str) -> Corruption:
+        """Leave a note for the next start, and return the error with its advice."""
+        self._write_note(problem)
+        return Corruption(f"{problem}. {way_back(self.path, has_peers=self.manifest.has_peers)}")
+
+    def _read_note(self) -> str:
+        assert self._lock is not None, "closed"
+        return os.pread(self._lock, _NOTE_BYTES_MAX, _NOTE_AT).decode(errors="replace").strip()
+
+    def _write_note(self, note: str) -> None:
+        assert self._lock is not None, "closed"
+        with suppress(OSError):  # without the note, a read or a scrub finds the damage again
+            os.ftruncate(self._lock, _NOTE_AT + os.pwrite(self._lock, note.encode(), _NOTE_AT))
 
     def open_engine(
         self,
@@ -271,9 +316,16 @@ class DataDirectory:
 
     def close(self) -> None:
         """Release the lock. The engine must be closed before."""
-        if self._lock is not None:
-            os.close(self._lock)
-            self._lock = None
+        if self._lock is None:
+            return
+        if self._notes_crashes:
+            faulthandler.enable()
+
+        # A forked child closes its descriptor while the parent still has the directory open.
+        if self._engine is not None and os.getpid() == self._process and self._read_note() == NOT_CLOSED:
+            self._write_note(self._engine.health.damage)
+        os.close(self._lock)
+        self._lock = None
 
     def __enter__(self) -> Self:
         return self
@@ -338,11 +390,11 @@ def _acquire_lock(path: Path) -> int:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        holder = os.read(lock, 32).decode(errors="replace").strip() or "unknown"
+        holder = os.read(lock, _NOTE_AT).decode(errors="replace").strip() or "unknown"
         os.close(lock)
         raise Unavailable(f"{path} is in use by another process ({holder}): stop that node first") from None
     with suppress(OSError):  # the lock holds without the process id, which a full disk cannot store
-        os.pwrite(lock, b"%-20d\n" % os.getpid(), 0)
+        os.pwrite(lock, b"%-*d\n" % (_NOTE_AT - 1, os.getpid()), 0)
     return lock
 
 

@@ -26,6 +26,7 @@ After a failed fsync the content of the disk is unknown, and a second fsync woul
 error once and drops the pages. So the batch ends in OutcomeUnknown, and the writer refuses everything afterwards.
 """
 
+from asyncio import get_running_loop
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -33,7 +34,7 @@ from threading import Lock
 
 from kvstore.core.errors import KvError, OutcomeUnknown, Unavailable
 from kvstore.server.storage.journal import Journal
-from kvstore.server.storage.lmdb_writer import CompactionJob, DataFile
+from kvstore.server.storage.lmdb_writer import CompactionJob, DataFile, UpgradeJob
 from kvstore.server.storage.write_jobs import (
     Completion,
     Job,
@@ -53,6 +54,9 @@ COPY_BYTES_MIN = 512 << 10
 """The journal's rows are copied to the data file when they have this size."""
 COPY_FREE_BYTES_MIN = 64 << 20
 """With less free space they stay in the journal, where a compaction may drop them before they take any."""
+UPGRADE_PAUSE_FACTOR = 4
+"""The pause after each `UpgradeJob`, as a multiple of its duration."""
+UPGRADE_RETRY_S = 10.0
 CompletionHandler = Callable[[list[Completion]], None]
 
 
@@ -80,6 +84,7 @@ class DiskWriter:
         self._copy_job: Job | None = None
         """The job that copies rows of the journal to the data file."""
         self._compaction: CompactionJob | None = None
+        self._is_upgrade_paused = False
         self._is_closed = False
         self._start_lock = Lock()
         """Held while a job is started. `close` waits for it, because the data file's thread then ends the
@@ -160,7 +165,10 @@ class DiskWriter:
             if self._is_closed:
                 return
             if self._compaction is not None and self._data_file.is_idle:
-                self._data_file.start_compaction(self._compaction)
+                self._data_file.start_maintenance(self._compaction)
+            if self._engine.needs_key_checksums and not self._is_upgrade_paused and self._data_file.is_idle:
+                self._is_upgrade_paused = True
+                self._data_file.start_maintenance(UpgradeJob())
             if self._job is None and self._data_file.is_idle:
                 self._copy_journal()
             if self._job is None and self._batches and (self._batches[0].for_journal or self._data_file.is_idle):
@@ -229,8 +237,19 @@ class DiskWriter:
             self._end_copy(completions[0].error)
             return
         self._start()
-        if completions:
+        if isinstance(job, UpgradeJob):
+            self._end_upgrade(completions[0])
+        elif completions:
             self._on_rows_done(completions)
+
+    def _end_upgrade(self, done: Completion) -> None:
+        """Continue after a pause. If the disk has failed, the next write reports it."""
+        pause_s = UPGRADE_PAUSE_FACTOR * done.duration_s if done.error is None else UPGRADE_RETRY_S
+        get_running_loop().call_later(pause_s, self._resume_upgrade)
+
+    def _resume_upgrade(self) -> None:
+        self._is_upgrade_paused = False
+        self._start()
 
     def _end_compaction(self, job: CompactionJob) -> None:
         with self._start_lock:

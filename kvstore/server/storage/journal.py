@@ -159,10 +159,7 @@ def _take_over(file: Path, engine: LmdbEngine, position: JournalPosition) -> Jou
     try:
         data = file.read_bytes()
     except FileNotFoundError:
-        raise Corruption(
-            f"{file} is missing, and with it the last writes of this node. Restore it; or move the node's directory "
-            "away, so that the node starts empty, under a new incarnation, and fetches its data again"
-        ) from None
+        raise Corruption(f"{file} is missing, and with it the last writes of this node") from None
     records = read_records(data, position)
     if not records:
         return position

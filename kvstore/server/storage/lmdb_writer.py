@@ -62,6 +62,10 @@ class CompactionJob(Job):
         self.ended = asyncio.Event()
 
 
+class UpgradeJob(Job):
+    """Adds key checksums to some rows from before format level 7."""
+
+
 class DataFile:
     """Must be created on the event loop. `on_done` is called there with a job and the completions of its batches.
 
@@ -100,8 +104,8 @@ class DataFile:
         if waits:
             self._filled.wait(COLD_FILL_S_MAX if self._engine.prefetcher.is_cold else FILL_S_MAX)
 
-    def start_compaction(self, job: CompactionJob) -> None:
-        """Write the copy. Must only be called when idle. No transaction is open from its end until the next job."""
+    def start_maintenance(self, job: CompactionJob | UpgradeJob) -> None:
+        """Must only be called when idle. After a compaction, no transaction is open until the next job."""
         self.is_idle = False
         self._worker.submit(job)
 
@@ -137,6 +141,10 @@ class DataFile:
         except KvError as error:
             job.error = error
 
+    def _add_key_checksums(self) -> Completion:
+        self._abort_transaction()
+        return _timed(self._engine.add_key_checksums, [0])[0]
+
     def _end(self) -> None:
         """Move the journal's content to the data file at an orderly end. If that fails, the journal keeps it."""
         self._abort_transaction()
@@ -156,6 +164,8 @@ class DataFile:
         self._is_compacting = isinstance(job, CompactionJob)
         if isinstance(job, CompactionJob):
             self._write_copy(job)
+        if isinstance(job, UpgradeJob):
+            return [self._add_key_checksums()]
         if job.rows is None:
             return []
         rows = job.rows
@@ -268,14 +278,18 @@ class DataFile:
         return job.completions(0.0, error)
 
     def _commit_one(self, batch: DiskBatch, tickets: list[int]) -> list[Completion]:
-        started = time.perf_counter()
-        error: KvError | None = None
-        try:
-            self._engine.commit(batch)
-        except KvError as failure:
-            error = failure
-        duration_s = time.perf_counter() - started
-        return [Completion(ticket, duration_s, error) for ticket in tickets]
+        return _timed(lambda: self._engine.commit(batch), tickets)
+
+
+def _timed(write: Callable[[], None], tickets: list[int]) -> list[Completion]:
+    started = time.perf_counter()
+    error: KvError | None = None
+    try:
+        write()
+    except KvError as failure:
+        error = failure
+    duration_s = time.perf_counter() - started
+    return [Completion(ticket, duration_s, error) for ticket in tickets]
 
 
 def _is_storage_full(refused: list[Completion] | None) -> TypeGuard[list[Completion]]:

@@ -4,7 +4,7 @@ There are four passes, each only if the one before allows it:
 
 1. the manifest;
 2. the pages of the data file, read without LMDB, which a damaged tree could crash;
-3. every row, by table: its key (`kvstore/storage/keys.py` has the layouts) and its checksum;
+3. every row, by table: its key (`kvstore/storage/keys.py` has the layouts) and its checksums, and their total;
 4. the journal, if a killed node left rows in it, and invariants between tables (logs have no holes).
 
 The content of a value behind its checksum is not checked; the node interprets it.
@@ -22,14 +22,12 @@ from heapq import merge
 from pathlib import Path
 from typing import NamedTuple
 
-from lmdb.verify import VerifyError
-from lmdb.verify import verify as walk_pages
-
 from kvstore.core.errors import ConfigError, Corruption, KvError, Unavailable
 from kvstore.core.ids import ReplicaSetId
 from kvstore.core.text_format import quoted
 from kvstore.node.leader.rows.row_format import unpack_superseded
 from kvstore.node.storage.state_rows import check_row
+from kvstore.server.storage.damage import audit_all, way_back
 from kvstore.server.storage.data_directory import (
     ENGINE_FOLDER,
     JOURNAL_FILE,
@@ -40,7 +38,7 @@ from kvstore.server.storage.data_directory import (
 )
 from kvstore.storage import entry_log, replica_metadata
 from kvstore.storage.checksummed import verified_body
-from kvstore.storage.engine import ROW_KEY_BYTES_MAX, DiskBatch, Reader
+from kvstore.storage.engine import AFTER_ALL_KEYS, DiskBatch, Reader
 from kvstore.storage.journal import PendingRows, load_position, read_records
 from kvstore.storage.keys import (
     ARCHIVE,
@@ -72,6 +70,7 @@ from kvstore.storage.keys import (
     seal_key,
 )
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine
+from kvstore.storage.lmdb_engine.pages import page_problems
 from kvstore.storage.split_records import decode_split_record
 
 TABLES = {
@@ -152,6 +151,13 @@ class VerifyReport:
     def is_intact(self) -> bool:
         return not self.findings
 
+    @property
+    def advice(self) -> str:
+        """What to do about the findings. Those of the manifest have their own advice."""
+        if self.is_intact or self.manifest is None:
+            return ""
+        return way_back(self.path, has_peers=self.manifest.has_peers)
+
     def add(self, place: str, problem: str) -> None:
         if len(self.findings) < FINDINGS_MAX:
             self.findings.append(Finding(place, problem))
@@ -214,10 +220,7 @@ def _verify_manifest(report: VerifyReport, file: Path) -> None:
 
 def _verify_pages(report: VerifyReport, rows: Path) -> bool:
     """Check the pages of the data file. Return False if its tree is damaged."""
-    try:
-        problems: list[str] = walk_pages(str(rows))  # type: ignore[no-untyped-call]
-    except (VerifyError, OSError) as error:
-        problems = [str(error)]
+    problems = page_problems(rows / DATA_FILE)
     for problem in problems:
         report.add("pages", problem)
     if problems:
@@ -229,8 +232,9 @@ def _verify_rows(report: VerifyReport, rows: Path) -> None:
     try:
         with closing(LmdbEngine.open(rows, readonly=True)) as engine:
             report.size_bytes = engine.size_bytes()
-            for key, value in engine.scan(b"", b"\xff" * (ROW_KEY_BYTES_MAX + 1)):
+            for key, value in engine.scan(b"", AFTER_ALL_KEYS):
                 _verify_row(report, key, value)
+            audit_all(engine)
             journaled = _verify_journal(report, engine, rows / JOURNAL_FILE)
             _verify_logs(report, engine, journaled)
     except KvError as error:
@@ -259,20 +263,23 @@ def _verify_journal(report: VerifyReport, reader: Reader, file: Path) -> DiskBat
 
 
 def _verify_row(report: VerifyReport, key: bytes, value: bytes) -> None:
+    report.rows[TABLES.get(key[:1], "unknown")] += 1
+    if problem := row_problem(key, value):
+        report.add(_describe_row(key), problem)
+
+
+def row_problem(key: bytes, value: bytes) -> str:
+    """Return what is wrong with a row; empty if it is intact."""
     table = key[:1]
-    name = TABLES.get(table)
-    if name is None:
-        report.rows["unknown"] += 1
-        report.add(_describe_row(key), "belongs to a table that is unknown to this version")
-        return
-    report.rows[name] += 1
+    if table not in TABLES:
+        return "belongs to a table that is unknown to this version"
     if not _has_valid_length(key):
-        report.add(_describe_row(key), f"has a key of {len(key)} bytes")
-        return
+        return f"has a key of {len(key)} bytes"
     try:
         _CHECKS.get(table, _check_checksum)(key, value)
     except KvError as error:
-        report.add(_describe_row(key), str(error))
+        return str(error)
+    return ""
 
 
 def _has_valid_length(key: bytes) -> bool:

@@ -2,6 +2,10 @@
 
     engine.py        LmdbEngine: reads, writes, growth of the map, size limits
     transactions.py  the write transaction, views for reads, and the translation of errors
+    checked_rows.py  the rows of one transaction, with checks for damaged keys and pages
+    key_checksums.py the checksums of keys, and the summary that has their total
+    audit.py         compares all rows with that total, for the scrub
+    pages.py         reads the file without LMDB
     environment.py   creates and opens the files
     file_space.py    the room left in the data file, and its reserve for a full disk
     compact_copy.py  replaces the data file by a copy without free pages

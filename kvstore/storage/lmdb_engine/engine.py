@@ -3,7 +3,6 @@
 The package's docstring says when a batch is durable, and which thread may call what.
 """
 
-import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -15,22 +14,25 @@ import lmdb
 
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.core.ids import Millis
-from kvstore.storage.engine import DiskBatch, Row, check_row_key
+from kvstore.storage.engine import AFTER_ALL_KEYS, DiskBatch, Row, check_row_key
 from kvstore.storage.lmdb_engine import file_space
+from kvstore.storage.lmdb_engine.audit import Audit
+from kvstore.storage.lmdb_engine.checked_rows import FileHealth, WrittenRows
 from kvstore.storage.lmdb_engine.compact_copy import discard_copy, install_copy, write_copy
 from kvstore.storage.lmdb_engine.environment import (
     DATA_FILE,
     file_bytes,
     folder_bytes,
-    free_pages,
     make_folder,
     open_environment,
 )
 from kvstore.storage.lmdb_engine.file_space import FileSpace
 from kvstore.storage.lmdb_engine.page_loader import PageLoader
+from kvstore.storage.lmdb_engine.pages import free_pages, has_consecutive_commits
 from kvstore.storage.lmdb_engine.readahead import Readahead
 from kvstore.storage.lmdb_engine.split_rows import has_dead_pieces, has_split_rows, needs_consecutive_pages
 from kvstore.storage.lmdb_engine.transactions import LmdbSnapshot, View, WriteTransaction, translated, translating
+from kvstore.storage.prefetch import Span
 from kvstore.system.files import NEEDS_FULL_FSYNC, fsync_folder
 
 MAP_BYTES_START = 1 << 30  # address space, not disk space, so a large start is cheap and postpones growing
@@ -40,7 +42,10 @@ DISK_RESERVE_BYTES = 4 << 20
 SNAPSHOT_MS_MAX = Millis(60_000)
 KEPT_PER_WANTED = 4  # the space that is wanted varies with each flush, and the file should not follow it
 COMPACTED_BYTES_MIN = 1 << 20  # fewer free pages are not worth a copy
-_NO_ROW = b"\0"  # no table begins with it
+UPGRADE_ROWS_MAX = 1_024
+UPGRADE_BYTES_MAX = 1 << 20
+"""The limits of one transaction that adds key checksums."""
+_NO_ROW = b"\0\xc1"  # no table begins with byte 0
 
 
 class LmdbEngine:
@@ -89,8 +94,16 @@ class LmdbEngine:
         """If not, reads and writes need not look for pieces."""
         self.may_have_dead_pieces = False
         """Whether pieces of replaced rows may be left. Batches must then go through `commit`, which deletes them."""
+        self.may_add_key_checksums = False
+        """Whether the format level allows them (`key_checksums.py`)."""
+
+        self.health = FileHealth()
+        self._check_meta_pages()
         self._view = View(environment, self)
+        self._view.rows.check_summary_is_not_lost()
         self._get = self._view.get
+        self._audit = Audit(self.health, self._view.rows.summary)
+        self.health.has_summary = bool(self._audit.summary.end)
         self.prefetcher = PageLoader(lambda: self._environment.begin(buffers=True), self.reading_lock)
 
     @classmethod
@@ -114,7 +127,7 @@ class LmdbEngine:
         """
         reserve = max(RESERVE_BYTES_MIN, map_bytes_max // 4) if reserve_bytes is None else reserve_bytes
         start = max(min(map_bytes_start, map_bytes_max + reserve), file_bytes(path))
-        with translating(f"opening {path}"):
+        with translating(f"opening {path}", FileHealth()):
             if not readonly:
                 make_folder(path)
                 discard_copy(path)
@@ -123,11 +136,9 @@ class LmdbEngine:
             try:
                 disk = None if readonly else FileSpace(path / DATA_FILE, disk_reserve_bytes)
                 engine = cls(environment, path, map_bytes_max, reserve, snapshot_ms_max, now_ms, disk)
-                engine._check_complete()
-                with suppress(lmdb.Error), environment.begin() as transaction:  # a damaged page is reported when read
-                    engine.may_have_dead_pieces = has_dead_pieces(transaction)
-                    engine.may_have_split_rows = engine.may_have_dead_pieces or has_split_rows(transaction)
-                    engine._stale = True
+                engine.may_have_dead_pieces = has_dead_pieces(engine._view.rows)
+                engine.may_have_split_rows = engine.may_have_dead_pieces or has_split_rows(engine._view.rows)
+                engine._stale = True
                 if not readonly:
                     engine.reserve_disk(disk_reserve_bytes)
                     environment.reader_check()  # slots of dead processes would pin their pages forever
@@ -167,7 +178,7 @@ class LmdbEngine:
             return self._get(key)
         except lmdb.Error as error:
             self._stale = True  # a transaction that met a damaged page cannot be used any more
-            raise translated(error, "reading") from error
+            raise translated(error, "reading", self.health) from error
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
         return self._shared_view().scan(start, end, reverse)
@@ -178,6 +189,16 @@ class LmdbEngine:
     def snapshot(self) -> LmdbSnapshot:
         """Return an unchanging view. `close_old_snapshots` or growth of the map closes it. Raises Overloaded."""
         return LmdbSnapshot(self._shared_view())
+
+    def audit(self, rows_max: int, bytes_max: int) -> int | None:
+        rows = Span(self._audit.position, AFTER_ALL_KEYS, rows_max, bytes_max)
+        if not self.prefetcher.is_loaded(self._audit, [rows]):
+            return 0
+        view = self._shared_view()
+        try:
+            return self._audit.read_slice(view.rows, rows_max, bytes_max)
+        except lmdb.Error as error:
+            raise view.translate_error(error) from error
 
     def refresh(self) -> None:
         """Renew the read transaction (3 µs). Call it after every commit, to see that and to unpin older pages."""
@@ -197,7 +218,7 @@ class LmdbEngine:
             except BaseException as error:  # also KeyboardInterrupt, during a direct read of the application
                 self._stale = True
                 if isinstance(error, lmdb.Error):
-                    raise translated(error, "beginning a read transaction") from error
+                    raise translated(error, "beginning a read transaction", self.health) from error
                 raise
 
     def close_old_snapshots(self, now: Millis | None = None) -> int:
@@ -260,6 +281,27 @@ class LmdbEngine:
             finally:
                 transaction.abort()
 
+    @property
+    def needs_key_checksums(self) -> bool:
+        """Whether `add_key_checksums` has rows left."""
+        return self.may_add_key_checksums and self._audit.summary.end != AFTER_ALL_KEYS
+
+    def add_key_checksums(self) -> None:
+        """Add key checksums to some rows from before format level 7. Raises like `commit`."""
+        if self.free_bytes() < min(self._live_bytes, 4 * UPGRADE_BYTES_MAX):
+            raise StorageFull("the remaining space is left to the writes of clients")
+
+        transaction = self.begin()
+        try:
+            transaction.add_key_checksums(UPGRADE_ROWS_MAX, UPGRADE_BYTES_MAX)
+            transaction.commit()
+        except StorageFull as error:
+            transaction.abort()
+            if not (error.facts.get("map_full") and self._grow()):
+                raise
+        finally:
+            transaction.abort()
+
     def _can_split(self, batch: DiskBatch) -> bool:
         """Return whether the batch may have large rows, or replace split ones."""
         return self.may_split_rows and (
@@ -305,12 +347,14 @@ class LmdbEngine:
 
     def begin(self) -> WriteTransaction:
         """Begin a write transaction. Raises Unavailable after a disk failure: a new fsync would hide lost writes."""
+        if self.health.damage:
+            raise Corruption(self.health.damage)
         if self._write_refusal is not None:
             raise Unavailable(f"{self.path} takes no more writes: {self._write_refusal}; restart the node")
         # LMDB would wait for the other thread, and a writer thread keeps its next transaction open while it is idle.
         assert self._writing_thread in (None, get_ident()), "another thread has a write transaction open"
-        with translating("beginning a write transaction"):
-            transaction = WriteTransaction(self, self._environment.begin(write=True), self._live_bytes)
+        with translating("beginning a write transaction", self.health):
+            transaction = WriteTransaction(self, WrittenRows(self._environment, self.health), self._live_bytes)
         self._writing_thread = get_ident()
         return transaction
 
@@ -329,8 +373,8 @@ class LmdbEngine:
         page, the old state is intact, and later transactions write and sync all pages that they refer to. After a
         failure at the meta page LMDB refuses every later transaction.
         """
+        kv_error = translated(error, "committing", self.health)
         if self._is_usable() and (isinstance(error, lmdb.MapFullError | lmdb.DiskError) or self._is_disk_full()):
-            kv_error = translated(error, "committing")
             return (
                 kv_error
                 if isinstance(kv_error, StorageFull)
@@ -359,12 +403,17 @@ class LmdbEngine:
 
     @property
     def refuses_writes(self) -> bool:
-        return self._write_refusal is not None
+        return self._write_refusal is not None or bool(self.health.damage)
 
     def on_transaction_write(self) -> None:
         """Record that the write transaction is about to change pages."""
         with self._map_lock:
             self._is_writing = True
+
+    def on_commit(self, rows: WrittenRows) -> None:
+        """Record the changes of a transaction that readers can now see."""
+        self.health.has_summary = bool(rows.summary.end)
+        self._audit.on_commit(rows)
 
     def on_transaction_end(self, live_bytes: int | None) -> None:
         """Record the end of the write transaction: committed with this many live bytes, or aborted (None)."""
@@ -410,7 +459,7 @@ class LmdbEngine:
         """
         if self._used_bytes() - self._live_bytes < COMPACTED_BYTES_MIN:
             return False
-        with translating(f"nothing was changed: compacting {self.path}"):
+        with translating(f"nothing was changed: compacting {self.path}", self.health):
             spare_bytes = file_space.RESERVE_BYTES_MIN + 2 * self.deferred_bytes
             write_copy(self._environment, self.path, self._live_bytes + spare_bytes)
         return True
@@ -529,18 +578,15 @@ class LmdbEngine:
     def _live_bytes_of(self, stat: "lmdb._StatDict") -> int:
         return self._page_bytes * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
 
-    def _check_complete(self) -> None:
-        """Raise Corruption if a page in use is missing from the file: reading it would end the process with SIGBUS."""
-        last = self._environment.info()["last_pgno"]
-        expected, first_missing = (last + 1) * self._page_bytes, self.file_bytes() // self._page_bytes
-        if first_missing > last:
-            return
-        try:
-            is_whole = free_pages(self.path / DATA_FILE, self._page_bytes).issuperset(range(first_missing, last + 1))
-        except (EOFError, struct.error):
-            is_whole = False
-        if not is_whole:
-            raise Corruption(
-                f"{self.path / DATA_FILE} was cut off: {self.file_bytes()} of {expected} bytes are there. "
-                "Restore it, or let the node start empty and fetch its data from the other replicas"
-            )
+    def _check_meta_pages(self) -> None:
+        """Raise Corruption if the last commit is in doubt, or one of its pages is missing from the file."""
+        file = self.path / DATA_FILE
+        if not has_consecutive_commits(file):
+            raise self.health.report("its two meta pages do not follow each other")
+
+        # LMDB does not write a page that a transaction took at the end of the file and freed before its commit. So free
+        # pages may be missing. Reading any other would end the process with SIGBUS.
+        missing = range(self.file_bytes() // self._page_bytes, self._used_bytes() // self._page_bytes)
+        free = free_pages(file) if missing else set()
+        if not all(page in free for page in missing):
+            raise Corruption(f"{file} was cut off: {self.file_bytes()} of {self._used_bytes()} bytes are there")

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import lmdb
 
+from kvstore.storage.lmdb_engine.key_checksums import KEY_CHECKSUM_BYTES, has_key_checksum
 from kvstore.storage.prefetch import Span
 
 _OVERFLOW_BYTES: Final = 4_080
@@ -65,6 +66,7 @@ class RowReader:
                 if isinstance(item, bytes):
                     self._read_row(item)
                 elif isinstance(item, Span):
+                    self._read_neighbours(item.start)
                     self._read_span(item, _References(item))
                 elif item.references.bytes_left <= 0:
                     continue
@@ -76,7 +78,19 @@ class RowReader:
     def _read_row(self, key: bytes) -> memoryview | None:
         if (value := self._transaction.get(key)) is not None:
             self._touch_last_page(value)
+        else:
+            self._read_neighbours(key)
         return value
+
+    def _read_neighbours(self, key: bytes) -> None:
+        """Read the rows on both sides of a key, by which the step checks that it is absent (`checked_rows.py`)."""
+        cursor = self._transaction.cursor()
+        if has_next := cursor.set_range(key):
+            self._touch_last_page(cursor.value())
+            if cursor.key() == key:
+                return
+        if cursor.prev() if has_next else cursor.last():
+            self._touch_last_page(cursor.value())
 
     def _read_referred(self, row: bytes | Span, references: _References) -> None:
         key = row if isinstance(row, bytes) else row.start
@@ -84,7 +98,7 @@ class RowReader:
             return
         references.bytes_left -= len(key) + len(value)
         if isinstance(row, Span) and row.refers_to is not None:
-            self._items.extendleft(references.add(row.refers_to(key, bytes(value)))[::-1])
+            self._items.extendleft(references.add(row.refers_to(key, _value_of(key, value)))[::-1])
 
     def _read_span(self, span: Span, references: _References) -> None:
         """Read rows until one refers to others, or the turn ends."""
@@ -99,7 +113,7 @@ class RowReader:
             if key >= span.end or rows_left <= 0 or bytes_left <= 0:
                 return
 
-            others = [] if span.refers_to is None else list(span.refers_to(key, bytes(value)))
+            others = [] if span.refers_to is None else list(span.refers_to(key, _value_of(key, value)))
             rows_left -= len(others) or 1
             bytes_left -= len(key) + len(value)
 
@@ -122,3 +136,8 @@ class RowReader:
         """
         if len(value) > _OVERFLOW_BYTES:
             self._transaction.get(value[-1:])
+
+
+def _value_of(key: bytes, stored: memoryview) -> bytes:
+    row = bytes(stored)
+    return row[KEY_CHECKSUM_BYTES:] if has_key_checksum(key, row) else row

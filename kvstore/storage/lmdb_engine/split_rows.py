@@ -17,12 +17,12 @@ them afterwards. A damaged or missing piece fails the checksum of the value.
 import os
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
-from itertools import islice, takewhile
+from itertools import islice
 from typing import Final
 
-import lmdb
-
-from kvstore.storage.engine import ROW_KEY_BYTES_MAX, Operation, Row
+from kvstore.storage.engine import AFTER_ALL_KEYS, ROW_KEY_BYTES_MAX, Operation, Row
+from kvstore.storage.lmdb_engine.checked_rows import CheckedRows, WrittenRows
+from kvstore.storage.lmdb_engine.key_checksums import KEY_CHECKSUM_BYTES
 
 Get = Callable[[bytes], bytes | None]
 
@@ -34,21 +34,20 @@ _PIECES = _PRIVATE + b"p"
 _DEAD = _PRIVATE + b"d"
 _SWEPT_PIECES_MAX: Final = 256
 """A page of 4 KiB lists about twice as many freed pages."""
-_PAGE_HEADER_BYTES: Final = 16
+_OVERHEAD_BYTES: Final = 16 + KEY_CHECKSUM_BYTES
+"""What a page has beside a piece: its header, and the key checksum."""
 
 
-def has_split_rows(transaction: "lmdb.Transaction[bytes]") -> bool:
-    return bool(_first_keys(transaction, _SPLIT_KEYS, 1))
+def has_split_rows(rows: CheckedRows) -> bool:
+    return bool(_first_keys(rows, _SPLIT_KEYS, 1))
 
 
-def has_dead_pieces(transaction: "lmdb.Transaction[bytes]") -> bool:
-    return bool(_first_keys(transaction, _DEAD, 1))
+def has_dead_pieces(rows: CheckedRows) -> bool:
+    return bool(_first_keys(rows, _DEAD, 1))
 
 
-def _first_keys(transaction: "lmdb.Transaction[bytes]", prefix: bytes, count: int) -> list[bytes]:
-    with transaction.cursor() as cursor:
-        keys = cursor.iternext(values=False) if cursor.set_range(prefix) else ()
-        return list(takewhile(lambda key: key.startswith(prefix), islice(keys, count)))
+def _first_keys(rows: CheckedRows, prefix: bytes, count: int) -> list[bytes]:
+    return [key for key, _ in islice(rows.scan(prefix, prefix + AFTER_ALL_KEYS), count)]
 
 
 # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -57,19 +56,17 @@ def _first_keys(transaction: "lmdb.Transaction[bytes]", prefix: bytes, count: in
 def needs_consecutive_pages(operation: Operation, page_bytes: int) -> bool:
     """Return whether this is a put that splitting helps."""
     key, value, _ = operation
-    is_large = value is not None and len(value) > page_bytes - _PAGE_HEADER_BYTES
+    is_large = value is not None and len(value) > page_bytes - _OVERHEAD_BYTES
     return is_large and len(_SPLIT_KEYS + key) <= ROW_KEY_BYTES_MAX
 
 
-def with_pieces(
-    transaction: "lmdb.Transaction[bytes]", operations: Iterable[Operation], page_bytes: int = 0
-) -> Iterator[Operation]:
+def with_pieces(rows: CheckedRows, operations: Iterable[Operation], page_bytes: int = 0) -> Iterator[Operation]:
     """Yield the operations, and those that delete the pieces of the rows that they replace. With `page_bytes`, split
     large values, and only mark replaced pieces as dead. The caller must apply each operation before it takes the next.
     """
     for operation in operations:
         key, value, end = operation
-        for replaced, salt in _split_keys(transaction, key, key + b"\0" if end is None else end):
+        for replaced, salt in _split_keys(rows, key, key + b"\0" if end is None else end):
             yield _SPLIT_KEYS + replaced, None, None
             digest = _digest(replaced, salt)
             yield (_DEAD + digest, b"", None) if page_bytes else (_PIECES + digest, None, _PIECES + digest + b"\xff")
@@ -79,17 +76,17 @@ def with_pieces(
             yield key, None, min(end, _PRIVATE)
             yield max(key, _PRIVATE_END), None, end
         elif value is not None and page_bytes and needs_consecutive_pages(operation, page_bytes):
-            yield from _split(key, value, page_bytes - _PAGE_HEADER_BYTES)
+            yield from _split(key, value, page_bytes - _OVERHEAD_BYTES)
         else:
             yield operation
 
 
-def delete_some_dead_pieces(transaction: "lmdb.Transaction[bytes]") -> bool:
+def delete_some_dead_pieces(rows: WrittenRows) -> bool:
     """Delete some dead pieces of one row, or its row `d` once they are gone. Return False if nothing was left."""
-    marks = _first_keys(transaction, _DEAD, 1)
+    marks = _first_keys(rows, _DEAD, 1)
     for mark in marks:
-        for key in _first_keys(transaction, _PIECES + mark.removeprefix(_DEAD), _SWEPT_PIECES_MAX) or [mark]:
-            transaction.delete(key)
+        keys = _first_keys(rows, _PIECES + mark.removeprefix(_DEAD), _SWEPT_PIECES_MAX) or [mark]
+        rows.apply((key, None, None) for key in keys)
     return bool(marks)
 
 
@@ -102,15 +99,9 @@ def _split(key: bytes, value: bytes, piece_bytes: int) -> Iterator[Operation]:
         yield prefix + index.to_bytes(4), value[start : start + piece_bytes], None
 
 
-def _split_keys(transaction: "lmdb.Transaction[bytes]", start: bytes, end: bytes) -> list[Row]:
+def _split_keys(rows: CheckedRows, start: bytes, end: bytes) -> list[Row]:
     """Return the keys in this range whose rows are split, with their salts."""
-    keys = []
-    with transaction.cursor() as cursor:
-        is_found = cursor.set_range(_SPLIT_KEYS + start)
-        while is_found and cursor.key() < _SPLIT_KEYS + end:
-            keys.append((cursor.key().removeprefix(_SPLIT_KEYS), cursor.value()))
-            is_found = cursor.next()
-    return keys
+    return [(key.removeprefix(_SPLIT_KEYS), salt) for key, salt in rows.scan(_SPLIT_KEYS + start, _SPLIT_KEYS + end)]
 
 
 def _digest(key: bytes, salt: bytes) -> bytes:

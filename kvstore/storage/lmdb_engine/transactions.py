@@ -27,6 +27,8 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Operation, Row, check_row_key
+from kvstore.storage.lmdb_engine.checked_rows import CheckedRows, FileHealth, WrittenRows
+from kvstore.storage.lmdb_engine.key_checksums import AFTER_SUMMARY
 from kvstore.storage.lmdb_engine.split_rows import (
     Get,
     delete_some_dead_pieces,
@@ -58,22 +60,27 @@ _TRANSLATIONS: tuple[tuple[type[lmdb.Error], type[KvError]], ...] = (
 
 
 @contextmanager
-def translating(action: str) -> Iterator[None]:
+def translating(action: str, health: FileHealth | None = None) -> Iterator[None]:
     """Translate LMDB's errors and those of the operating system."""
     try:
         yield
     except KvError:
         raise  # some KvErrors are OSErrors, too
     except lmdb.Error as error:
-        raise translated(error, action) from error
+        raise translated(error, action, health) from error
     except OSError as error:
         translation = StorageFull if error.errno == ENOSPC else Unavailable
         raise translation(f"{action}: {error}") from error
 
 
-def translated(error: lmdb.Error, action: str) -> KvError:
-    """Return the KvError for an LMDB error; Unavailable for one that the table lacks, such as a closed handle."""
+def translated(error: lmdb.Error, action: str, health: FileHealth | None = None) -> KvError:
+    """Return the KvError for an LMDB error; Unavailable for one that the table lacks, such as a closed handle.
+
+    Damage is recorded in `health`.
+    """
     translation = next((translation for cause, translation in _TRANSLATIONS if isinstance(error, cause)), Unavailable)
+    if translation is Corruption and health is not None:
+        return health.report(f"{action}: {error}")
     facts = {"map_full": True} if isinstance(error, lmdb.MapFullError) else {}
     return translation(f"{action}: {error}", **facts)
 
@@ -84,11 +91,12 @@ def translated(error: lmdb.Error, action: str) -> KvError:
 class WriteTransaction:
     """One atomic write to disk, from `begin` to `commit` or `abort` on one thread, as LMDB requires."""
 
-    __slots__ = ("_engine", "_is_finished", "_live_bytes", "_live_bytes_before", "_thread", "_transaction")
+    __slots__ = ("_engine", "_is_finished", "_live_bytes", "_live_bytes_before", "_rows", "_thread", "_transaction")
 
-    def __init__(self, engine: "LmdbEngine", transaction: "lmdb.Transaction[bytes]", live_bytes: int) -> None:
+    def __init__(self, engine: "LmdbEngine", rows: WrittenRows, live_bytes: int) -> None:
         self._engine = engine
-        self._transaction = transaction
+        self._rows = rows
+        self._transaction = rows.transaction
         self._live_bytes_before = self._live_bytes = live_bytes
         self._is_finished = False
         self._thread = get_ident()
@@ -105,10 +113,9 @@ class WriteTransaction:
 
         try:
             operations: Iterable[Operation] = batch.operations
-            if split_at or (self._engine.may_have_split_rows and has_split_rows(self._transaction)):
-                operations = with_pieces(self._transaction, operations, split_at)
-            with self._transaction.cursor() as cursor:
-                _apply(cursor, operations, rows_deleted_max)
+            if split_at or (self._engine.may_have_split_rows and has_split_rows(self._rows)):
+                operations = with_pieces(self._rows, operations, split_at)
+            self._rows.apply(operations, rows_deleted_max)
             self._live_bytes = self._engine.live_bytes_of(self._transaction)
         except lmdb.BadValsizeError as error:
             # LMDB does not say which key has a wrong size, so the batch is searched for it.
@@ -117,7 +124,7 @@ class WriteTransaction:
                     check_row_key(key)
             raise translated(error, "applying a batch") from error
         except lmdb.Error as error:
-            raise translated(error, "applying a batch") from error
+            raise translated(error, "applying a batch", self._engine.health) from error
 
         # A batch that does not make the store larger is accepted even above the limit.
         limit = self._engine.capacity(batch.urgent)
@@ -129,22 +136,32 @@ class WriteTransaction:
         """Delete some dead pieces (`split_rows.py`); return False without any. Raises StorageFull or Corruption."""
         self._check_thread()
         self._engine.on_transaction_write()
-        with translating("deleting dead pieces"):
-            has_deleted = delete_some_dead_pieces(self._transaction)
-            self._live_bytes = self._engine.live_bytes_of(self._transaction)
-        return has_deleted
+        with translating("deleting dead pieces", self._engine.health):
+            return delete_some_dead_pieces(self._rows)
+
+    def add_key_checksums(self, rows_max: int, bytes_max: int) -> None:
+        """Add key checksums to the next rows from before format level 7. Raises StorageFull or Corruption."""
+        self._check_thread()
+        self._engine.on_transaction_write()
+        with translating("adding key checksums", self._engine.health):
+            self._rows.add_key_checksums(rows_max, bytes_max)
 
     def commit(self) -> None:
         """Commit; on return the writes are on disk. Raises StorageFull (nothing was applied) or OutcomeUnknown (the
         engine then refuses all writes).
         """
         self._check_thread()
+        with translating("committing", self._engine.health):
+            self._rows.put_summary()
+            self._live_bytes = self._engine.live_bytes_of(self._transaction)
+
         self._is_finished = True
         try:
             self._engine.commit_transaction(self._transaction)
         except lmdb.Error as error:
             self._engine.on_transaction_end(None)
             raise self._engine.commit_failed(error) from error
+        self._engine.on_commit(self._rows)
         try:
             self._engine.flush_drive_cache()
         finally:
@@ -163,32 +180,6 @@ class WriteTransaction:
         assert get_ident() == self._thread, "a write transaction belongs to the thread that began it"
 
 
-def _apply(cursor: "lmdb.Cursor[bytes]", operations: Iterable[Operation], rows_deleted_max: int | None) -> None:
-    deleted = 0
-    for key, value, end in operations:
-        if value is not None:
-            cursor.put(key, value)
-        elif end is None:
-            check_row_key(key)  # LMDB accepts the lookup of an invalid key
-            if cursor.set_key(key):
-                cursor.delete()
-        else:
-            allowed = None if rows_deleted_max is None else rows_deleted_max - deleted
-            deleted += _delete_range(cursor, key, end, allowed)
-
-
-def _delete_range(cursor: "lmdb.Cursor[bytes]", start: bytes, end: bytes, rows_max: int | None) -> int:
-    deleted = 0
-    found = cursor.set_range(start) if start else cursor.first()
-    while found and cursor.key() < end:
-        if deleted == rows_max:
-            raise RequestTooLarge(f"a range delete meets more than {rows_max} rows")
-        cursor.delete()  # moves to the next row; after the last one the key is empty
-        found = bool(cursor.key())
-        deleted += 1
-    return deleted
-
-
 # ── reads ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -198,19 +189,21 @@ class View:
     __slots__ = (
         "__weakref__",
         "_close_reason",
+        "_health",
         "_joins",
-        "_transaction",
         "get",
         "is_damaged",
         "is_shared",
         "outdated_at_ms",
+        "rows",
     )
 
     def __init__(self, environment: lmdb.Environment, engine: "LmdbEngine") -> None:
-        self._transaction = environment.begin()
+        self._health = engine.health
+        self.rows = CheckedRows(environment, engine.health)
         # The flag is read after the transaction has begun, because the writer may split the first row meanwhile.
         self._joins = engine.may_have_split_rows
-        self.get: Get = partial(get_whole, self._transaction.get) if self._joins else self._transaction.get
+        self.get: Get = partial(get_whole, self.rows.get) if self._joins else self.rows.get
         self.is_shared = False  # a scan or snapshot uses it, too
         self.is_damaged = False  # it met a damaged page: LMDB refuses further reads through it
         self.outdated_at_ms = Millis(0)
@@ -218,27 +211,25 @@ class View:
 
     def scan(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
         try:
-            with self._transaction.cursor() as cursor:
-                rows = _backward(cursor, start, end) if reverse else _forward(cursor, start, end)
-                yield from whole_rows(self._transaction.get, rows) if self._joins else rows
+            rows = self.rows.scan_backward(start, end) if reverse else self.rows.scan(start, end)
+            yield from whole_rows(self.rows.get, rows) if self._joins else rows
         except lmdb.Error as error:
             raise self.translate_error(error) from error
 
     def last_key(self, start: bytes, end: bytes) -> bytes | None:
         try:
-            with self._transaction.cursor() as cursor:
-                is_found = cursor.prev() if cursor.set_range(end) else cursor.last()
-                return cursor.key() if is_found and cursor.key() >= start else None
+            key = self.rows.key_before(max(end, AFTER_SUMMARY))
+            return key if key >= max(start, AFTER_SUMMARY) else None
         except lmdb.Error as error:
             raise self.translate_error(error) from error
 
     def close(self, reason: str) -> None:
         self._close_reason = reason
-        self._transaction.abort()
+        self.rows.transaction.abort()
 
     def translate_error(self, error: lmdb.Error) -> KvError:
         self.is_damaged = True
-        translation = translated(error, "reading")
+        translation = translated(error, "reading", self._health)
         return (
             Unavailable(f"this view of the data has ended: {self._close_reason}") if _is_ended(error) else translation
         )
@@ -280,21 +271,3 @@ class LmdbSnapshot:
 def _is_ended(error: lmdb.Error) -> bool:
     """Return whether the transaction was aborted or closed, for which py-lmdb has no error class of its own."""
     return type(error) is lmdb.Error
-
-
-def _forward(cursor: "lmdb.Cursor[bytes]", start: bytes, end: bytes) -> Iterator[Row]:
-    if cursor.set_range(start) if start else cursor.first():
-        for row in cursor.iternext():
-            if row[0] >= end:
-                return
-            yield row
-
-
-def _backward(cursor: "lmdb.Cursor[bytes]", start: bytes, end: bytes) -> Iterator[Row]:
-    if not end:
-        return
-    if cursor.prev() if cursor.set_range(end) else cursor.last():
-        for row in cursor.iterprev():
-            if row[0] < start:
-                return
-            yield row

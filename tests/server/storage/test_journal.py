@@ -68,9 +68,7 @@ def test_a_missing_file_is_reported(data_folder: DataFolder) -> None:
         append_all(journal, 1)
     data_folder.file.unlink()
     for size_bytes in (SIZE, 0):
-        with pytest.raises(
-            Corruption, match=r"journal is missing, and with it the last writes.*move the node's directory"
-        ):
+        with pytest.raises(Corruption, match=r"journal is missing, and with it the last writes"):
             data_folder.entries(size_bytes)
     assert not data_folder.file.exists(), "a new one would hide the loss"
 
