@@ -70,7 +70,8 @@ import { Client } from "./client.js";
 const db = await new Client([process.argv[3]], { proto: process.argv[2] }).connect();
 const one = { key: Buffer.from("n"), type: "VALUE_TYPE_COUNTER", verb: "VERB_ADD", arguments: [{ whole: 1 }] };
 for (let count = 0; count < 40; count++) {
-  console.log(await db.write("Update", { keyspace: "counts", ...one }).then(() => 0, (error) => error.code));
+  const [method, fields] = count % 2 ? ["Update", one] : ["Increment", { key: one.key, amount: 1 }];
+  console.log(await db.write(method, { keyspace: "counts", ...fields }).then(() => 0, (error) => error.code));
 }
 db.close();
 """

@@ -74,8 +74,9 @@ func (c *Client) Operation() *pb.OperationId {
 	return &pb.OperationId{Client: c.id, Sequence: c.sequence.Add(1)}
 }
 
-// Call makes a call at one node after the other, until the context ends. Reads, the calls of Locks and most writes with
-// an operation id may be repeated. The attempt of any other write must pass its error through Once, as in Update.
+// Call makes a call at one node after the other, until the context ends. Reads, the calls of Locks, and Put, Delete,
+// Expire and Transact with an operation id may be repeated. The attempt of any other write, such as Increment, must pass
+// its error through Once, as in Update.
 func Call[Reply any](
 	ctx context.Context, c *Client, keyspace string, attempt func(context.Context, *grpc.ClientConn) (Reply, error),
 ) (Reply, error) {

@@ -95,10 +95,11 @@ export class Client {
 
   #isRepeatable(service, method, request) {
     if (service === "Locks" || READ_METHODS.test(method)) return true;
-    if (service !== "Kv" || method === "PutMany" || !request.operation) return false;
-    // Outside leader mode, two nodes would each count the addition.
-    const isAddition = method === "Update" && ["VALUE_TYPE_COUNTER", 1].includes(request.type);
-    return !isAddition || this.#modes.get(request.keyspace || "default") === "leader";
+    if (service !== "Kv" || !request.operation) return false;
+    if (["Put", "Delete", "Expire", "Transact"].includes(method)) return true;
+    if (method === "Update" && !["VALUE_TYPE_COUNTER", 1].includes(request.type)) return true;
+    // Outside leader mode, two nodes would each count an addition.
+    return ["Update", "Increment"].includes(method) && this.#modes.get(request.keyspace || "default") === "leader";
   }
 
   async #retry(keyspace, codes, attempt) {

@@ -2,6 +2,8 @@
 
     dispatch.py        registers the services, and passes each call to its function
     call.py            the caller of a call, its client and its deadline
+    levels.py          reconciles the fields for durability and freshness
+    wording.py         errors in the words of kv.proto
     records.py         records as messages; splits replies
 
 These calls use the client of the caller:

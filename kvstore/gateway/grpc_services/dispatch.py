@@ -12,7 +12,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from kvstore.client.deadlines import timeout
 from kvstore.gateway.clients import LocalClients
-from kvstore.gateway.grpc_services import locks, reads, sessions
+from kvstore.gateway.grpc_services import levels, locks, reads, sessions
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.delete_range import delete_range
 from kvstore.gateway.grpc_services.put_many import put_many
@@ -21,6 +21,7 @@ from kvstore.gateway.grpc_services.transact import transact
 from kvstore.gateway.grpc_services.transactions import Transactions
 from kvstore.gateway.grpc_services.unread_replies import UnreadReplies
 from kvstore.gateway.grpc_services.watch import watch
+from kvstore.gateway.grpc_services.wording import rewording_errors
 from kvstore.gateway.grpc_services.writer import Writer
 from kvstore.server.grpc_api.admission import current_call
 from kvstore.server.grpc_api.errors import Context, Handler, handle_errors
@@ -85,15 +86,18 @@ class GrpcServices:
     async def _serve(self, function: Unary, request: Message, context: Context) -> Message:
         async with handle_errors(context):
             call = await self._call_of(context)
-            with timeout(call.timeout_s):
+            if isinstance(request, levels.Write):
+                levels.reconcile_write(request, call.versions_of(request.keyspace).keyspace.settings)
+            with timeout(call.timeout_s), rewording_errors():
                 return await function(call, request)
 
     async def _serve_stream(self, function: Streaming, request: Message, context: Context) -> AsyncIterator[Message]:
         async with handle_errors(context):
             call = await self._call_of(context)
             async with aclosing(self._unread.stream(context, function(call, request))) as replies:
-                async for reply in replies:
-                    yield reply
+                with rewording_errors():
+                    async for reply in replies:
+                        yield reply
 
     async def _call_of(self, context: Context) -> Call:
         caller = current_call().caller

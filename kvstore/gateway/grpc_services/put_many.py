@@ -10,6 +10,7 @@ from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import split_messages
 from kvstore.gateway.grpc_services.space import CallSpace
 from kvstore.gateway.grpc_services.versions import KeyspaceVersions
+from kvstore.gateway.grpc_services.wording import reworded
 from kvstore.node.requests.messages import Failure
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_failure
@@ -27,7 +28,7 @@ async def put_many(call: Call, request: pb.PutManyRequest) -> pb.PutManyReply:
     if request.atomic:
         _check_one_partition(versions, writes)
 
-    space = CallSpace(call, settings.name, writes=_mode_of(request, settings.replicas))
+    space = CallSpace(call, settings.name, writes=WriteMode(request.acks, request.write_quorum, request.sloppy))
     refusals = [_refusal_of(write, settings.value_bytes_max) for write in writes]
     if request.atomic and any(refusals):
         return _reply(writes, [next(filter(None, refusals))] * len(writes))
@@ -43,13 +44,6 @@ def _check_one_partition(versions: KeyspaceVersions, writes: list[BulkWrite]) ->
         settings = versions.keyspace.settings
         remedy = alternative_to_atomic(settings.mode, settings.hash_tags)
         raise InvalidRequest(f"an atomic batch stays in one partition; these keys are in {count}; {remedy}")
-
-
-def _mode_of(request: pb.PutManyRequest, replicas: int) -> WriteMode:
-    """The client keeps a queue for each mode, so there must be few. The node refuses a quorum that is too large."""
-    if request.acks not in pb.Acks.values() or request.sloppy not in pb.Sloppy.values():
-        raise InvalidRequest("acks or sloppy has a value that kv.proto does not define; nothing was written")
-    return WriteMode(request.acks, min(request.write_quorum, replicas + 1), request.sloppy)
 
 
 def _refusal_of(write: BulkWrite, value_bytes_max: int) -> KvError | None:
@@ -84,6 +78,6 @@ def _reply(writes: list[BulkWrite], results: list[Ended]) -> pb.PutManyReply:
 
 
 def _failure(error: KvError, key: bytes) -> pb.Failure:
-    copy = Failure.of(error).error()
+    copy = reworded(Failure.of(error).error())
     copy.facts["key"] = key
     return encode_failure(Failure.of(copy))

@@ -13,6 +13,7 @@ from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.ranges import range_after
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.direct_get import get_directly
+from kvstore.gateway.grpc_services.levels import reconciled_read
 from kvstore.gateway.grpc_services.records import PART_BYTES, encode_read_receipt, encode_record, split_messages
 from kvstore.gateway.grpc_services.space import CallSpace
 from kvstore.v1 import kv_pb2 as pb
@@ -43,7 +44,7 @@ def _mode_of(call: Call, request: _Read) -> ReadMode:
     staleness_ms = 0
     if not isinstance(request, pb.ScanRequest) and request.HasField("max_staleness_ms"):
         staleness_ms = max(1, request.max_staleness_ms)
-    return ReadMode(level, staleness_ms, request.read_quorum, as_of=as_of)
+    return reconciled_read(ReadMode(level, staleness_ms, request.read_quorum, as_of=as_of), versions.keyspace.settings)
 
 
 async def get(call: Call, request: pb.GetRequest) -> pb.GetReply:

@@ -1,6 +1,7 @@
 """The gRPC port: what all its services share. The calls for other languages are in `kvstore.gateway.grpc_services`.
 
 admission.py       finds the caller of each call, and counts connections
+options.py         limits and keepalive of the server
 errors.py          statuses, error details and deadlines
 draining.py        shutdown without failed calls
 health.py          health checks

@@ -129,7 +129,7 @@ async def test_impossible_quorums_are_refused(cluster: InProcessCluster) -> None
     """0 is the keyspace's own; a keyspace of one node has one replica."""
     kv = cluster.kv()
     calls = [
-        (kv.Put(pb.PutRequest(keyspace="carts", key=b"42", value=b"x", write_quorum=2)), "a write quorum of 2"),
+        (kv.Put(pb.PutRequest(keyspace="carts", key=b"42", value=b"x", write_quorum=2)), "write_quorum is 2"),
         (kv.Get(pb.GetRequest(keyspace="carts", key=b"42", read_quorum=2)), "a read quorum of 2"),
         (
             kv.GetMany(pb.GetManyRequest(keyspace="carts", keys=[b"42"], read_quorum=1 << 20)),
