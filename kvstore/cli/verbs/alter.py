@@ -56,7 +56,9 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
 
     name = str(parsed.word("name"))
     levels = given_levels(context, parsed, lambda: context.client.describe_keyspace(name).replicas, may_reset=True)
-    settings = _settings(context, parsed) | levels
+    settings = keyspaces.given_settings(context, parsed) | levels
+    if parsed.flag("no_hash_tags"):
+        settings["hash_tags"] = False
     for fixed in FIXED:
         if fixed in parsed:
             raise CommandRefused(f"the {fixed} of a keyspace cannot change: {alteration.FIXED[fixed]}")
@@ -90,21 +92,6 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
     after = context.client.alter_keyspace(name, force=parsed.flag("force"), **settings)
     message = f"OK  keyspace {name}: {', '.join(_differences(before, after)) or 'it has these settings already'}"
     return DoneResult(message=message, facts=keyspaces.facts_of(after), raw=name, notes=_notes(before, after))
-
-
-def _settings(context: Context, parsed: Parsed) -> dict[str, Any]:
-    """Return the given settings other than levels, as arguments of `alter_keyspace`."""
-    settings = {
-        "value_bytes_max": parsed.number("value_bytes_max"),
-        "history_versions": parsed.number("history_versions"),
-        "history_seconds": keyspaces.whole_seconds(context, parsed.seconds("history")),
-        "ttl": parsed.seconds("ttl"),
-        "quota_bytes": parsed.number("quota"),
-        **{name: parsed.text(name) for name in ("conflicts", "topology", "hub", "transactions")},
-    }
-    if parsed.flag("hash_tags") or parsed.flag("no_hash_tags"):
-        settings["hash_tags"] = parsed.flag("hash_tags")
-    return {name: value for name, value in settings.items() if value is not None}
 
 
 def _differences(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
