@@ -237,7 +237,7 @@ class DataSpace(EditableSpace[V]):
         sloppy: bool | None = None,
         timeout: Duration | None = None,
     ) -> Version:
-        """Replace all siblings of a record by one value, or by one of the siblings. For leaderless keyspaces.
+        """Replace all siblings of a record by one value, or by one of the siblings.
 
             record = carts.read("42")
             carts.resolve(record, record.siblings[-1])  # the newest

@@ -3,7 +3,7 @@
 Such a function is independent, so it commits first. If it changes what the enclosing transaction has read, that
 runs again, and repeats the inner commit. If it needs a lock of the enclosing one, each waits for the other.
 
-An inner `with` block is never refused, and neither is a plain call. Released programs use both to provoke a conflict.
+Released programs provoke conflicts with inner `with` blocks and plain calls, so neither is refused.
 """
 
 from asyncio import sleep
@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Final
 
+from kvstore.client.ignored_options import warn_once
 from kvstore.client.transactions.callers import current_caller
 from kvstore.client.transactions.read_write_set import RoutedKey
 from kvstore.core.errors import InvalidRequest
@@ -38,6 +39,10 @@ class Scope:
         self.inner_writes: set[RoutedKey] = set()
         _scopes.set((*self.enclosing, self))
 
+    @property
+    def is_function(self) -> bool:
+        return self.contested is not None
+
     def end(self) -> None:
         """The context is not reset, because a block may end in another one, as a dependency of FastAPI does."""
         if self.attempt is not None and self.contested is not None:
@@ -46,8 +51,7 @@ class Scope:
         self.enclosing = ()
 
     def _rivals(self, inner: "Attempt") -> Iterator[tuple["Scope", "Attempt"]]:
-        is_function = self.contested is not None
-        for scope in self.enclosing if is_function else ():
+        for scope in self.enclosing:
             outer = scope.attempt
             if outer is not None and outer.is_open and outer.runtime is inner.runtime:
                 yield scope, outer
@@ -61,6 +65,10 @@ class Scope:
     async def check_commit(self, inner: "Attempt", deadline: float) -> None:
         """Raise InvalidRequest if the writes would make an enclosing transaction conflict."""
         for scope, outer in self._rivals(inner):
+            # A block is not run again, and one that only reads its snapshot may well succeed.
+            if not scope.is_function and outer.reads_snapshot and not outer.read_write_set.writes:
+                continue
+
             keys = list(inner.read_write_set.writes)
             for key in keys:
                 if scope.contested and key in scope.contested:
@@ -72,6 +80,11 @@ class Scope:
 
     async def _refuse(self, inner: "Attempt", scope: "Scope", key: RoutedKey, reason: str, deadline: float) -> None:
         """Raise InvalidRequest, unless the enclosing transaction ends first. It need not await its tasks."""
+        if not self.is_function:
+            if scope.is_function:
+                warn_once(f"a `with` block commits again in each attempt of the function around it: {_REMEDY}")
+            return
+
         if scope.caller is not self.caller:
             runtime = inner.runtime
             await runtime.direct_calls.move_to_loop()

@@ -102,8 +102,10 @@ def test_a_function_joins_with_the_keys_of_its_own_space(cluster, db):
         return tx.increment(key, amount)
 
     with db.transaction() as tx:
-        assert [add(tx, "a"), add(tx.space("other:"), "a", 2), add(tx=tx, key="a")] == [1, 3, 4]
+        assert [add(tx, "a"), add(tx.space("acct:"), "a", 2), add(tx=tx, key="a")] == [1, 3, 4]
         assert db.get("acct:a") is None
+        with pytest.raises(InvalidRequest, match="pass tx itself"):
+            add(tx.space("other:"), "a")
     assert db.get("acct:a") == 4
 
     with pytest.raises(InvalidRequest, match="client that decorates"), cluster.client().transaction() as tx:
@@ -145,3 +147,11 @@ def test_a_task_that_the_transaction_does_not_await_commits_after_it(cluster):
         return await later
 
     assert cluster.run(main(cluster.async_client())) == 2
+
+
+def test_a_block_that_only_reads_may_call_an_independent_function(db):
+    with pytest.raises(PermissionError), db.transaction() as tx:
+        tx.get("failures")
+        db.run_transaction(lambda tx: tx.increment("failures"))
+        raise PermissionError
+    assert db.get("failures") == 1

@@ -120,7 +120,7 @@ class _Order:
             (inner_call,) = _parts_of(inner)
             expect(self._kind == "crdt" or inner_call.key in (parts[0].key, parts[2].key))
             if inner.number in self._observed.committed:
-                expect(self._kind == "crdt" or inner_call.key == parts[2].key)
+                expect(self._kind == "crdt" or transaction.form == "transaction" or inner_call.key == parts[2].key)
                 with suppress(Raises):
                     list(Meaning(inner_call, None, state, self._kind, self.choose, in_transaction=True).run())
         else:
