@@ -8,6 +8,7 @@ from chaos.recording import FaultInterval
 from chaos.schedules import ScheduledFault
 from kvstore.faults import ClientWeather, Fault, Heal, Partition, Weather
 from kvstore.faults.conditions import NO_NETWORK_FAULTS, counterpart
+from kvstore.local.network_report import condition_names
 from kvstore.sim.cluster import name_of
 
 NETWORK_FAULT_NAMES = {
@@ -66,10 +67,12 @@ def intervals_of(injected: Iterable[ScheduledFault]) -> tuple[FaultInterval, ...
 
 def _interval(fault: Fault, began: float, ended: float | None) -> FaultInterval:
     detail = str(fault)
+    rates = ""
     if isinstance(fault, Weather | ClientWeather):
         detail = name_of(fault) + detail.removeprefix(type(fault).__name__)
+        rates = ", ".join(condition_names(fault.network))
     return FaultInterval(
-        what=display_name(fault), nodes=_affected_nodes(fault), began=began, ended=ended, detail=detail
+        what=display_name(fault), nodes=_affected_nodes(fault), began=began, ended=ended, detail=detail, rates=rates
     )
 
 

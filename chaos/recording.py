@@ -25,6 +25,13 @@ class FaultInterval:
     ended: float | None
     detail: str = ""
     """Description of the fault, with its parameters."""
+    rates: str = ""
+    """Of a network fault: `loss 20%, reorder within 30 ms`."""
+
+    @property
+    def title(self) -> str:
+        """Its name with the rates: `Network loss 20%`."""
+        return f"{self.what.partition(' ')[0]} {self.rates}" if self.rates else self.what
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -55,7 +55,7 @@ def lines_of(recording: Recording) -> Iterator[str]:
     yield json.dumps({"recording": FORMAT, **facts, "nodes": recording.nodes, "notes": recording.notes})
     for interval in recording.faults:
         fields = {"fault": interval.what, "nodes": interval.nodes, "began": interval.began, "ended": interval.ended}
-        yield json.dumps(fields | {"detail": interval.detail})
+        yield json.dumps(fields | {"detail": interval.detail} | ({"rates": interval.rates} if interval.rates else {}))
     for result in recording.check_results:
         fields = {"judgement": result.check, "key": encoded(result.key)}
         fields |= {"keyspace": result.keyspace} if result.keyspace else {}
@@ -104,6 +104,7 @@ def _interval(fields: Fields) -> FaultInterval:
         began=fields["began"],
         ended=fields["ended"],
         detail=fields["detail"],
+        rates=fields.get("rates", ""),
     )
 
 

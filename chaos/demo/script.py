@@ -24,6 +24,7 @@ from chaos.reporting.formatting import SIGNS, counted, first_finding
 from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.cluster_state import leaders
 from chaos.runner.live_cluster import LiveTestbed
+from chaos.runner.message_counts import message_notes
 from chaos.runner.parallel_runs import recording_of, run_together
 from chaos.runner.progress_log import ProgressLog
 from chaos.runner.recording_client import RecordingClient
@@ -145,7 +146,7 @@ class Demo:
             judgements += self.check_run(run, what)
         return recording_of(
             self.runs, played, judgements, again=f"kvstore demo --seed {self.seed} --drawn {drawn}",
-            began_at=began_at, notes=self.progress_log.notes,
+            began_at=began_at, notes=message_notes(self.testbed.message_counts.total(), is_exact=False),
         )  # fmt: skip
 
     # --- faults

@@ -3,6 +3,7 @@
 Everything is computed from a `Recording` by pure functions:
 
 `statistics`       counts, intervals of time, latencies
+`leaders`          who led when
 `findings`         the findings of checkers in words, and the operations that they name
 `violations`       selects one smallest example of each violated check (`examples`, `missing_writes`, `replaced_writes`)
 `example_timeline` the operations and faults of an example as rows

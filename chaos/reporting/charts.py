@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from chaos.recording import FaultInterval, Recording
 from chaos.reporting.axis import CHARACTER_WIDTH, LogAxis, TimeAxis, pack_rows
 from chaos.reporting.formatting import affected_nodes, counted, duration, format_interval, seconds_text, shorten
+from chaos.reporting.leaders import Leadership, leaderships_of
 from chaos.reporting.markup import Markup, element, join
 from chaos.reporting.statistics import Figures, Latency, OutcomeCounts, step_for
 
@@ -30,6 +31,7 @@ class Lane:
     name: str
     bands: tuple[Numbered, ...]
     rows: tuple[int, ...]
+    leaderships: tuple[Leadership, ...] = ()
 
     @property
     def height(self) -> float:
@@ -45,11 +47,14 @@ def lanes_of(recording: Recording, axis: TimeAxis) -> tuple[Lane, ...]:
             by_node.setdefault(name, []).append((number, band))
     if not by_node[ALL_NODES]:
         del by_node[ALL_NODES]
+
+    leaderships = leaderships_of(recording.history)
     lanes = []
     for name, bands in by_node.items():
         ordered = sorted(bands, key=lambda numbered: numbered[1].began)
         edges = [_edges(band, axis) for _, band in ordered]
-        lanes.append(Lane(name, tuple(ordered), tuple(pack_rows(edges, 1.0))))
+        led = tuple(each for each in leaderships if each.node == name)
+        lanes.append(Lane(name, tuple(ordered), tuple(pack_rows(edges, 1.0)), led))
     return tuple(lanes)
 
 
@@ -62,6 +67,7 @@ def draw_lanes(lanes: Sequence[Lane], axis: TimeAxis, top: float) -> Markup:
         parts.append(element("path", d=f"M{axis.left:.0f} {top:.1f}H{axis.right:.0f}", class_="rule"))
         parts.extend(_bars(lane, axis, top + _PADDING))
         top += lane.height
+        parts.extend(_leader_bar(each, axis, top - _PADDING) for each in lane.leaderships)
     parts.append(element("path", d=f"M{axis.left:.0f} {top:.1f}H{axis.right:.0f}", class_="rule"))
     return join(*parts)
 
@@ -73,11 +79,18 @@ def _bars(lane: Lane, axis: TimeAxis, top: float) -> Iterator[Markup]:
         label = _label(number, band, right - left - 6)
         yield element(
             "g",
-            element("title", f"{number}. {band.what}, {affected_nodes(band)}: {format_interval(band)}"),
+            element("title", f"{number}. {band.title}, {affected_nodes(band)}: {format_interval(band)}"),
             element("rect", x=left, y=y, width=right - left, height=_ROW, rx=2.0),
             element("text", label, x=left + 4, y=y + 13) if label else None,
             class_="fault open" if band.ended is None else "fault",
         )
+
+
+def _leader_bar(leadership: Leadership, axis: TimeAxis, top: float) -> Markup:
+    left = axis.x(leadership.began)
+    width = max(_MIN_WIDTH, axis.x(leadership.ended) - left)
+    title = element("title", f"leader {leadership}")
+    return element("rect", title, x=left, y=top, width=width, height=_PADDING, class_="leader")
 
 
 def _edges(band: FaultInterval, axis: TimeAxis) -> tuple[float, float]:

@@ -11,6 +11,7 @@ from chaos.checkers.verdict import Answer
 from chaos.recording import Recording
 from chaos.reporting.charts import timeline
 from chaos.reporting.formatting import SIGNS, duration, verdict_line
+from chaos.reporting.leaders import leaders_sentence, leaderships_of
 from chaos.reporting.markup import Markup, element
 from chaos.reporting.sections import checks_section, faults, intervals, operations, section, violation
 from chaos.reporting.statistics import Figures, statistics_of
@@ -127,7 +128,10 @@ def _timeline(recording: Recording, figures: Figures) -> Markup:
         for kind, width in (("wide", _WIDE), ("narrow", _NARROW))
     )
     legend = element("p", *_legend(), class_="legend")
-    return section("Faults and their effect on clients", legend, *pictures, intervals(figures))
+    leaders = None
+    if sentence := leaders_sentence(leaderships_of(recording.history)):
+        leaders = element("p", element("span", element("i", class_="key leader"), sentence), class_="legend")
+    return section("Faults and their effect on clients", legend, *pictures, leaders, intervals(figures))
 
 
 def _legend() -> list[Markup | str]:

@@ -195,7 +195,7 @@ def _fault(number: int, recovery: FaultImpact) -> tuple[str, ...]:
     )
     return (
         str(number),
-        band.what,
+        band.title,
         affected_nodes(band),
         format_interval(band),
         lasted,

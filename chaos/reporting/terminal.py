@@ -27,6 +27,7 @@ from chaos.reporting.formatting import (
     verdict_line,
     violation_title,
 )
+from chaos.reporting.leaders import leaders_sentence, leaderships_of
 from chaos.reporting.statistics import Figures, statistics_of
 from chaos.reporting.violations import ViolationContext, count_of, violations_of
 
@@ -61,6 +62,8 @@ def print_report(recording: Recording, console: "Console") -> None:
         _print_faults(console, figures.recoveries)
         for sentence in filter(None, (recovery_sentence(figures.recoveries), fault_free_sentence(figures.fault_free))):
             _print(console, sentence)
+        if leaders := leaders_sentence(leaderships_of(recording.history)):
+            _print(console, leaders)
 
     if recording.notes:
         _print(console)
@@ -159,7 +162,7 @@ def _fault_row(recovery: FaultImpact) -> tuple[str, ...]:
     band = recovery.interval
     lasted = "to the end" if band.ended is None else duration(band.ended - band.began)
     return (
-        shorten(band.what, 32),
+        shorten(band.title, 32),
         shorten(affected_nodes(band), 20),
         f"{band.began:.1f} s",
         lasted,

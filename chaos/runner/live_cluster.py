@@ -4,11 +4,12 @@ import asyncio
 import time
 from collections.abc import Sequence
 
+from chaos.runner.message_counts import LiveMessageCounts
 from chaos.runner.synchronous_worker import SynchronousWorker
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.sync.client import Client
 from kvstore.core.ids import NodeId
-from kvstore.faults import Fault
+from kvstore.faults import Crash, Fault
 from kvstore.local.cluster import ProcessCluster
 
 TIMEOUT_S = 3.0
@@ -25,6 +26,7 @@ class LiveTestbed:
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster = cluster
+        self.message_counts = LiveMessageCounts(cluster)
         self._began = time.monotonic_ns()
         self.machines: Sequence[NodeId] = [NodeId(node) for node in cluster.nodes]
 
@@ -53,6 +55,8 @@ class LiveTestbed:
         return f"{self._cluster.url}{zone}"
 
     async def inject(self, fault: Fault) -> None:
+        if isinstance(fault, Crash):
+            await asyncio.to_thread(self.message_counts.read, fault.nodes)
         await asyncio.to_thread(self._cluster.inject, fault)
         self.machines = [NodeId(node) for node in self._cluster.nodes]
 

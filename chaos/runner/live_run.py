@@ -14,6 +14,7 @@ from chaos.netns.network import NamespaceNetwork, NetnsCluster
 from chaos.recording import Recording
 from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.live_cluster import LiveTestbed
+from chaos.runner.message_counts import message_notes
 from chaos.runner.progress_log import ProgressLog
 from chaos.runner.run import Run, RunResult
 from chaos.runner.run_config import RunPlan
@@ -54,9 +55,12 @@ def _run(plan: RunPlan, history: Path, console: "Console", name: str) -> tuple[R
             if plan.synchronous:
                 run.new_worker = testbed.synchronous_worker
             run.calls.on_end = progress.count
-            run.injector.on_fault = progress_log = ProgressLog(progress, [run])
+            run.injector.on_fault = ProgressLog(progress, [run])
+
+            before = testbed.message_counts.total()
             result = asyncio.run(run.execute(plan.inject_faults))
-            return run, replace(result, notes=(*testbed.notes, *result.notes, *progress_log.notes))
+            messages = message_notes(testbed.message_counts.total() - before, is_exact=False)
+            return run, replace(result, notes=(*testbed.notes, *messages, *result.notes))
 
     if name:
         return on(LiveTestbed(attach(name)))

@@ -24,13 +24,12 @@ long run would take too long to examine.
 
 
 class ProgressLog:
-    """Receives every injected fault. The effects on clients are also kept in `notes`."""
+    """Receives every injected fault."""
 
     def __init__(self, progress: ProgressDisplay, runs: Sequence[Run]) -> None:
         self._progress = progress
         self._runs = runs
         self._active: list[ScheduledFault] = []
-        self.notes: list[str] = []
 
     def __call__(self, fault: Fault) -> None:
         """Handle a fault that was just injected."""
@@ -59,7 +58,6 @@ class ProgressLog:
                 longest[mode] = max(longest.get(mode, found), found, key=lambda each: each[0].seconds)
         if longest:
             text = ", ".join(_format_gap(mode, *found) for mode, found in longest.items())
-            self.notes.append(f"{describe(over.fault)}: longest without a write: {text}")
             self._progress.print_line(f"  longest without a write: {text}")
 
 

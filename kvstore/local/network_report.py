@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import permutations
+from math import ceil
 
 from kvstore.core.ids import NodeId
 from kvstore.faults import Link, NetworkFaults
@@ -70,6 +71,7 @@ def condition_names(conditions: NetworkFaults) -> Iterator[str]:
         "loss": conditions.loss_per_mille,
         "duplicate": conditions.repeat_per_mille,
         "corrupt": conditions.corrupt_per_mille,
+        "slow": conditions.slow_per_mille,
         "reset": conditions.reset_per_mille,
     }
     yield from (f"{name} {per_mille / 10:g}%" for name, per_mille in shares.items() if per_mille)
@@ -77,7 +79,7 @@ def condition_names(conditions: NetworkFaults) -> Iterator[str]:
         yield f"delay {conditions.delay_us_min / MILLI:g} ms"
     jitter_us = conditions.delay_us_max - conditions.delay_us_min
     if not conditions.in_order:
-        yield f"reorder within {jitter_us / MILLI:g} ms"
+        yield f"reorder within {ceil(jitter_us / MILLI)} ms"
     elif jitter_us > REAL_DELAY_US:
         yield f"jitter {jitter_us / MILLI:g} ms"
     if conditions.bytes_per_s:

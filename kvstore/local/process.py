@@ -128,6 +128,15 @@ def status_of(
         return None
 
 
+def metrics_of(address: str, timeout_s: float, ca: str = "", login: CallMetadata = ()) -> str:
+    """Return the text of the node's /metrics; empty if there is no valid answer."""
+    try:
+        with _get(address, "/metrics", timeout_s, ca, login) as reply:
+            return reply.read().decode() if reply.status == 200 else ""
+    except (OSError, HTTPException):
+        return ""
+
+
 @contextmanager
 def _get(address: str, path: str, timeout_s: float, ca: str, login: CallMetadata = ()) -> Iterator[HTTPResponse]:
     """Send a GET request. `ca` is the file of the node's CA; empty if it has no TLS."""

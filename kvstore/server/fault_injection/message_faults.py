@@ -31,7 +31,7 @@ class MessageFault(NamedTuple):
     delays_us: tuple[int, ...] = (0,)
     """The delay of each copy that arrives."""
     kind: str = ""
-    """The kind of fault, for counters: lost, dropped, repeated, corrupted, reset, delayed."""
+    """The kind of fault, for counters: lost, dropped, repeated, corrupted, reset, reordered, delayed."""
 
 
 class MessageFaultModel:
@@ -42,6 +42,8 @@ class MessageFaultModel:
         self._rng = rng
         self._latest_us = 0
         """When the last message arrives that later ones must not overtake."""
+        self._latest_unordered_us = 0
+        """The same of those that may be overtaken."""
         self._free_at_us = 0
         """When a link with limited bandwidth has sent all its queued messages."""
 
@@ -75,8 +77,13 @@ class MessageFaultModel:
             delay = max(delay, self._latest_us - now_us)
             self._latest_us = now_us + delay
 
+        has_overtaken = conditions.overtakes and now_us + delay < self._latest_unordered_us
+        self._latest_unordered_us = max(self._latest_unordered_us, now_us + delay)
+
         if self._draw(conditions.repeat_per_mille):
             return MessageFault((delay, delay + self._rng.randint(0, conditions.repeat_us_max)), "repeated")
+        if has_overtaken:
+            return MessageFault((delay,), "reordered")
         return MessageFault((delay,), "delayed" if delay else "")
 
     def _draw(self, per_mille: int) -> bool:

@@ -64,4 +64,3 @@ async def test_faults_are_logged_with_their_effect_on_clients(tmp_path: Path, mo
     assert lines[0::3] == ["+ kill -STOP n1", "all healed"] and lines[1] == "- kill -CONT n1"
     assert lines[2].startswith("  longest without a write: leader ")
     assert lines[2].endswith("(register-leader/3, now led by n1)")
-    assert [note.partition(":")[0] for note in commentary.notes] == ["kill -STOP n1"]
