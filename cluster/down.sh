@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Ends what cluster/up.sh started. Arguments go to `kvstore local down`.
+# Ends what cluster/up.sh started, and deletes its data unless --keep is given. Arguments go to `kvstore local down`.
 set -euo pipefail
 
 source "$(dirname "${BASH_SOURCE[0]}")/venv.sh"

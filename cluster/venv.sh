@@ -9,7 +9,7 @@
 # interrupted half-way leaves .venv/kvstore-installing behind, and the next one starts afresh. A second script waits for
 # the first where the system has flock.
 
-kvstore_root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
+kvstore_root="$(CDPATH="" cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 kvstore_bin="$kvstore_root/.venv/bin"
 
 kvstore_venv() {

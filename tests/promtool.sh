@@ -3,7 +3,7 @@
 # package of Debian or Ubuntu into .cache/promtool. That needs no root, and starts no Prometheus server.
 set -euo pipefail
 
-folder="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/.cache/promtool"
+folder="$(CDPATH="" cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/.cache/promtool"
 if found="$(PATH="$PATH:$folder" command -v promtool)"; then
     dirname "$found"
     exit

@@ -9,7 +9,7 @@
 # python install 3.13`, pyenv, conda and the system's packages all make interpreters that this finds.
 set -uo pipefail
 
-root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
+root="$(CDPATH="" cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 versions=(3.11 3.12 3.13 3.14 3.15)
 unit_tests=(
     tests/client/test_url.py tests/client/test_options.py tests/clocks/test_versions.py tests/local/test_process.py

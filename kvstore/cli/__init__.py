@@ -21,7 +21,9 @@
     rendering.py           writes results as a table, raw text, JSON or CSV; formats.py: single cells; tables.py: layout
     spreadsheets.py        cells of CSV that a spreadsheet would run as formulas
     error_messages.py      error messages and what to do about each error
-    help.py                help pages; aliases and hints for commands of Redis and of system shells
+    help.py                help pages
+    aliases.py             commands of other stores that are run as ours; hints.py: advice for the others
+    stories.py             how a request was served, for -v
     completion.py          completion for the shell and for bash, zsh and fish
     terminal.py            standard streams, colours, line folding, the progress bar
     file_formats/          the files that import reads and export writes

@@ -48,8 +48,9 @@ def context_for_put(context: Context, key: bytes) -> "Version | None":
     """Return the displayed version, unless the put goes to a node that is cut off from that value."""
     version = displayed(context, key).value
     node = context.settings.node
-    if version is None or node is None or _arrives(context, key, version):
-        return version
+    with context.untimed():
+        if version is None or node is None or _arrives(context, key, version):
+            return version
     context.defer_note(f"{node} does not have the value that was shown, so this put does not replace it")
     return None
 

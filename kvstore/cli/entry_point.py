@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 import click
 
 from kvstore.cli import error_messages
+from kvstore.cli.aliases import OTHER_NAMES, translated
 from kvstore.cli.commandline import HelpRequested, Verbs, usage_error_lines
 from kvstore.cli.completion import (
     COMPLETE_VARIABLE,
@@ -25,8 +26,7 @@ from kvstore.cli.connection import Connection, connect, require_database
 from kvstore.cli.connection import connect as connect_now
 from kvstore.cli.context import Connect, Context
 from kvstore.cli.execute import FAILED, INTERRUPTED, execute
-from kvstore.cli.global_options import GLOBAL_OPTIONS, GlobalOptions
-from kvstore.cli.help import ALIASES
+from kvstore.cli.global_options import GLOBAL_OPTIONS, GlobalOptions, verb_position
 from kvstore.cli.registry import Availability, CliCommand, Parsed, Registry
 from kvstore.cli.terminal import Terminal
 from kvstore.core.errors import KvError
@@ -79,21 +79,14 @@ SHORT_VERBS = ("get", "put")
 
 def is_short_command(words: Sequence[str]) -> bool:
     """Return whether the verb is one of SHORT_VERBS, with nothing but global options before it."""
-    options = {flag: option for option in GLOBAL_OPTIONS for flag in option.flags}
-    rest = iter(words)
-    for word in rest:
-        flag, has_value, _ = word.partition("=")
-        if flag not in options:
-            return word in SHORT_VERBS
-        if options[flag].takes_value and not has_value:
-            next(rest, None)
-    return False
+    at = verb_position(words)
+    return at < len(words) and words[at] in SHORT_VERBS
 
 
 def make_registry(modules: Sequence[str] = COMMAND_MODULES) -> Registry:
     """Return the registry with the commands of these modules."""
     commands = tuple(command for name in modules for command in import_module(f"kvstore.cli.{name}").COMMANDS)
-    return Registry(commands, GLOBAL_OPTIONS, names_for_tab, ALIASES)
+    return Registry(commands, GLOBAL_OPTIONS, names_for_tab, OTHER_NAMES)
 
 
 def names_for_tab(given: Mapping[str, Any]) -> NameSources:
@@ -162,6 +155,9 @@ def run_program(
 
     click's own `main` is not used because it ends the process.
     """
+    at = verb_position(words)
+    words = [*words[:at], *translated(words[at:])]
+
     registry = make_registry(["verbs.data"] if is_short_command(words) else COMMAND_MODULES)
     variables = os.environ if environment is None else environment
 

@@ -41,7 +41,7 @@ def execute(context: Context, command: CliCommand, parsed: Parsed, given: Mappin
         context.renderer().show(result, _footer(context, command, result, began))
         context.print_deferred_notes()
         report_own_options(context, command, parsed)
-        _print_receipt(context, result)
+        print_receipt(context, result.response_info)
         return result.exit_code
     except (KvError, CommandRefused) as error:
         context.terminal.flush()
@@ -72,12 +72,17 @@ def _on_output_error(context: Context, command: CliCommand, result: CliResult, e
     return result.exit_code
 
 
-def _print_receipt(context: Context, result: CliResult) -> None:
-    """Print the receipt with -v, in the formats that have no field for it."""
-    if context.settings.verbose and result.response_info is not None and context.output in ("table", "raw", "csv"):
-        if result.response_info.summary:
-            context.terminal.print_note(result.response_info.summary)
-        facts = " ".join(f"{name}={_fact_text(fact)}" for name, fact in result.response_info.facts.items())
+def print_receipt(context: Context, served: ResponseInfo | None) -> None:
+    """With -v, print how a request was served, in the formats that have no field for it."""
+    if not context.settings.verbose or served is None:
+        return
+    if context.is_for_people:
+        for line in served.story:
+            context.terminal.print_note(f"  {line}")
+    elif context.output in ("raw", "csv"):
+        if served.summary:
+            context.terminal.print_note(served.summary)
+        facts = " ".join(f"{name}={_fact_text(fact)}" for name, fact in served.facts.items())
         context.terminal.print_note(f"receipt: {facts}")
 
 

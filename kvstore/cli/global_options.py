@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
@@ -133,6 +133,18 @@ class GlobalOptions:
                 except ValueError as error:
                     raise ValueError(f"{name}: {error}") from error
         return cls(**given)
+
+
+def verb_position(words: Sequence[str]) -> int:
+    """Return how many words at the start of a command are global options and their values."""
+    options = {flag: option for option in GLOBAL_OPTIONS for flag in option.flags}
+    at = 0
+    while at < len(words):
+        flag, has_value, _ = words[at].partition("=")
+        if flag not in options:
+            return at
+        at += 2 if options[flag].takes_value and not has_value else 1
+    return len(words)
 
 
 def convert(option: Option, text: str) -> Any:

@@ -1,15 +1,9 @@
-"""Help: pages for commands, groups and topics, and hints for commands that users know from Redis or a system shell.
-
-The pages of commands and groups, and the overview, are derived from the registry. Exact equivalents of foreign commands
-are aliases.
-"""
+"""Help: pages for commands, groups and topics. All but those of topics are derived from the registry."""
 
 import re
-import shlex
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
 
-from kvstore.cli.lexer import Word, quote
 from kvstore.cli.parameters import Option
 from kvstore.cli.registry import Availability, CliCommand, Registry
 
@@ -27,6 +21,7 @@ Quoting in the shell
   put note <<END                    the following lines, up to a line with only END
   get user:1 | jq .name             pipes the raw output to a command of the system shell
   3 get user:1                      runs the command three times
+  del draft  # not needed           a # between spaces begins a comment; '#' in quotes is the text itself
 
 An open quote, bracket or block continues on the next line; Ctrl-C cancels the input. On the command line, quote as your
 own shell requires. There a value of - reads standard input, @FILE reads a file, and @@x is the text @x.
@@ -114,6 +109,7 @@ The shell (kvstore, or kvstore shell)
   transaction, the transaction is rolled back.
   Ctrl-C clears the line; Ctrl-D or \q quits. `kvstore shell -e CMD`, `-f FILE` and a pipe into `kvstore shell` run
   commands without a prompt; the exit code is that of the last command that failed.
+  A script continues after an error. It ends at Ctrl-C, and when use, begin, \c or \login fails.
   Each pasted line runs as a command. After an error the remaining lines are not run; Up recalls them. A last line
   without a newline runs when you press Enter.
 """,
@@ -283,129 +279,3 @@ def help_about(words: tuple[str, ...], registry: Registry, where: Availability, 
         place = "Only in the shell" if where is Availability.CLI else "Only on the command line"
         return f"{place}:\n\n{command_help(elsewhere, registry, ~where, paint)}"
     return None
-
-
-ALIASES = {
-    "rm": "del",
-    "mget": "get",
-    "backup create": "cluster backup",
-    "backup restore": "cluster restore",
-    "cluster list": "cluster members",
-    "cluster ls": "cluster members",
-    "cluster status": "status",
-    "local create": "local up",  # not its synonym `local add`, which adds a node
-    "local cut": "local partition",
-    "local isolate": "local partition",
-    "local latency": "local delay",
-}
-"""Other names of commands, with the same arguments."""
-
-_SPLIT = ("NAME", "keyspace alter NAME --partitions N", "")
-_QUEUE = ("KEY VALUE", "put KEY:1 VALUE", "a key for each element; watch --group hands them to workers")
-_LIST_KEYS = ("", "scan --keys", "with a prefix: scan user: --keys")
-EQUIVALENTS = {
-    "cat": ("KEY", "get KEY", ""),
-    "bgsave": ("", "export --to FILE", ""),
-    "dbsize": ("", "count", ""),
-    "decr": ("KEY", "increment KEY -1", ""),
-    "decrby": ("KEY N", "increment KEY -N", ""),
-    "discard": ("", "rollback", ""),
-    "elect": ("NAME", "lock NAME -- COMMAND", "runs the command while this process is the leader"),
-    "endpoint": ("", "status", ""),
-    "exec": ("", "commit", ""),
-    "exists": ("KEY", "get KEY", "exit status 3 if there is no such key"),
-    "flushall": ("", "keyspace drop NAME", "or, to delete the keys with a prefix: del --prefix P"),
-    "flushdb": ("", "del --all", "or, to delete the keys with a prefix: del --prefix P"),
-    "getdel": ("KEY", "pop KEY", ""),
-    "hdel": ("KEY ...", "hash KEY remove ...", ""),
-    "hget": ("KEY", "hash KEY", "shows all fields"),
-    "hgetall": ("KEY", "hash KEY", ""),
-    "hincrby": ("KEY NAME N", "increment KEY N --field NAME", ""),
-    "hset": ("KEY ...", "hash KEY set ...", ""),
-    "incr": ("KEY", "increment KEY", ""),
-    "incrby": ("KEY N", "increment KEY N", ""),
-    "info": ("", "status --detail", ""),
-    "keys": _LIST_KEYS,
-    "keyspace grow": _SPLIT,
-    "keyspace resize": _SPLIT,
-    "keyspace split": _SPLIT,
-    "lease": ("", "put KEY VALUE --ttl SECONDS", "a time to live is set together with the value"),
-    "list": _LIST_KEYS,
-    "lpush": _QUEUE,
-    "ls": _LIST_KEYS,
-    "member": ("", "cluster members", "also: cluster leave, cluster replace"),
-    "monitor": ("", "watch", "shows writes"),
-    "mset": ("KEY VALUE", "put KEY VALUE", "once for each key; import reads many keys from a file"),
-    "multi": ("", "begin", "in the shell; on the command line, txn runs the commands of a file"),
-    "pexpire": ("KEY MS", "expire KEY 500ms", "a duration has a unit"),
-    "ping": ("", "status", ""),
-    "publish": ("KEY VALUE", "put KEY VALUE", "watch shows it"),
-    "psubscribe": ("", "watch", "or, for the keys with a prefix: watch --prefix P"),
-    "rpush": _QUEUE,
-    "sadd": ("KEY ...", "members KEY add ...", ""),
-    "save": ("", "export --to FILE", ""),
-    "select": ("NAME", "get KEY --keyspace NAME", "every verb has this option; in the shell: use NAME"),
-    "setex": ("KEY SECONDS VALUE", "put KEY VALUE --ttl SECONDS", ""),
-    "setnx": ("KEY VALUE", "put KEY VALUE --if-absent", ""),
-    "sismember": ("KEY", "members KEY", "shows all members"),
-    "smembers": ("KEY", "members KEY", ""),
-    "snapshot": ("", "export --to FILE", ""),
-    "srem": ("KEY ...", "members KEY remove ...", ""),
-    "subscribe": ("", "watch", "or, for the keys with a prefix: watch --prefix P"),
-    "ttl": ("KEY", "get KEY --meta", "shows when the key expires"),
-    "zadd": ("KEY SCORE MEMBER", "put KEY:SCORE:MEMBER ''", "keys are in order; write scores with a fixed width"),
-}
-"""By command: its arguments, the command of kvstore that has the same purpose, and a remark. `...` are all others."""
-
-OPTIONS = {
-    "--endpoints": "-c kv://HOST:PORT names the cluster",
-    "--from-key": "scan --from KEY lists keys from one on",
-    "--keys-only": "scan PREFIX --keys lists keys",
-    "--lease": "put KEY VALUE --ttl 60 writes a key that expires",
-    "--prefix": "scan PREFIX lists the keys with a prefix",
-    "--print-value-only": "get KEY prints only the value",
-    "--rev": "--as-of VERSION reads an older state",
-    "--write-out": "-o json is the output format",
-    "-w": "-o json is the output format",
-}
-"""Options of etcdctl, and what has the same purpose. They are looked up where a verb has no such option."""
-
-SET_OPTIONS = {"ex": "--ttl {}s", "px": "--ttl {}ms", "nx": "--if-absent"}
-"""Options of Redis' SET and those of put."""
-
-
-def hint_for(words: Sequence[str]) -> str:
-    """Return the command of kvstore to use in place of an unknown one, with the arguments given; else an empty string.
-
-    >>> hint_for(["incrby", "visits", "3"])
-    'use: kvstore increment visits 3'
-    """
-    if not words or words[0].lower() not in EQUIVALENTS:
-        return ""
-    names, command, remark = EQUIVALENTS[words[0].lower()]
-    quoted = list(map(_quoted, words[1:]))
-    given = dict(zip(names.split(), quoted, strict=False))
-    if "..." in given:
-        given["..."] = " ".join(quoted[names.split().index("...") :])
-    line = re.sub(r"[A-Z]+|\.\.\.", lambda word: given.get(word[0], word[0]), command)
-    return f"use: kvstore {line}" + (f"   ({remark})" if remark else "")
-
-
-def hint_for_set(words: Sequence[str]) -> str:
-    """Return the `put` that does what SET of Redis does; `set` of kvstore is about sets of elements.
-
-    >>> hint_for_set(["greeting", "hello", "EX", "60"])
-    'to write a value: kvstore put greeting hello --ttl 60s'
-    """
-    key, value, *rest = map(_quoted, words)
-    options = []
-    waiting = iter(rest)
-    for word in waiting:
-        option = SET_OPTIONS.get(word.lower(), "")
-        options.append(option.format(next(waiting, "")) if "{}" in option else option)
-    return " ".join(["to write a value: kvstore put", key, value, *filter(None, options)])
-
-
-def _quoted(word: str) -> str:
-    """Quote a word of the shell for the shell, and one of the command line for the system shell."""
-    return quote(word.data) if isinstance(word, Word) else shlex.quote(word)

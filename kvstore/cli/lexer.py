@@ -1,11 +1,11 @@
 r"""Splits a line of the shell into words: quotes, escapes and continuation lines. Also prints bytes as text.
 
-    line   := word* [ "|" command of the system's shell ]
+    line   := word* [ "|" command of the system's shell | "# " comment ]
     word   := bare | "…" with \n \t \r \0 \" \\ \xHH | '…' taken literally | { … } or [ … ] balanced | <<END block
     bare   := anything without a space; quotes inside it are ordinary characters (it's, a"b)
 
-A line ends at \n or \r\n. Other characters that Python treats as the end of a line or as a space (\v \f \x1c-\x1f,
-U+0085, U+2028, U+2029) are part of the word that contains them.
+A line ends at \n, \r\n or \r. Other characters that Python treats as the end of a line or as a space (\v \f
+\x1c-\x1f, U+0085, U+2028, U+2029) are part of the word that contains them.
 
 Quotes are special only at the start of a word or right after `--option=`, so that an apostrophe never opens a string.
 Every word is bytes: as `str` it is UTF-8 with surrogate escapes, the form in which Python provides command line
@@ -13,7 +13,7 @@ arguments.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kvstore.core.text_format import escaped
@@ -29,6 +29,9 @@ _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", '"': '"', "\\": "\\"}
 _NOT_BARE_AT_START = frozenset("\"'{[<|\\#@-")
 _OPTION_THEN_QUOTE = re.compile(r"""--[a-z][a-z-]*=(?=["'])""")
 _PIPE = re.compile(rf"\|(?=[{BLANKS}]|$)")
+_COMMENT = re.compile(rf"#+[{BLANKS}]+\S")
+"""`#fff`, and a `#` at the end of a line, are words."""
+_NEGATIVE_NUMBER = re.compile(r"-\.?\d")
 _BLOCK = re.compile(r"<<([A-Za-z_]\w*)")
 _CLOSERS = {"{": "}", "[": "]"}
 
@@ -47,6 +50,15 @@ class Word(str):
     @property
     def data(self) -> bytes:
         return self.encode(ENCODING, ERRORS)
+
+
+def as_word(text: str) -> Word:
+    return text if isinstance(text, Word) else Word(text)
+
+
+def is_option(word: str) -> bool:
+    """Return whether a word is an option. Quoted words, `-` and negative numbers are values."""
+    return word.startswith("-") and len(word) > 1 and not as_word(word).quoted and not _NEGATIVE_NUMBER.match(word)
 
 
 class IncompleteInput(Exception):
@@ -97,10 +109,6 @@ class _Scanner:
         if char in _CLOSERS:
             self._skip_brackets()
         while self.at < len(self.text) and self.text[self.at] not in BLANKS:
-            if self.text[self.at] == "\r":
-                raise QuotingError(
-                    "a single carriage return does not end a line: save the text with \\n or \\r\\n, or quote it"
-                )
             self.at += 1
         return Word(self.text[start : self.at])
 
@@ -139,7 +147,7 @@ class _Scanner:
 
 
 def lines_of(text: str) -> list[str]:
-    r"""Return the lines of a text with commands. Only \n and \r\n end a line, so values keep all other characters."""
+    r"""Split a text at \n and \r\n. A single \r may belong to a value, so it is left to `complete_commands`."""
     return text.replace("\r\n", "\n").split("\n")
 
 
@@ -153,7 +161,7 @@ def split(text: str) -> Line:
     """
     line = Line()
     scanner = _Scanner(text)
-    while scanner.skip_blanks():
+    while scanner.skip_blanks() and not _COMMENT.match(text, scanner.at):
         if (block := _BLOCK.match(text, scanner.at)) and _ends_line(text, block.end()):
             line.words.append(_block(text, block))
             return line
@@ -170,6 +178,10 @@ class Continuation:
     def __init__(self) -> None:
         self._openers: list[str] = []
 
+    @property
+    def is_in_block(self) -> bool:
+        return bool(self._openers) and self._openers[0].startswith("<<")
+
     def ends_with(self, line: str) -> bool:
         """Add a line, and return whether the command is complete. The next line then begins another one."""
         reach = len(line) + 1  # more openers than the line can close
@@ -182,6 +194,28 @@ class Continuation:
             pass  # running the command reports it
         self._openers = []
         return True
+
+
+def complete_commands(lines: Iterable[str]) -> Iterator[str]:
+    """Join lines until all quotes, brackets and blocks are closed.
+
+    A carriage return ends a line too, but inside a value it is kept. Unclosed text at the end is returned, and fails
+    when it runs. A byte-order mark at the start is skipped.
+    """
+    begun: list[str] = []
+    continuation = Continuation()
+    for number, line in enumerate(lines):
+        text = line if number else line.removeprefix(BYTE_ORDER_MARK)
+        parts = [text] if continuation.is_in_block else text.split("\r")
+        for count, part in enumerate(parts, 1):
+            is_single_line = not begun and part.lstrip().startswith(("#", "\\"))
+            if is_single_line or continuation.ends_with(part):
+                yield "".join([*begun, part])
+                begun = []
+            else:
+                begun += [part, "\n" if count == len(parts) or continuation.is_in_block else "\r"]
+    if begun:
+        yield "".join(begun[:-1])
 
 
 def _ends_line(text: str, at: int) -> bool:

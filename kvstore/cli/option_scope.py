@@ -48,7 +48,7 @@ _COMMANDS: tuple[tuple[Scope, tuple[str, ...]], ...] = (
     (CLUSTER, ("backup schedule",)),
     (CLUSTER, ("commit", "rollback", "use", "\\d", "\\cl")),
     (CLUSTER | CONNECTING, ("\\c", "\\login")),
-    (MAINTENANCE, ("local heal",)),
+    (MAINTENANCE, ("local heal", "local add")),
     (DISPLAY, ("local up", "local ls", "local rm")),
     (DISPLAY, ("cluster init", "cluster install", "cluster add-host", "cluster renew")),
     (DISPLAY, ("cluster apply", "cluster adopt", "cluster uninstall")),

@@ -76,7 +76,10 @@ class Renderer:
     def _render_for_display(self, result: CliResult, footer: Footer) -> None:
         match result:
             case DoneResult(message=message):
-                self._print_with_footer(escape_controls(message), footer())
+                *lines, last = escape_controls(message).split("\n")
+                for line in lines:
+                    self.terminal.print_line(line)
+                self._print_with_footer(last, footer())
             case ValueResult():
                 self._value(result, footer())
             case TableResult():

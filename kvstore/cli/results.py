@@ -70,7 +70,9 @@ class ResponseInfo:
     remarks: list[str] = field(default_factory=list)
     """Other remarks, such as that a follower served the read, or that too few replicas have the write on disk."""
     summary: str = ""
-    """The vector clock and the repaired replicas, which -v prints above the receipt."""
+    """The vector clock and the repaired replicas, which -v prints above the receipt in a pipe."""
+    story: Iterable[str] = ()
+    """What -v prints for people instead."""
     facts: dict[str, Any] = field(default_factory=dict)
     """The whole receipt, for programs."""
 

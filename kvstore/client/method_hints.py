@@ -50,6 +50,7 @@ METHODS = {
     "setdefault": "mapping().setdefault(key, value)",
     "setex": _EXPIRING,
     "setnx": "put(key, value, if_absent=True)",
+    "siblings": "read(key).siblings",
     "smembers": "members(key).value()",
     "subscribe": "watch()",
     "to_pandas": "to_arrow().reader().read_pandas()",

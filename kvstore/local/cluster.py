@@ -15,6 +15,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import astuple
 from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM
 from types import TracebackType
@@ -115,6 +116,7 @@ class ProcessCluster:
         if tuple(command) == NODE_COMMAND:  # older versions refuse the setting
             _assign_redis_addresses(nodes, topology.ports.redis if ports == "base" else 0)
         record = ClusterRecord(topology.name, time.time(), keep, register, list(command), nodes)
+        record.requested_ports = list(astuple(topology.ports))
         try:
             if topology.tls:
                 cluster_files.write_certificates(home, record)

@@ -104,6 +104,8 @@ class ClusterRecord(msgspec.Struct):
     format: int = FORMAT
     timeline: int = 0
     """The cluster's random id, by which clients notice another cluster at its addresses; 0: unknown."""
+    requested_ports: list[int] = []
+    """The base ports at its creation, even if they were taken; empty: unknown."""
 
     @property
     def url(self) -> str:
@@ -295,9 +297,9 @@ def _write_node_file(
     folder: Path, record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]
 ) -> None:
     file = config_file(folder, node.id)
+    settings = _node_settings(settings)
     if password_file := settings.get("auth", {}).get("root_password_file"):
-        node.root_password_file = str(Path(password_file).absolute())
-        settings = {**settings, "auth": {"root_password_file": node.root_password_file}}
+        node.root_password_file = password_file
     text = _node_toml(record, node, settings)
     # so that errors are reported here with the file's name, and not only in the log of a node
     parse_config(text, str(file))
@@ -345,6 +347,19 @@ def settings_of(folder: Path, node: str) -> dict[str, dict[str, Any]]:
     return {section: tables[section] for section in SETTINGS if section in tables}
 
 
+def has_settings(folder: Path, node: str, settings: Mapping[str, Mapping[str, Any]]) -> bool:
+    """Return whether a node's file was written from these settings."""
+    return settings_of(folder, node) == _node_settings(settings)
+
+
+def _node_settings(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mapping[str, Any]]:
+    # `fault_injector.py` needs nodes that accept faults.
+    tables = {**settings, "testing": {"faults": True, **settings.get("testing", {})}}
+    if password_file := settings.get("auth", {}).get("root_password_file"):
+        tables["auth"] = {"root_password_file": str(Path(password_file).absolute())}
+    return tables
+
+
 def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]) -> str:
     """Return one node's configuration file."""
     # A founder lists all founders. A node that joins lists only itself.
@@ -352,8 +367,6 @@ def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, M
     members = [_inline({key: getattr(other, key) for key in ("id", "zone", "client", "peer", "http")})
                for other in listed]  # fmt: skip
 
-    # `fault_injector.py` needs nodes that accept faults.
-    settings = {**settings, "testing": {"faults": True, **settings.get("testing", {})}}
     listen = {"listen": {"redis": node.redis}} if node.redis else {}
     tables = {"node": {"id": node.id, "zone": node.zone, "data": "./data"}, **listen, **settings}
     if node.ca:

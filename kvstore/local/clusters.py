@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from datetime import datetime
 from itertools import count
 from pathlib import Path
@@ -11,7 +11,7 @@ from typing import Any
 from kvstore.core.errors import InvalidRequest, KvError, NotConnected
 from kvstore.local import cluster_files
 from kvstore.local.cluster import NODE_COMMAND, ProcessCluster, check_ports, state_of
-from kvstore.local.cluster_files import NodeRecord, write_node_files
+from kvstore.local.cluster_files import ClusterRecord, NodeRecord, write_node_files
 from kvstore.local.fault_store import FaultsInForce, faults_in_force
 from kvstore.local.ports import HOST, is_free
 from kvstore.local.process import PROBE_S_MAX, is_ready, status_of
@@ -55,22 +55,25 @@ def up(
     cluster again. Otherwise `down` removes the data. `port` is the first node's port for clients; the other ports
     follow from it. Without it, other ports are used if the usual ones are taken. With `tls` the cluster gets a CA.
 
-    Raises ConfigError, InvalidRequest if the name is taken (also by a cluster whose nodes have all ended) or a port is,
-    and NotReady if a node does not start.
+    Of an existing cluster it starts the nodes that do not run. `ignored_changes` says what of `file` does not apply.
+
+    Raises ConfigError, InvalidRequest if a port is taken or the name has another folder, and NotReady.
     """
     topology = read_topology(file) if file is not None else Topology.plain(n, settings=settings)
     if name is not None:
         topology = replace(topology, name=name)
 
-    kept = _kept_folder(topology.name, dir)
-    _check_name(topology.name, kept)
-    if kept is not None:
-        # A kept cluster starts as it was, so options that contradict it are refused.
-        if port is not None and not ProcessCluster(kept).record.nodes[0].client.endswith(f":{port}"):
-            raise InvalidRequest(f"the data in {kept} belongs to a cluster that has its ports: start it without --port")
-        if tls and not ProcessCluster(kept).record.nodes[0].ca:
-            raise InvalidRequest(f"the data in {kept} belongs to a cluster without TLS: choose another name")
-        return _restart(kept, topology if file is not None else None)
+    cluster = existing(topology.name, dir)
+    _check_name(topology.name, cluster)
+    if cluster is not None:
+        _check_options(cluster, port, tls)
+        record = cluster.record
+        if file is not None and not record.alive and _has_nodes_of(record, topology):
+            write_node_files(cluster.folder, record, topology.settings)
+        if keep or dir is not None:
+            cluster.keep()
+        _start_missing_nodes(cluster)
+        return cluster
 
     if port is not None:
         topology = replace(topology, ports=BasePorts.from_first(port, len(topology.nodes)))
@@ -92,30 +95,32 @@ def up(
     )
 
 
-def kept_nodes(name: str | None = None, dir: str | Path | None = None) -> list[str]:
-    """Return the nodes that `up` would start again, whatever its `n` is; none if it would create a cluster."""
-    topology = Topology.plain(1) if name is None else Topology.plain(1, name)
-    folder = _kept_folder(topology.name, dir)
-    nodes = ProcessCluster(folder).record.nodes if folder is not None else []
-    return [node.id for node in nodes if not node.is_removed]
+def existing(name: str, dir: str | Path | None) -> ProcessCluster | None:
+    """Return the cluster that `up` starts again; None if it creates one."""
+    if dir is not None:
+        return ProcessCluster(dir) if (Path(dir) / cluster_files.STATE).exists() else None
+    return next((ProcessCluster(each.folder) for each in list_clusters() if each.name == name), None)
 
 
-def kept_leader_zone(name: str | None, dir: str | Path | None) -> str:
-    """Return the leader zone of the existing cluster that `up` starts again; empty if there is none."""
-    folder = _kept_folder(name or Topology.plain(1).name, dir)
-    if folder is None:
-        return ""
-    settings = cluster_files.settings_of(folder, kept_nodes(name, dir)[0])
-    return str(settings.get("raft", {}).get("leader_zone", ""))
+def ignored_changes(cluster: ProcessCluster, topology: Topology) -> list[str]:
+    """Return sentences on the differences between a cluster and its file that `up` does not apply."""
+    record = cluster.record
+    remedy = "--name NAME starts another cluster from it"
+    if not _has_nodes_of(record, topology):
+        return [f"the file has other nodes than the existing cluster {record.name}, so it is not used; {remedy}"]
+
+    changes = []
+    if any(cluster.node(node.id).zone != node.zone for node in topology.nodes):
+        changes.append(f"the file has other zones, but the nodes keep theirs; {remedy}")
+    if record.requested_ports not in ([], list(astuple(topology.ports))):
+        changes.append(f"the file has other ports, but the nodes keep theirs; {remedy}")
+    if record.alive and not cluster_files.has_settings(cluster.folder, record.nodes[0].id, topology.settings):
+        changes.append("the file has other settings, which apply at the next up after `kvstore local down --keep`")
+    return changes
 
 
-def zones_for(n: int, name: str | None, file: str | Path | None, dir: str | Path | None) -> set[str]:
-    """Return the zones of the cluster that `up` starts for these arguments. Raises ConfigError."""
-    topology = read_topology(file) if file is not None else Topology.plain(n)
-    folder = _kept_folder(name or topology.name, dir)
-    if folder is not None:
-        return {node.zone for node in ProcessCluster(folder).record.nodes}
-    return {node.zone for node in topology.nodes}
+def _has_nodes_of(record: ClusterRecord, topology: Topology) -> bool:
+    return [node.id for node in record.nodes if not node.join] == [node.id for node in topology.nodes]
 
 
 def _has_port_conflict(topology: Topology) -> bool:
@@ -191,47 +196,37 @@ def _info(folder: Path) -> ClusterInfo | None:
     return ClusterInfo(record.name, record.url, str(folder), nodes, record.keep, record.created)
 
 
-def _kept_folder(name: str, dir: str | Path | None) -> Path | None:
-    """Return the folder with kept data of this cluster, if there is one."""
-    if dir is not None:
-        folder = Path(dir).absolute()
-        return folder if (folder / cluster_files.STATE).exists() else None
-    entry = cluster_files.registration(cluster_files.state_folder() / f"{name}.json")
-    return Path(entry.dir) if entry is not None and (Path(entry.dir) / cluster_files.STATE).exists() else None
+def _check_name(name: str, own: ProcessCluster | None) -> None:
+    """Raise InvalidRequest if a cluster in another folder has that name."""
+    other = existing(name, None)
+    if other is not None and (own is None or not own.folder.samefile(other.folder)):
+        raise InvalidRequest(
+            f"a local cluster {name} has its data in {other.folder}: omit --dir to start it, or choose another --name"
+        )
 
 
-def _check_name(name: str, kept: Path | None) -> None:
-    """Raise InvalidRequest if another cluster of that name is running or has data."""
-    for cluster in list_clusters():
-        if cluster.name != name or kept == Path(cluster.folder):
-            continue
-        advice = f"choose another name with --name, or remove that one and its data with `kvstore local rm {name}`"
-        if cluster.running:
-            raise InvalidRequest(f"a local cluster {name} is running: {advice}")
-        state = f"{'kept' if cluster.keep else 'down, and its data is'} in {cluster.folder}"
-        again = f"`kvstore local start -c {name}` starts it again"
-        raise InvalidRequest(f"a local cluster {name} is {state}: {again}. Else {advice}")
+def _check_options(cluster: ProcessCluster, port: int | None, tls: bool) -> None:
+    """Raise InvalidRequest if an existing cluster would not have the addresses that were asked for."""
+    first = cluster.record.nodes[0]
+    owner = f"the data in {cluster.folder} belongs to a cluster"
+    if port is not None and not first.client.endswith(f":{port}"):
+        raise InvalidRequest(f"{owner} that has its ports: start it without --port")
+    if tls and not first.ca:
+        raise InvalidRequest(f"{owner} without TLS: choose another name")
 
 
-def _restart(folder: Path, topology: Topology | None) -> ProcessCluster:
-    """Start a cluster that is down, on its existing data. A cluster file may change its settings, but not its nodes."""
-    cluster = ProcessCluster(folder)
-    record = cluster.record
-    if record.alive:
-        raise InvalidRequest(f"the local cluster {record.name} in {folder} is running already")
-    if topology is not None:
-        ids = [node.id for node in topology.nodes]
-        founders = [node.id for node in record.nodes if not node.join]
-        if ids != founders:
-            raise InvalidRequest(
-                f"the data in {folder} belongs to a cluster with the nodes {', '.join(founders)}, the file has "
-                f"{', '.join(ids)}: choose another name, or remove it and its data: `kvstore local rm {record.name}`"
-            )
-        write_node_files(folder, record, topology.settings)
-    check_ports(record)
-    cluster.keep()
-    cluster.launch()
-    return cluster
+def _start_missing_nodes(cluster: ProcessCluster) -> None:
+    """Start or resume the nodes that do not run. If one fails, the others continue."""
+    check_ports(cluster.record)
+    missing = [node for node in cluster.nodes if cluster.state(node) not in ("up", "removed")]
+    for node in missing:
+        if cluster.state(node) == "paused":
+            cluster.resume(node)
+        else:
+            cluster.start(node, wait=False)
+
+    cut_off = faults_in_force(cluster.folder).cut_off  # these cannot become ready
+    cluster.wait_ready([node for node in missing if node not in cut_off])
 
 
 # ── status ────────────────────────────────────────────────────────────────────────────────────────────────────────────

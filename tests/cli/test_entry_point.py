@@ -67,7 +67,7 @@ def test_a_wrong_variable_is_named(kvstore: CommandLine) -> None:
 
 USAGE = [
     (["gett", "a"], "no such command: gett (did you mean get?)"),
-    (["heal"], "no such command: heal (did you mean local heal?)"),
+    (["loss"], "no such command: loss (did you mean local loss?)"),
     (["local", "isolate"], "local partition NODES"),
     (["local", "latency", "80"], "'80' is not a delay"),
     (["local", "loss", "n1", "10%"], "before any nodes"),

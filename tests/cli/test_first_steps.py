@@ -20,19 +20,11 @@ HABITS = [
     (["set", "a", "1"], "to write a value: kvstore put a 1\n"),
     (["SET", "a", "two words", "EX", "60", "NX"], "kvstore put a 'two words' --ttl 60s --if-absent\n"),
     (["keys", "some.file", "other.file"], "use: kvstore scan --keys  "),
-    (["ls"], "use: kvstore scan --keys  "),
-    (["incr", "hits"], "use: kvstore increment hits\n"),
-    (["sadd", "tags", "a", "b"], "use: kvstore members tags add a b\n"),
     (["zadd", "board", "120", "ada"], "use: kvstore put board:120:ada ''"),
-    (["dbsize"], "use: kvstore count\n"),
-    (["endpoint", "health"], "use: kvstore status\n"),
-    (["get", "/a", "--prefix"], "scan PREFIX lists the keys with a prefix\n"),
     (["put", "a", "b", "--lease=5"], "put KEY VALUE --ttl 60"),
     (["put", "a", "b", "--ttl"], "put KEY VALUE"),
     (["decrby", "hits", "3"], "use: kvstore increment hits -3\n"),
-    (["ping"], "use: kvstore status\n"),
     (["exists", "a"], "use: kvstore get a   (exit status 3"),
-    (["setex", "a", "60", "x"], "use: kvstore put a x --ttl 60\n"),
     (["put", "a", "-x"], "kvstore put KEY -- VALUE\n"),
     (["put", "handle", "@ada"], "for the text itself write @@ada\n"),
 ]
@@ -47,19 +39,22 @@ def test_a_hint_names_the_full_command(words: list[str], hint: str) -> None:
 
 
 def test_hints_name_commands_that_exist() -> None:
+    from kvstore.cli.aliases import ALIASES
     from kvstore.cli.entry_point import make_registry
-    from kvstore.cli.help import ALIASES, EQUIVALENTS
+    from kvstore.cli.hints import EQUIVALENTS
     from kvstore.cli.registry import Availability
 
     registry = make_registry()
-    for _, line, _ in EQUIVALENTS.values():
+    for line in [*ALIASES.values(), *(line for _, line, _ in EQUIVALENTS.values())]:
         assert registry.find(line.split(), Availability.SHELL)[0] is not None, line
-    assert not {command.path[0] for command in registry.commands} & {*ALIASES, *EQUIVALENTS}
+    assert not {command.name for command in registry.commands} & {
+        name.removesuffix(" ...") for name in [*ALIASES, *EQUIVALENTS]
+    }
 
 
 def test_the_shell_has_the_same_hints_and_aliases() -> None:
     shell = ShellDriver()
-    assert shell.run_line("incr 'my hits'").endswith('use: increment "my hits"\n')
+    assert shell.run_line("decrby 'my hits' 2").endswith('use: increment "my hits" -2\n')
     assert "to write a value: put a b\n" in shell.run_line("set a b")
     shell.run_line("put a 1")
     assert shell.run_line("rm a") == "1\n"

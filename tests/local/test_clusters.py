@@ -13,7 +13,7 @@ from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, NotRe
 from kvstore.local import cluster_files
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import config_file
-from kvstore.local.clusters import attach, kept_nodes, list_clusters, unused_name, up
+from kvstore.local.clusters import attach, existing, ignored_changes, list_clusters, unused_name, up
 from kvstore.local.ports import HOST, free_ports, is_free
 from kvstore.local.topology import read_topology
 from kvstore.node.config.schema import split_address
@@ -87,8 +87,6 @@ def test_two_clusters_side_by_side(file: Path) -> None:
     assert attach("one").folder == one.folder
     with pytest.raises(InvalidRequest, match=r"several local clusters are running \(one, two\)"):
         attach()
-    with pytest.raises(InvalidRequest, match="a local cluster one is running"):
-        up(file=file, name="one", command=FAKE)
     one.down()
     assert attach().folder == two.folder
     with pytest.raises(NotConnected, match="no local cluster is called one"):
@@ -120,19 +118,35 @@ def test_a_file_may_change_the_settings_of_kept_data_but_not_its_nodes(file: Pat
     up(file=file, command=FAKE).down()
     assert read_config(config_file(cluster.folder, "b")).raft.heartbeat_ms == 77
     file.write_text(text.replace('{id = "b"}', '{id = "c"}'))
-    with pytest.raises(InvalidRequest, match="a cluster with the nodes a, b, the file has a, c"):
-        up(file=file, command=FAKE)
+    assert "other nodes" in ignored_changes(cluster, read_topology(file))[0]
+    assert up(file=file, command=FAKE).nodes == ["a", "b"]
     up(name="trial", command=FAKE).remove()
 
 
 def test_a_folder_chosen_by_the_user(file: Path, tmp_path: Path) -> None:
     up(file=file, dir=tmp_path / "here", command=FAKE).down()
     assert (tmp_path / "here" / "a" / "data").is_dir()
-    with pytest.raises(InvalidRequest, match=r"a local cluster trial is kept in .*here"):
+    with pytest.raises(InvalidRequest, match=r"a local cluster trial has its data in .*here"):
         up(file=file, dir=tmp_path / "there", command=FAKE)
     assert up(file=file, dir=tmp_path / "here", command=FAKE).folder == tmp_path / "here"
-    with pytest.raises(InvalidRequest, match="is running already"):
-        up(file=file, dir=tmp_path / "here", command=FAKE)
+
+
+@pytest.mark.parametrize("action", ["state", "kill", "stop", "pause"])
+def test_up_starts_what_does_not_run_and_leaves_the_rest(file, action):
+    cluster = up(file=file, command=FAKE)
+    untouched = cluster.node("b").process
+    getattr(cluster, action)("a")
+    assert up(file=file, command=FAKE).folder == cluster.folder
+    assert (cluster.state("a"), cluster.node("b").process, cluster.record.keep) == ("up", untouched, False)
+
+
+def test_changes_of_the_file_that_do_not_apply_are_named(file):
+    cluster = up(file=file, command=FAKE)
+    assert ignored_changes(cluster, read_topology(file)) == []
+    changed = file.read_text().replace('"b"', '"b", zone = "eu"').replace("= 0", "= 9000")
+    file.write_text(changed + "[raft]\nheartbeat_ms = 77\n")
+    zones, ports, settings = ignored_changes(cluster, read_topology(file))
+    assert "zones" in zones and "ports" in ports and "settings" in settings
 
 
 def test_a_port_taken_meanwhile_is_named(file: Path) -> None:
@@ -181,10 +195,7 @@ def test_the_files_of_a_cluster_that_ended_stay(file: Path) -> None:
     cluster = up(file=file, command=FAKE)
     (cluster.data_path("a") / "mine").write_text("acknowledged")
     cluster.kill("a", "b")
-    with pytest.raises(InvalidRequest, match=r"trial is down, and its data is in .*`kvstore local start -c trial`"):
-        up(file=file, command=FAKE)
-    again = attach()
-    again.start("a")
+    again = up(file=file, command=FAKE)
     assert (again.data_path("a") / "mine").read_text() == "acknowledged"
 
 
@@ -200,7 +211,7 @@ def test_a_cluster_that_does_not_come_up_again_keeps_its_data(file: Path) -> Non
 def test_data_in_a_folder_that_was_named_is_kept_from_then_on(file: Path, tmp_path: Path) -> None:
     cluster = ProcessCluster.create(read_topology(file), folder=tmp_path / "here", bound=False, command=FAKE)
     cluster.kill("a", "b")
-    assert kept_nodes(dir=tmp_path / "here") == ["a", "b"] and kept_nodes(dir=tmp_path) == kept_nodes() == []
+    assert existing("trial", tmp_path / "here") and not existing("trial", tmp_path) and not existing("trial", None)
     up(file=file, dir=tmp_path / "here", command=FAKE).down()
     assert cluster.data_path("a").exists()
 

@@ -1,6 +1,7 @@
 """The interactive shell: the verbs of the command line and backslash commands, at a prompt or from a script.
 
-interpreter.py      parses and runs lines from the prompt, -e, -f or a pipe; needs no terminal
+interpreter.py      parses and runs lines; needs no terminal
+scripts.py          lines from -e, -f or a pipe, and the errors that end them
 backslash.py        the commands that begin with a backslash
 prompt.py           the prompt: history, completion, bottom line (the only module that uses prompt_toolkit)
 """
@@ -16,7 +17,8 @@ if TYPE_CHECKING:
 
 def start(context: "Context", commands: Sequence[str], file: str | None, keep_history: bool) -> CliResult:
     """Run a shell session: commands, a file, a pipe, or an interactive prompt."""
-    from kvstore.cli.shell.interpreter import Shell, finish, run_commands, run_file, run_stream
+    from kvstore.cli.shell.interpreter import Shell
+    from kvstore.cli.shell.scripts import finish, run_commands, run_file, run_stream
 
     shell = Shell(context)
     if commands:

@@ -18,7 +18,8 @@ from kvstore.cli.lexer import ENCODING, ERRORS, Word, split
 from kvstore.cli.parameters import Argument, ArgumentType
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReportResult, StyledLine, TableResult, TextResult
-from kvstore.cli.shell.interpreter import Shell, run_file
+from kvstore.cli.shell.interpreter import Shell
+from kvstore.cli.shell.scripts import run_file
 from kvstore.cli.verbs.data import SCAN_LIMIT
 from kvstore.cli.verbs.users import whoami
 from kvstore.core.errors import NotConnected

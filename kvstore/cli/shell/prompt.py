@@ -42,10 +42,10 @@ from kvstore.cli.completion import (
 )
 from kvstore.cli.connection import Health
 from kvstore.cli.formats import format_count
-from kvstore.cli.lexer import parse_partial
+from kvstore.cli.lexer import complete_commands, parse_partial
 from kvstore.cli.passwords import has_secret
 from kvstore.cli.registry import Availability, CliCommand, Registry
-from kvstore.cli.shell.interpreter import Shell, complete_commands
+from kvstore.cli.shell.interpreter import Shell
 from kvstore.cli.verbs.transactions import CONTINUE_CODES
 from kvstore.core.errors import KvError
 from kvstore.transactions.messages import OPERATIONS_MAX

@@ -1,28 +1,38 @@
-"""kvstore chaos and kvstore demo. The harness, package `chaos`, is a program above kvstore and replaces the process."""
+"""kvstore chaos and kvstore demo. The harness, package `chaos`, is a program above kvstore."""
 
 import os
+import shlex
 import sys
 from collections.abc import Sequence
-from typing import NoReturn
 
 from kvstore.cli.context import Context
 from kvstore.cli.parameters import Argument, ArgumentType, Option
-from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
+from kvstore.cli.registry import CliCommand, Example, Parsed
+from kvstore.cli.results import CliResult
 
 
-def chaos(context: Context, parsed: Parsed) -> NoReturn:
-    _run_harness(parsed.words("arguments") or ["--help"])
+def chaos(context: Context, parsed: Parsed) -> CliResult:
+    return _run_harness(context, parsed.words("arguments") or ["--help"])
 
 
-def demo(context: Context, parsed: Parsed) -> NoReturn:
-    _run_harness(["demo", *(f"--{name}={value}" for name, value in parsed.items() if value is not None)])
+def demo(context: Context, parsed: Parsed) -> CliResult:
+    return _run_harness(
+        context, ["demo", *(f"--{name}={value}" for name, value in parsed.items() if value is not None)]
+    )
 
 
-def _run_harness(arguments: Sequence[str]) -> NoReturn:
+def _run_harness(context: Context, arguments: Sequence[str]) -> CliResult:
     """Run the harness that is installed beside kvstore. `-P` keeps a `chaos.py` in the user's folder from hiding it."""
+    from kvstore.cli.programs import run_line
     from kvstore.local.cluster import environment
 
-    os.execve(sys.executable, [sys.executable, "-P", "-m", "chaos", *arguments], environment())
+    words = [sys.executable, "-P", "-m", "chaos", *arguments]
+    if context.shell is None:
+        os.execve(sys.executable, words, environment())
+
+    context.terminal.flush()
+    code, _ = run_line(f"exec {shlex.join(words)}", environment=environment())
+    return CliResult(exit_code=code)
 
 
 COMMANDS = (
@@ -31,7 +41,6 @@ COMMANDS = (
         "break five real nodes under load, and check that nothing is lost",
         demo,
         section="nodes",
-        where=Availability.CLI,
         options=(
             Option("report", kind=ArgumentType.FILE, metavar="FILE", help="the HTML report (default: temporary)"),
             Option("drawn", kind=ArgumentType.NUMBER, help="number of random faults after the fixed ones (default 3)"),
@@ -45,7 +54,6 @@ COMMANDS = (
         "inject faults and check histories: live | sim | check | report | scenarios",
         chaos,
         section="nodes",
-        where=Availability.CLI,
         arguments=(Argument("arguments", many=True, required=False, help="a command of the harness and its options"),),
         passes_options=True,
         examples=(

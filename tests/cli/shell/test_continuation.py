@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvstore.cli import lexer
-from kvstore.cli.shell.interpreter import complete_commands
+from kvstore.cli.lexer import complete_commands
 
 PIECES = ["{", "[", "]", "}", '"', "'", " ", " ", "\\", "a", "<<E", "E", "| ", "--a="]
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.cli.shell import interpreter
 from kvstore.core.errors import NotConnected
-from tests.support.cli.fake_client import CommandLine, version
+from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.fake_shell import ShellDriver
 
 
@@ -97,7 +97,7 @@ def test_an_empty_line_does_nothing(shell: ShellDriver) -> None:
     [
         ("loss 10%", "error: no such command: loss (did you mean local loss?)\n  \\? lists all commands\n"),
         ("gett a", "error: no such command: gett (did you mean get?)\n  \\? lists all commands\n"),
-        ("txn", "error: txn is only available on the command line, not in the shell\n  see: help txn\n"),
+        ("shell", "error: shell is only available on the command line, not in the shell\n  see: help shell\n"),
         (
             "keyspace",
             "error: keyspace needs a verb: create | list | describe | spread | accept | drop | alter | "
@@ -107,7 +107,7 @@ def test_an_empty_line_does_nothing(shell: ShellDriver) -> None:
             "keyspace liist",
             "error: no such command: keyspace liist (did you mean list?)\n  help keyspace lists its verbs\n",
         ),
-        ("\\nope", "error: no such command: \\nope (did you mean \\peek?)\n  \\? lists all commands\n"),
+        ("\\nope", "error: no such command: \\nope\n  \\? lists all commands\n"),
         ("get", "error: get needs KEY...\n  get KEY... [--raw | --meta] [--as-of WHEN]\n"),
         ("get a --nope", "error: no such option: --nope"),
         ("scan --limit x", "error: --limit: 'x' is not a whole number"),
@@ -177,7 +177,7 @@ def test_time_and_acks_are_dimmed_and_right_aligned() -> None:
     shell = ShellDriver(is_terminal=True, color=True)
     shell.shell.timing = True
     line = shell.run_line("put a 1").rstrip("\n")
-    assert line.startswith(f"OK  version {version(1)}  ")
+    assert line.startswith("OK  p03 at n1  ")
     assert line.endswith(" ms (3/3 acks, 2 on disk)\x1b[0m")
     assert len(line) == 80 + len("\x1b[2m\x1b[0m")
     assert shell.run_line("get a").rstrip("\n").endswith(" ms\x1b[0m")

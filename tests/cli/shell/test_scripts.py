@@ -1,5 +1,6 @@
 """The shell without a prompt: -e, -f and a pipe."""
 
+import signal
 from pathlib import Path
 
 import pytest
@@ -96,7 +97,36 @@ def test_only_newlines_end_a_line(kvstore: CommandLine, tmp_path: Path, newline:
         assert found == {b"a": TEXT, b"b": TEXT, b"c": f"{TEXT}\nx"}
 
 
-def test_a_carriage_return_alone_is_refused(kvstore: CommandLine) -> None:
-    kvstore("put", "b", "1")
-    run = kvstore("shell", stdin=b"del a\rput b 2\n")
-    assert run.code == 2 and "carriage return" in run.err and b"b" in kvstore.client.rows
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+def test_a_carriage_return_ends_a_line_outside_values(kvstore, newline):
+    lines = ["# it's a script", "put a 'x\ry'", "put b <<END", "one", "two", "END", "put c #fff  # it's white"]
+    assert kvstore("shell", stdin=newline.join(lines).encode()).code == 0
+    assert [value for value, _ in kvstore.client.rows.values()] == [b"x\ry", b"one\ntwo", b"#fff"]
+
+
+@pytest.mark.parametrize("comment", ["# old config", "## config", "#old config", "// config"])
+def test_the_words_of_a_comment_are_no_keys(kvstore, comment):
+    kvstore("shell", "-e", "put config 1", "-e", f"del draft {comment}")
+    assert b"config" in kvstore.client.rows
+
+
+FAILING = ["use no", "USE no;", "'use' no", "2 use no", "kvstore -q use no", "ues no", "\\use no", "select 1", "txn"]
+FAILING += ["begin wrong", "BEGIN; put a 1; COMMIT;", "begn", "start transaction read only", "multi x", 'begin "a"b']
+
+
+@pytest.mark.parametrize("command", FAILING)
+def test_a_failed_use_or_begin_ends_all_scripts(kvstore, tmp_path, command):
+    (tmp_path / "inner").write_text(f"{command}\nput inner 1\n")
+    run = kvstore("shell", "-e", f"\\i {tmp_path}/inner", "-e", "put outer 1")
+    assert run.code and "the script ends here" in run.err and not kvstore.client.rows
+
+
+@pytest.mark.parametrize("command", ["get a", "\\watch 1 get a"])
+def test_ctrl_c_ends_a_script(kvstore, monkeypatch, command):
+    monkeypatch.setattr("kvstore.cli.verbs.data.read_view", lambda *_: signal.raise_signal(signal.SIGINT))
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert kvstore("shell", "-e", command, "-e", "put after 1").code == 130
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert not kvstore.client.rows

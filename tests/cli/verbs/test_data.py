@@ -97,7 +97,7 @@ def test_keys_in_other_formats(kvstore: CommandLine) -> None:
 def test_put_prints_the_version(kvstore: CommandLine) -> None:
     assert kvstore("put", "a", "1").text == str(version(3)) + "\n"
     assert kvstore.client.rows[b"a"][0] == b"1"
-    assert kvstore("put", "a", "2", is_terminal=True).text.startswith(f"OK  version {version(4)}  ")
+    assert kvstore("put", "a", "2", is_terminal=True).text.startswith("OK  p03 at n1  ")
 
 
 def test_put_on_a_terminal_ends_with_time_and_acks(kvstore: CommandLine) -> None:

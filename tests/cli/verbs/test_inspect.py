@@ -79,8 +79,8 @@ def test_colours_mark_what_is_wrong(kvstore: CommandLine) -> None:
 
 def test_where(kvstore: CommandLine) -> None:
     assert kvstore("where", "user:1", "-o", "table").text == (
-        "key     hash                partition  leader  replicas   group\n"
-        "user:1  0x0000000000000abc  p03        n2      n1 n2* n3      7\n"
+        "key     hash                partition  leader  replicas\n"
+        "user:1  0x0000000000000abc  p03        n2      n1 n2* n3\n"
         "(1 key)\n"
     )
     assert json.loads(kvstore("where", "a", "-o", "json").out)[0]["replicas"] == list(NODES)

@@ -46,7 +46,7 @@ class Cluster:
         name = n if n in self.states else f"n{n}"
         if name not in self.states:
             raise InvalidRequest(f"there is no node {n}: expected one of n1, n2, n3 or 1 to 3")
-        return SimpleNamespace(id=name, zone="z1", client=f"{name}:1")
+        return SimpleNamespace(id=name, zone="z1", client=f"{name}:1", http=f"{name}:2", ca="")
 
     def add_node(self, name: str | None, zone: str | None) -> str:
         self._do(f"add in {zone}", "n4", "up")
@@ -117,7 +117,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.setattr(clusters, "attach", attach)
     monkeypatch.setattr(clusters, "up", up)
     monkeypatch.setattr(clusters, "list_clusters", list)
-    monkeypatch.setattr(clusters, "kept_nodes", lambda name, dir: ["n1"] if dir == "kept" else [])
+    monkeypatch.setattr(clusters, "existing", lambda name, dir: found if dir == "kept" else None)
     monkeypatch.setattr(cluster_module, "check_ports", lambda record, nodes: None)
     return found
 
@@ -127,15 +127,9 @@ def kvstore() -> CommandLine:
     return CommandLine(unreachable=True)
 
 
-def test_up_shows_a_running_cluster_unless_it_asks_for_another(cluster, kvstore, monkeypatch):
-    running = clusters.ClusterInfo("demo", "", "", (("n1", "up"), ("n2", "up"), ("n3", "up")), False, 0.0)
-    monkeypatch.setattr(clusters, "list_clusters", lambda: [running])
-    for options in ((), ("-n", "3")):
-        assert "running already\n  clients  kv://" in kvstore("local", "up", *options, "-o", "table").text
-    assert cluster.done == []
-
-    for options in (("-n", "5"), ("--keep",), ("--name", "other")):
-        assert "ready in" in kvstore("local", "up", *options, "-o", "table").text
+def test_up_shows_a_running_cluster(cluster, kvstore):
+    run = kvstore("local", "up", "--dir", "kept", "-o", "table")
+    assert "running already\n  clients  kv://" in run.text and not run.err
 
 
 def test_up_prints_the_address_and_first_commands(kvstore: CommandLine, cluster: Cluster) -> None:
@@ -145,13 +139,14 @@ def test_up_prints_the_address_and_first_commands(kvstore: CommandLine, cluster:
     lines = run.text.splitlines()
     assert lines[0].startswith("demo: 3 nodes ready in ")
     assert lines.pop(2) == "  redis    redis://n1:3"
-    assert lines[1:3] == ["  clients  kv://127.0.0.1:7401", "  page     http://n1:2/"]
+    assert lines[1:3] == ["  clients  kv://127.0.0.1:7401", "  page     http://n2:2/"]
     assert "kvstore put hello world" in lines[-1]  # a line that sets PATH may precede it
     assert kvstore("local", "up", "-q").text == "kv://127.0.0.1:7401\n"
     assert json.loads(kvstore("local", "up", "-o", "json").out)["nodes"][0]["state"] == "up"
 
 
 def test_up_counts_the_nodes_of_an_existing_cluster(kvstore: CommandLine, cluster: Cluster) -> None:
+    cluster.states["n1"] = "killed"
     run = kvstore("local", "up", "-n", "2", "--dir", "kept")
     warning, note = run.err.splitlines()
     assert "--nodes has no effect" in warning

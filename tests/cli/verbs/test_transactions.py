@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from kvstore.cli.shell.interpreter import run_commands
 from kvstore.cli.shell.prompt import prompt_text
+from kvstore.cli.shell.scripts import run_commands
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.fake_shell import ShellDriver
 from tests.support.cli.real_client import command_line_on
