@@ -27,9 +27,12 @@ nav:
       - start/from-etcd.md
   - Concepts:
       - concepts/how-it-works.md
+      - concepts/partitioning.md
       - concepts/modes.md
+      - concepts/leader.md
       - concepts/leaderless.md
       - concepts/multileader.md
+      - concepts/failures.md
       - concepts/conflicts.md
       - concepts/crdts.md
       - concepts/consistency.md

@@ -1,6 +1,6 @@
 """The ten-minute tour prints what its page shows: on a terminal, from a wheel installed outside the checkout.
 
-`pytest -s` prints the transcript.
+It is played as single commands, and in one shell. `pytest -s` prints the transcript.
 """
 
 import os
@@ -17,16 +17,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster.examples import ExampleRunner, examples_of, matches
+from tests.support.cluster.examples import ExampleRunner, examples_of
 from tests.support.forks.servers import forked_kvstore, running_servers, socket_folder
 
 ROOT = Path(__file__).parents[2]
 TOUR = ROOT / "docs" / "start" / "tour.md"
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 VARYING = re.compile(
-    r"\d[\d.,]* (m?s|acknowledged)\b|127\.0\.0\.1:\d+|\d{4}-\d\d-\d\d [\d:.]+|×\d+|n\d +n1\*? n2\*? n3\*?"
+    r"\d[\d.,]* (m?s|acknowledged)\b|127\.0\.0\.1:\d+|\d{4}-\d\d-\d\d [\d:.]+|×\d+"
+    r"|(?<=p0\d )(at n\d|(\d|n\d)( n\d\*?){3})"
 )
-"""Durations, counts, ports, times, and the winner of the first election."""
+"""Durations, counts, ports, times, and the winners of elections."""
+STEP = re.compile(r"^\$ ([^\n]*<<END\n.*?\nEND|[^\n]*)\n(.*?)(?=^\$ |\Z)", re.MULTILINE | re.DOTALL)
+STEPS = [step for block in examples_of(TOUR.read_text(encoding="utf-8")) for step in STEP.findall(block.text)]
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
@@ -53,7 +56,7 @@ def home(tmp_path_factory):
 @pytest.fixture(scope="module")
 def environment(home):
     environment = ExampleRunner(home).environment | {"PATH": f"{home}/kv/bin:{os.defpath}", "TERM": "dumb"}
-    environment |= {"COLUMNS": "118", "LANG": "C.UTF-8"}
+    environment |= {"COLUMNS": "80", "LANG": "C.UTF-8"}
     del environment["PYTHONPATH"]
     return environment
 
@@ -73,7 +76,7 @@ def terminal(home, environment):
 
     def run(command):
         screen, device = pty.openpty()
-        termios.tcsetwinsize(device, (200, 118))
+        termios.tcsetwinsize(device, (200, 80))
         streams = {"stdin": subprocess.DEVNULL, "stdout": device, "stderr": device}
         printed = b""
         with subprocess.Popen(["bash", "-c", command], cwd=home, env=environment, **streams) as process:
@@ -88,21 +91,32 @@ def terminal(home, environment):
 
 
 def steady(text):
-    return " ".join(VARYING.sub("_", text).split())
+    return VARYING.sub("_", " ".join(text.split()))
+
+
+def is_shown(shown, printed):
+    parts = (re.escape(part.strip()) for part in steady(shown).split("..."))
+    return re.fullmatch(".*".join(parts), steady(printed)) is not None
 
 
 def test_the_tour(terminal, forking_function):
-    for block in examples_of(TOUR.read_text(encoding="utf-8")):
-        if block.language == "python":
-            steps = [(f"python -c {shlex.quote(block.text)}", block.output)]
-        else:
-            steps = [step.split("\n", 1) for step in re.split(r"^\$ ", block.text, flags=re.MULTILINE)[1:]]
-        for command, shown in steps:
-            status, printed = terminal(f"{forking_function}\n{command}")
-            print(f"$ {command}\n{printed}", end="")
-            expected_status = re.search(r"exit status (\d+)", command)
-            assert status == (int(expected_status[1]) if expected_status else 0)
-            assert matches(steady(shown), steady(printed))
+    for command, shown in STEPS:
+        status, printed = terminal(f"{forking_function}\n{command}")
+        print(f"$ {command}\n{printed}", end="")
+        expected_status = re.search(r"exit status (\d+)", command)
+        assert status == (int(expected_status[1]) if expected_status else 0)
+        assert is_shown(shown, printed)
+
+
+def test_the_tour_in_the_shell(terminal, home):
+    steps = [step for step in STEPS if "run.jsonl" not in step[0]]  # the live run would take another half a minute
+    (home / "tour.txt").write_text("".join(f"{command}\n\\! echo @@\n" for command, _ in steps))
+    _, transcript = terminal("kvstore shell -f tour.txt")
+
+    for (command, shown), printed in zip(steps, transcript.split("@@\n")[:-1], strict=True):
+        print(f"> {command}\n{printed}", end="")
+        assert "error:" not in printed
+        assert is_shown(f"{shown}...", printed)  # the shell adds the duration
 
 
 def test_the_checkout_is_out_of_reach(terminal):
