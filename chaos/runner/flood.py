@@ -9,9 +9,10 @@ from typing import Final, Literal, NamedTuple
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.deadlines import timeout
-from kvstore.core.errors import KvError
+from kvstore.core.errors import InvalidRequest, KvError, WrongMode
 
 KEYSPACE: Final = "flood"
+TRANSACTIONS_KEYSPACE: Final = "flood-of-transactions"
 SCANNED: Final = "scanned/"
 DISTINCT_BATCHES: Final = 50
 STARTS_PER_TURN: Final = 3
@@ -33,7 +34,8 @@ class Flood:
     def __init__(
         self, clients: Sequence[AsyncClient], mode: str, batch: Batch, now: Callable[[], float], rng: Random
     ) -> None:
-        self._spaces = [client.keyspace(KEYSPACE) for client in clients]
+        keyspace = TRANSACTIONS_KEYSPACE if batch.kind == "transaction" else KEYSPACE
+        self._spaces = [client.keyspace(keyspace) for client in clients]
         self._batch = batch
         self._level: Literal["causal", "serializable"] = "causal" if mode == "multileader" else "serializable"
         self._now = now
@@ -79,6 +81,8 @@ class Flood:
         try:
             with timeout(self._batch.timeout_s):
                 await self._send()
+        except (InvalidRequest, WrongMode):
+            raise  # it takes no time, so a caller would repeat it for ever
         except KvError:
             self.last_failure_began = max(self.last_failure_began, began)
         else:
