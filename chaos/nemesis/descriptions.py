@@ -14,6 +14,7 @@ from kvstore.faults import (
     CopyDisk,
     Crash,
     CrashAt,
+    DamageFile,
     Drain,
     FailingDisk,
     Fault,
@@ -104,7 +105,7 @@ def _describe_member_fault(fault: MemberFault) -> str:
 def _describe_node_fault(
     fault: Stop | Pause | Suspend | Resume | SlowDisk | FullDisk | RoomyDisk
     | FailingDisk | CrashAt | StallAt | ClockJump | ClockDrift | WipeDisk
-    | CopyDisk | RestoreDisk | BitRot,
+    | CopyDisk | RestoreDisk | BitRot | DamageFile,
 ) -> str:  # fmt: skip
     # In each text, {} stands for the node.
     match fault:
@@ -141,6 +142,8 @@ def _describe_node_fault(
             text = "the disk of {} is copied"
         case RestoreDisk():
             text = "the disk of {} is replaced by the copy"
+        case DamageFile():
+            text = "a file of {} is damaged"
         case BitRot():
             text = "a bit flips on the disk of {}"
     return text.format(fault.node)

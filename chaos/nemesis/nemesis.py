@@ -3,8 +3,8 @@
 Every fault goes through one `FaultInjector`, which records it. So the faults drawn in one run can be repeated in
 another, on a real or a simulated cluster.
 
-A disk is wiped only when all other replicas have everything. Otherwise the run would lose more copies than replication
-covers, and the loss would be no bug. Clients pause while this is checked.
+A disk is wiped or damaged only when all other replicas have everything. Otherwise the run would lose more copies than
+replication covers, and the loss would be no bug. Clients pause while this is checked.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from chaos.runner.cluster import Testbed
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import NodeId, ReplicaSetId
-from kvstore.faults import ClientWeather, Fault, NetworkFaults, Partition, WipeDisk
+from kvstore.faults import ClientWeather, DamageFile, Fault, NetworkFaults, Partition, Restart, WipeDisk
 from kvstore.faults.catalog import FAULTS, Choice, ClusterState
 
 Leaders = Callable[[], Awaitable[Mapping[ReplicaSetId, NodeId]]]
@@ -124,6 +124,7 @@ class SequentialFaults:
 
 GAP_S: Final = (1.5, 3.0)
 FAULT_DURATION_S: Final = (1.5, 5.0)
+REPLACEMENT_S_MAX: Final = 30.0
 SHORTEST_S: Final = 0.75
 """Time before the end in which no more faults begin."""
 
@@ -149,6 +150,8 @@ class Nemesis:
         self._pause_clients = pause_clients
         self._active = 0
         self._untried = list(choices)
+        self._damaged: NodeId | None = None
+        """The node whose damaged disk has not been replaced yet."""
 
     async def run(self, seconds: float) -> None:
         """Inject faults repeatedly, and undo all of them before the time is over."""
@@ -200,13 +203,17 @@ class Nemesis:
     async def begin_fault(self, name: str) -> Undo | None:
         """Begin a fault of the catalog. Return what undoes it; None: nothing has to be undone."""
         action = FAULTS[name].draw_action(await self.observe())
-        if any(isinstance(fault, WipeDisk) for fault in action.faults):
-            if not await self._wipe_disk(*action.faults):
+        first = action.faults[0] if action.faults else None
+        if isinstance(first, WipeDisk | DamageFile):
+            if not await self._harm_disk(first):
                 return None
         else:
             await self.injector.inject(*action.faults)
         if all(map(self.injector.took_effect, action.faults)):
             self.injector.kinds[name] += 1
+        if isinstance(first, DamageFile):
+            await self.undo(*action.undo)  # the node runs on its damaged files for as long as it can
+            return lambda: self._replace_disk(first.node)
         return (lambda: self.undo(*action.undo)) if action.undo else None
 
     async def observe(self) -> ClusterState:
@@ -216,16 +223,31 @@ class Nemesis:
     async def undo(self, *faults: Fault) -> None:
         await self.injector.undo(*faults)
 
-    async def _wipe_disk(self, *faults: Fault) -> bool:
-        """Wipe a disk unless another replica may lack some of its data. Return whether it was wiped."""
+    async def _harm_disk(self, fault: WipeDisk | DamageFile) -> bool:
+        """Wipe or damage a disk unless another replica may lack some of its data. Return whether that was done."""
         if self._pause_clients is None:
             return False
         async with self._pause_clients() as is_even:
-            if is_even:
-                await self.injector.inject(*faults)
-            else:
-                self.injector.refused["WipeDisk: another replica was not up to date"] = None
-            return is_even
+            if not is_even or self._damaged not in (None, fault.node):
+                self.injector.refused[f"{type(fault).__name__}: another replica was not up to date"] = None
+                return False
+            await self.injector.inject(fault)
+            self._damaged = fault.node if isinstance(fault, DamageFile) else None
+            return True
+
+    async def _replace_disk(self, node: NodeId) -> None:
+        """Start a damaged node empty, as it advises when it ends."""
+        testbed = self.injector.testbed
+        give_up_at = testbed.now() + REPLACEMENT_S_MAX
+
+        # A node that has not met the damage may have the only copy of a write, until the others have caught up.
+        while testbed.is_running(node) and testbed.now() < give_up_at:
+            if not await self._harm_disk(WipeDisk(node)):
+                await asyncio.sleep(SHORTEST_S)
+        if self._damaged == node:
+            await self.injector.inject(WipeDisk(node))
+            self._damaged = None
+        await self.undo(Restart((node,)))
 
 
 async def follow_schedule(injector: FaultInjector, schedule: Schedule) -> None:

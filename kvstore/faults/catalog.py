@@ -13,6 +13,7 @@ from kvstore.faults import (
     ClockJump,
     Crash,
     CrashAt,
+    DamageFile,
     FailingDisk,
     Fault,
     FullDisk,
@@ -278,14 +279,21 @@ CLOCKS: Final[dict[str, FaultKind]] = {
 Choice = tuple[str, ...]
 """Names of faults, one of which is drawn."""
 
-FAULTS: Final = PROCESSES | PARTITIONS | NETWORK_FAULTS | CLIENT_NETWORK_FAULTS | DISKS | CLOCKS
+_COMBINABLE: Final = PROCESSES | PARTITIONS | NETWORK_FAULTS | CLIENT_NETWORK_FAULTS | DISKS | CLOCKS
+FAULTS: Final = _COMBINABLE | {
+    # The node may give up its disk at any time. Beside other faults, that could be the only one with a write.
+    "damage": FaultKind(
+        "a sector of a node's files is damaged, and later its disk is replaced; in no set",
+        lambda state: DamageFile(state.victim(), state.rng.getrandbits(32)),
+    ),
+}
 FAULT_SETS: Final[dict[str, tuple[str, Choice]]] = {
     "partition": ("any partition of the network", tuple(PARTITIONS)),
     "weather": ("any fault of the network between nodes", tuple(NETWORK_FAULTS)),
     "clients": ("any fault of the network between clients and nodes", tuple(CLIENT_NETWORK_FAULTS)),
     "disk": ("any disk fault", tuple(DISKS)),
     "clock": ("any clock fault", tuple(CLOCKS)),
-    "all": ("all faults of this list", tuple(FAULTS)),
+    "all": ("all faults of this list except damage", tuple(_COMBINABLE)),
 }
 """Names that stand for several faults."""
 

@@ -9,6 +9,7 @@ from kvstore.faults import (
     ClockJump,
     Crash,
     CrashAt,
+    DamageFile,
     Drain,
     FailingDisk,
     Fault,
@@ -56,7 +57,7 @@ def counterpart(fault: Fault, usual: Conditions = HEALTHY) -> Fault | None:
             return Mend(fault)
         case Crash(nodes=nodes):
             return Restart(nodes)
-        case WipeDisk(node=node) | RestoreDisk(node=node) | Stop(node=node):
+        case WipeDisk(node=node) | RestoreDisk(node=node) | DamageFile(node=node) | Stop(node=node):
             return Restart((node,))
         case Pause(node=node) | Suspend(node=node):
             return Resume(node)

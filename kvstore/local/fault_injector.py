@@ -12,6 +12,7 @@ CopyDisk          SIGSTOP, a copy of the folder, SIGCONT
 RestoreDisk       SIGKILL, then the copy is restored, as from a snapshot of a virtual machine
 BitRot            one bit of one row in the data file is flipped; only while the node is not running, as no other
                   process may write to its data
+DamageFile        SIGKILL, then a sector of the data file or of the journal is damaged
 LeaderTransfer    an administration request
 MemberFault       new processes, and the administration requests of `member_changes.py`
 SplitFault        administration requests, too
@@ -38,6 +39,7 @@ from kvstore.core.ids import ReplicaSetId
 from kvstore.local import member_changes
 from kvstore.local.blocking_channel import BlockingChannel
 from kvstore.local.cluster_files import NodeRecord
+from kvstore.local.file_damage import damage_sector, with_flipped_bit
 from kvstore.local.injected_faults import InjectedFaults
 from kvstore.planning.cluster_plan import Leave, Replace
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, locked
@@ -167,6 +169,9 @@ def inject(cluster: "ProcessCluster", fault: kinds.Fault) -> None:
                     f"{node} is running: bits can only be flipped while no process writes to the disk; stop the node"
                 )
             _flip_bit(cluster.data_path(node), tables, Random())
+        case kinds.DamageFile(node=node, seed=seed):
+            _kill(cluster, [node])
+            damage_sector(cluster.data_path(node), Random(seed))
 
         case kinds.LeaderTransfer(group=replica_set_id, to=to):
             running = [each for each in cluster.record.nodes if each.listens]
@@ -259,10 +264,8 @@ def _flip_bit(data: Path, tables: bytes, rng: Random) -> bytes | None:
             if not rows:
                 return None
             key, value = rng.choice(rows)
-            damaged = bytearray(value)
-            damaged[rng.randrange(len(damaged))] ^= 1 << rng.randrange(8)
             batch = DiskBatch(urgent=True)
-            batch.put(key, bytes(damaged))
+            batch.put(key, with_flipped_bit(value, rng))
             engine.commit(batch)
             return key
         finally:

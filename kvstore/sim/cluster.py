@@ -17,6 +17,7 @@ from kvstore.faults import (
     CopyDisk,
     Crash,
     CrashAt,
+    DamageFile,
     Drain,
     FailingDisk,
     Fault,
@@ -297,6 +298,8 @@ class Simulator:
                 self.restored_at.append(self.now)
             case BitRot(node=node, tables=tables):
                 self.machines[node].flip_bit(tables)
+            case DamageFile(node=node, seed=seed):
+                self.machines[node].damage_file(seed)
             case LeaderTransfer(group=replica_set_id, to=to):
                 self.ask_leader(replica_set_id, TransferRequest(PartitionId(replica_set_id), to))
             case MoveReplicas() | AddNode() | RemoveNode() | LoseNode() | ReplaceNode() | Drain() | Undrain():

@@ -270,6 +270,16 @@ def bit_rot(trial: Trial) -> None:
     trial.inject(faults.WipeDisk(N1))
 
 
+@about(faults.DamageFile)
+def damaged_file(trial: Trial) -> None:
+    trial.inject(faults.Crash((N1,)))
+    files = sorted((trial.cluster.data_path(N1) / "data").iterdir())
+    before = [file.read_bytes() for file in files]
+    trial.inject(faults.DamageFile(N1))
+    assert sum(file.read_bytes() != content for file, content in zip(files, before, strict=True)) == 1
+    trial.inject(faults.WipeDisk(N1))
+
+
 @about(faults.LeaderTransfer)
 def leader_transfer(trial: Trial) -> None:
     def leads(node: NodeId) -> bool:

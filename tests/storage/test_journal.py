@@ -166,6 +166,7 @@ def test_damage_before_whole_records_is_reported(at: int) -> None:
 
 @pytest.mark.parametrize("operations", [1, 15, 16, 1 << 16])
 @pytest.mark.parametrize("lost", [2, 300])
+@pytest.mark.detects("journal-finds-later-records")
 def test_damage_that_spans_many_records_is_reported(lost, operations):
     last = encode_record(2 + lost, [(b"key", None, None)] * operations, 7)
     data = encode_record(1, [(b"key", b"value", None)], 7) + bytes(30 * lost) + last

@@ -19,6 +19,7 @@ from kvstore.storage.lmdb_engine import DATA_FILE
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from tests.support.releases import SimulatedVersions, released_tree
+from tests.support.seeds import heavy_after
 
 NODES = ("n1", "n2", "n3")
 MODES = ("leader", "leaderless", "multileader")
@@ -51,7 +52,7 @@ def check_keyspaces(db):
         assert dict(db.keyspace(mode).scan()) == ROWS
 
 
-@pytest.mark.parametrize("level", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("level", heavy_after(3, [6, 1, 2, 3, 4, 5]))
 def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], ["n1"])
     versions.hold_level = True
@@ -65,7 +66,7 @@ def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(packages
 
 
 @pytest.mark.detects("held-level-does-not-rise")
-@pytest.mark.parametrize("level", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("level", heavy_after(3, [6, 1, 2, 3, 4, 5]))
 def test_a_held_cluster_goes_back_with_what_the_new_version_has_written(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], ["n3"])
     with SimCluster() as cluster:
@@ -81,7 +82,7 @@ def test_a_held_cluster_goes_back_with_what_the_new_version_has_written(packages
 
 
 @pytest.mark.detects("level-waits-for-all-nodes")
-@pytest.mark.parametrize("level", [1, 2, 3, 4, 5])
+@pytest.mark.parametrize("level", heavy_after(3, [6, 1, 2, 3, 4, 5]))
 def test_the_level_rises_after_the_last_old_node(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], NODES)
     with SimCluster(seed=11) as cluster:
