@@ -3,6 +3,7 @@
     partition.py        requests of clients, effects of the protocol; start here
     consistency.py      how many disks a write needs; levels of reads
     session_waits.py    requests that wait for writes which their session has seen
+    missed_writes.py    a restarted leader forwards requests until it has caught up
     client_positions.py the vectors in receipts and cursors
     offline_leaders.py  links to embedded databases, and what these refuse
     home_clock.py       the cluster's time in such a database
