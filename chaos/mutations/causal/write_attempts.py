@@ -75,7 +75,13 @@ RULES = (
     Rule(
         "deletes-wait-for-own-writes",
         "A client does not delete a key at a leader that lacks the client's own write of it.",
-        replace_with(SeenPositions, "unconfirmed_write", do_nothing),
+        replace_with(SeenPositions, "unconfirmed_copies", lambda self, route, key: {}),
+        mode="multileader",
+    ),
+    Rule(
+        "deletes-cover-both-copies",
+        "A client's delete waits for the replica that may have executed an interrupted attempt of its put.",
+        replace_with(SeenPositions, "_on_interrupted", do_nothing),
         mode="multileader",
     ),
 )

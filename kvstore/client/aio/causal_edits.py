@@ -68,7 +68,7 @@ async def _expire(
 async def _change_expiry(
     view: KeyspaceView[Any], route: Route, key: bytes, edit: Expire, deadline: float
 ) -> EditResult:
-    known, _ = await view.read_for_removal(key, deadline)
+    known, _ = await view.read_for_removal(key, deadline, is_renewal=not edit.expires)  # a past time deletes
     result, edited = decide(view, route, key, known, edit)
     if not result.changed:
         return result

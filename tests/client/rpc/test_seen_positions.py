@@ -1,5 +1,7 @@
 """A multileader client without a session stays with the replicas that have what it has seen."""
 
+import asyncio
+
 import pytest
 
 from kvstore.core.errors import NotReady
@@ -133,6 +135,49 @@ def test_a_delete_does_not_miss_the_own_write_at_a_crashed_leader(cluster, confl
     delete(db, "key")
     cluster.sleep(3)
     assert not list(db.scan())
+
+
+def strand_a_copy(cluster):
+    """Return a client whose put of "key" was executed at n1, which is down, and again at another leader."""
+    client = cluster.async_client(zone=cluster.zone_of(1))
+    cluster.run(client.create_keyspace("own", mode="multileader", partitions=1))
+    db = client.keyspace("own")
+    cluster.run(db.get("connected"))
+    cluster.sleep(1)
+
+    async def put_during_crash():
+        cluster.partition([1], [2, 3])
+        put = asyncio.ensure_future(db.write("key", b"valid", write=2))
+        await asyncio.sleep(0.05)
+        cluster.kill(1)
+        return await put
+
+    assert cluster.run(put_during_crash()).receipt.repeated
+    cluster.heal()
+    return db
+
+
+@pytest.mark.detects("deletes-cover-both-copies")
+def test_a_delete_covers_both_copies_of_a_retried_put(cluster):
+    db = strand_a_copy(cluster)
+    assert cluster.run(db.expire("key", 600))
+    with pytest.raises(NotReady, match="when n1 is back"):
+        cluster.run(db.delete("key"))
+
+    cluster.start(1)
+    assert cluster.run(db.delete("key"))
+    cluster.settle()
+    assert not list(cluster.client().keyspace("own").scan())
+
+
+def test_a_retried_put_does_not_block_its_delete_in_a_later_outage(cluster):
+    db = strand_a_copy(cluster)
+    cluster.start(1)
+    for number in range(20):
+        cluster.sleep(0.5)
+        cluster.run(db.put(f"later {number}", b"", write="all"))
+    cluster.kill(1)
+    assert cluster.run(db.delete("key"))
 
 
 def test_a_write_that_was_lost_with_its_disk_does_not_block_deletes_for_good(cluster):
