@@ -4,6 +4,7 @@ A sibling whose state has metadata always has an `expires`, if only `NEVER`. So 
 readers can get it unchanged (`causality.may_expire`).
 """
 
+import msgspec
 from msgspec.structs import replace
 
 from kvstore.clocks import causality
@@ -13,10 +14,13 @@ from kvstore.core.ids import Millis
 from kvstore.crdt import counter_resets
 from kvstore.crdt.data_types import EMPTY_STORE
 from kvstore.crdt.maps import NEVER, Fields
-from kvstore.crdt.state import State, encode, merge_states
+from kvstore.crdt.state import State, decode_parts, encode, encode_parts, merge_states
 from kvstore.crdt.updates import METADATA_TYPES, Type
 from kvstore.replication.crdt import older_expiry
-from kvstore.replication.crdt.expiry import Deadlines
+from kvstore.replication.crdt.expiry import Deadlines, Run
+
+_STORES = msgspec.msgpack.Decoder(list[tuple[int, msgspec.Raw]])
+_RUNS = msgspec.msgpack.Decoder(list[tuple[int, int, Run]])
 
 
 def visible_at(record: bytes, wall: Millis) -> bytes:
@@ -27,6 +31,9 @@ def visible_at(record: bytes, wall: Millis) -> bytes:
     if not causality.may_expire(record):
         return record
     known = causality.decode(record)
+    if (value := _without_runs(known)) is not None:
+        return causality.encode(Versions(known.context, (replace(known.siblings[0], value=value, expires=0),)))
+
     state = merge_states(known)
     times = Deadlines(state)
     content, expires = _content_at(state, times, wall)
@@ -35,6 +42,25 @@ def visible_at(record: bytes, wall: Millis) -> bytes:
     value = encode(State(state.seen, content)) if content else None
     sibling = replace(max(known.siblings, key=write_order), value=value, expires=expires)
     return causality.encode_merged(known.context, sibling, expires, last)
+
+
+def _without_runs(known: Versions) -> bytes | None:
+    """Return the value for readers if it has no deadline and no removed sums. This saves decoding a large set."""
+    only, *others = known.siblings
+    if others or only.expires != NEVER or only.value is None:
+        return None
+
+    seen, fields = decode_parts(only.value)
+    try:
+        stores = dict(_STORES.decode(fields))
+        runs = _RUNS.decode(stores.pop(Type.RUN)) if Type.RUN in stores else []
+    except msgspec.DecodeError:
+        return None  # the slow path reports the damage
+
+    stores.pop(Type.SUM_HISTORY, None)
+    if METADATA_TYPES.intersection(stores) or any(run.deadline != NEVER for _, _, run in runs):
+        return None
+    return encode_parts(seen, msgspec.msgpack.encode(list(stores.items())))
 
 
 def content_at(state: State, wall: int) -> tuple[Fields, int]:
@@ -82,8 +108,7 @@ def hides_from(known: Versions) -> Millis | None:
     if state is None or not Feature.CRDT_DEADLINES.is_at(level_of(state.fields)):
         return gone_from(known)
 
-    deadlines = Deadlines(state)
-    first = min([deadlines.last, *deadlines.passed_at(NEVER)])
+    first = Deadlines(state).first
     return None if first == NEVER else Millis(first)
 
 

@@ -14,7 +14,7 @@ its run until it finds that run expired. All times are milliseconds since 1970.
 
 from bisect import bisect_left
 from collections.abc import Collection
-from functools import cached_property, partial
+from functools import partial
 from typing import NamedTuple
 
 from kvstore.clocks.causality import Context
@@ -111,28 +111,29 @@ class Deadlines:
         self._histories = fields.get(Type.SUM_HISTORY, EMPTY_STORE)
 
         # Neighbouring dots share a deadline. So it is computed only at the end of each range, and looked up for others.
-        may_expire = self.lives or self.older or any(run.deadline != NEVER for run in self.runs.values())
-        self._ends = self._range_ends(state.seen) if may_expire else []
+        self._spans: dict[int, list[tuple[int, int, Run]]] = {}
+        self._ends: list[Dot] = []
+        if self.lives or self.older or any(run.deadline != NEVER for run in self.runs.values()):
+            self._divide_into_ranges(state.seen)
         self._times = list(map(self._compute, self._ends)) or [NEVER]
         self._of_content = self.of_all(self.content)
 
-    def _range_ends(self, seen: Context) -> list[Dot]:
+    def _divide_into_ranges(self, seen: Context) -> None:
         ends = set(seen.items())
-        for (actor, first, last), _ in self._spans:
-            ends.update([(actor, first - 1), (actor, last)])
+        for dot, run in sorted(self.runs.items()):
+            for actor, first, last in run.spans(dot):
+                self._spans.setdefault(actor, []).append((first, last, run))
+                ends.update([(actor, first - 1), (actor, last)])
+
         for life in self.lives:
             ends.update(life.seen.items())
         if self.older:
             ends.update(self.older.range_ends())
-        return sorted(dot for dot in ends if dot[1])
-
-    @cached_property
-    def _spans(self) -> list[tuple[Span, Run]]:
-        return [(span, run) for dot, run in sorted(self.runs.items()) for span in run.spans(dot)]
+        self._ends = sorted(dot for dot in ends if dot[1])
 
     def _run_of(self, dot: Dot) -> Run | None:
-        for (actor, first, last), run in self._spans:
-            if actor == dot[0] and first <= dot[1] <= last:
+        for first, last, run in self._spans.get(dot[0], ()):
+            if first <= dot[1] <= last:
                 return run
         return None
 
@@ -169,6 +170,11 @@ class Deadlines:
     def last(self) -> int:
         """The time from which readers find nothing."""
         return max(self._of_content, default=EMPTY_EXPIRES)
+
+    @property
+    def first(self) -> int:
+        """The time from which the state has something to remove."""
+        return min([self.last, *self._of_content, *(life.deadline for life in self.lives)])
 
     def next_after(self, wall: int) -> int:
         """Return when more of the content expires. That may be only the earlier additions within a sum."""

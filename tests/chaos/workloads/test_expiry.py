@@ -24,7 +24,7 @@ def test_no_update_is_lost_or_undone(mode, workload):
 @pytest.mark.parametrize(
     ("rule", "workload", "check"),
     [
-        ("expiry-has-a-scope", "expiring-crdts", "nothing acknowledged is lost"),
+        ("later-updates-survive", "expiring-crdts", "nothing acknowledged is lost"),
         ("deleted-sums-are-subtracted", "expiring-crdts", "nothing removed returns"),
         ("renewal-writes-no-value", "renewals", "nothing removed returns"),
     ],

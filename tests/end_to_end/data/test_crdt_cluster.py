@@ -46,3 +46,20 @@ def test_both_sides_of_a_network_partition_update_counters_and_sets(cluster: Pro
         cluster.start("n1")
         assert baskets.counter("visits").value() == 5050 and baskets.get("42") == b'["salt","tea"]'
         assert baskets.read("visits").siblings[0].value == b"5050"
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_renewal_brings_back_what_the_other_side_has_taken_for_expired(cluster: ProcessCluster, mode: str) -> None:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
+        db.create_keyspace("baskets", mode=mode, conflicts="crdt", partitions=1)
+        db.keyspace("baskets").set("42").add("tea")
+        with beside(cluster, "n1") as left, beside(cluster, "n2") as right:
+            assert wait_until(lambda: left.exists("42") and right.exists("42"), TIMEOUT_S)
+            cluster.partition([1], [2, 3])
+            assert left.expire("42", 0.1)
+            assert wait_until(lambda: not left.exists("42"), TIMEOUT_S)
+            left.set("42").add("jam")
+            assert right.expire("42", 3600)
+
+            cluster.heal()
+            assert wait_until(lambda: left.get("42") == right.get("42") == b'["jam","tea"]', TIMEOUT_S)
