@@ -13,7 +13,7 @@ from kvstore.node.members.liveness import Liveness
 from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.forwards import Forwards
-from kvstore.node.requests.messages import FeedRequest, OutcomeRequest, Request
+from kvstore.node.requests.messages import FeedRequest, OutcomeRequest, PageRequest, ReadRequest, Request, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.commit_order import commit_order
 from kvstore.partitioning.keyspace_table import Place
@@ -125,7 +125,7 @@ class Redirects:
         self, out: StepOutput, request_id: int, request: Request, partition: CausalReplica
     ) -> bool:
         """Forward a request if this node's replica should not serve it, and another one is up."""
-        substitutes = self._substitutes(request, partition)
+        substitutes = self._substitutes(request, partition) or _ahead_after_restart(out, request, partition)
         other = self.preferred_replica(out, substitutes) if substitutes else None
         if other is not None:
             self._forwards.forward(out, request_id, request, other)
@@ -152,3 +152,10 @@ class Redirects:
         if other is not None:
             self._forwards.forward(out, request_id, request, other)
         return other is not None
+
+
+def _ahead_after_restart(out: StepOutput, request: Request, partition: CausalReplica) -> tuple[NodeId, ...]:
+    """Return the leaders with writes that this one has missed. A leaderless coordinator asks a quorum in any case."""
+    if isinstance(partition, LeaderlessPartition) or not isinstance(request, (ReadRequest, PageRequest, WriteRequest)):
+        return ()
+    return partition.missed_writes.substitutes(out.now.monotonic, has_position=bool(request.after))
