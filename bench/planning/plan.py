@@ -1,4 +1,20 @@
-"""`bench plan`: measure service times, predict latency over load with a queueing network, and compare."""
+"""`bench plan`: measure service times, predict latency over load with a queueing network, and compare.
+
+Calibration. The client sends batches of 1, 8, 64 and 512 puts, one at a time, so that none waits in a queue. A line
+through these runs divides each CPU time and the journal write into a fixed part per batch and a part per put. *Worst
+fit* is the largest distance of a run from that line.
+
+The model is a queueing network along the path of a put. Each event loop and each disk serves all its waiting work as
+one batch, and all threads share the cores. Ciw simulates it, because no formula covers batches, quorums and shared
+cores together. In the other modes, the client's preferred replica takes the place of the leader.
+
+Batches explain the shape of the curve. The cores are busy long before the capacity is reached, because small batches
+pay the fixed part again and again. More load then makes the batches larger, and each put cheaper.
+
+The curve is measured afterwards in an open loop, and the model takes nothing from it. The keyspace keeps 5 seconds of
+history, so that removing old versions is part of the cost, and does not spread. In the other modes it uses `lww`, so
+that the load leaves no siblings.
+"""
 
 import os
 import tempfile
