@@ -85,6 +85,8 @@ class Call:
     """The run of the worker that makes it."""
     transaction: object = None
     """The same object for all calls of a transaction: the call of its function, or the attempt of its block."""
+    number: int = 0
+    """Its place among the calls of a `chaos()` block, from 1; 0 outside."""
     end_number: int = 0
     """Orders the calls that end at the same instant."""
     is_hanging: bool = False
@@ -148,6 +150,8 @@ class CallRecorder:
                 call = self._describe(receiver, name, arguments, options, source)
             if name == "run_transaction" and arguments:
                 arguments = (self._name_transaction(call, *arguments), *arguments[1:])
+                if (level := options.get("level", "serializable")) != "serializable":
+                    call.text += f" at level {level}"
 
             make_call = partial(method, receiver, *arguments, **options)
             if name in _SCANS:
@@ -311,6 +315,8 @@ def _application_line(frame: FrameType | None) -> str:
         package = package_of(frame.f_globals)
         if frame.f_globals is globals() or package == "asyncio":
             return ""
+        if package == "threading":
+            return getattr(current_thread(), "origin", "") or "(a thread)"
         if package not in ("kvstore", "contextlib"):
             return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
         frame = frame.f_back
@@ -341,7 +347,8 @@ class _ScanResult:
 
 def _returned(call: Call, result: Any) -> Any:
     call.outcome = Outcome.OK
-    is_only_confirmation = isinstance(result, Version) or (result is None and call.method not in {*_READS, "take"})
+    is_version = isinstance(result, Version) or call.method == "put_many"
+    is_only_confirmation = is_version or (result is None and call.method not in {*_READS, "take"})
     is_acquired = call.method == "acquire" and bool(result)
     call.result = "ok" if is_only_confirmation or is_acquired or call.method in _SCANS else show(result)
     return result

@@ -24,7 +24,7 @@ DURATIONS_S: Final = ((0.05, 2.0), (2.0, 5.0), (2.0, 5.0), (5.0, 8.0), (5.0, 12.
 AIMED_KINDS: Final = ("isolate", "one-way")
 AIMED_SHARE: Final = 0.6
 """This share of the partitions cuts off the calling client, which hides most other ones from the application."""
-_TEXT: Final = re.compile(r"(?P<seed>-?\d+)(\.(?P<stream>\d+))?(:(?P<faults>none|\d+(,\d+)*))?")
+_TEXT: Final = re.compile(r"(?P<seed>-?\d+)(\.(?P<stream>\d+))?(:(?P<faults>none|\d+(,\d+)*)(@(?P<call>\d+))?)?")
 
 
 class PlannedFault(NamedTuple):
@@ -54,6 +54,8 @@ class Case:
     """The numbers of the faults that are left; None: all."""
     random_stream: int = 0
     """Selects other delays of messages and disks for the same faults."""
+    call: int = 0
+    """The call to which shrinking has moved the only fault, as in `7:2@9`; 0: it was not moved."""
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -62,12 +64,13 @@ class Case:
         if found is None:
             raise ValueError(f"expected a seed, or what a failure has printed, such as 7:2,5; got {text!r}")
         faults = None if found["faults"] is None else tuple(map(int, re.findall(r"\d+", found["faults"])))
-        return cls(int(found["seed"]), faults, int(found["stream"] or 0))
+        return cls(int(found["seed"]), faults, int(found["stream"] or 0), int(found["call"] or 0))
 
     def __str__(self) -> str:
         if self.faults is None:
             return self.cluster_seed
-        return f"{self.cluster_seed}:{','.join(map(str, self.faults)) or 'none'}"
+        moved = f"@{self.call}" if self.call else ""
+        return f"{self.cluster_seed}:{','.join(map(str, self.faults)) or 'none'}{moved}"
 
     @property
     def cluster_seed(self) -> str:
@@ -96,5 +99,5 @@ class Case:
 
             delay_s = delays.choice((0, delays.uniform(0, DELAY_S_MAX)))
             duration_s = rng.uniform(*rng.choice(DURATIONS_S))
-            planned.append(PlannedFault(number, kind, is_aimed, call, latest_s, delay_s, duration_s))
+            planned.append(PlannedFault(number, kind, is_aimed, self.call or call, latest_s, delay_s, duration_s))
         return [fault for fault in planned if self.faults is None or fault.number in self.faults]

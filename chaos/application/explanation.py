@@ -291,7 +291,7 @@ def _with_named_keys(calls: Sequence[Call], assertion: str) -> list[Call]:
 
 
 def _around_strike(fault: InjectedFault, calls: Sequence[Call]) -> list[Call]:
-    """Return a worker's calls before and after its fault, and the last writes of others to their keys meanwhile."""
+    """Return a worker's calls before and after its fault, and writes of others to their keys meanwhile."""
     if fault.strike is None:
         return []
     own = [call for call in calls if call.caller == fault.strike.worker]
@@ -301,7 +301,8 @@ def _around_strike(fault: InjectedFault, calls: Sequence[Call]) -> list[Call]:
     keys = {key for call in before + after for key in call.keys}
     meanwhile = [call for call in calls if fault.began < _end_of(call) < (fault.ended or inf)]
     writes = [call for call in meanwhile if call.keys & keys and not call.is_read]
-    return [*before, *after, *writes[:1], *writes[-2:]]
+    rivals = [call for call in writes if after and call.keys & after[0].keys] or writes
+    return [*before, *after, *writes[:1], *rivals[:1], *rivals[-1:]]
 
 
 def _with_neighbours(call: Call, calls: Sequence[Call]) -> list[Call]:

@@ -53,9 +53,10 @@ class WorkerFault:
         self._strike: Strike | None = None
         self._changed = asyncio.Event()
 
-    def aim_at(self, call: Call, number: int) -> bool:
+    def aim_at(self, call: Call) -> bool:
         """Choose a call that begins, if the fault is due and a worker makes it. Returns whether it was chosen."""
-        if self._call or self._strike or number < self.planned.call or call.process not in self._workers.running:
+        is_due = call.number >= self.planned.call and not (self._call or self._strike)
+        if not is_due or call.process not in self._workers.running:
             return False
         self._call = call
         self._changed.set()

@@ -208,7 +208,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         """Wait until no other real thread runs the loop. Raises Stuck if that one waits for this one."""
         self._callers.append(caller)
         try:
-            if not wait_unless_blocked(lambda seconds: self._run_lock.acquire(timeout=seconds), BLOCKED_S):
+            # A blocked `SimThread` knows more about the cause, so it reports first.
+            if not wait_unless_blocked(lambda seconds: self._run_lock.acquire(timeout=seconds), 2 * BLOCKED_S):
                 raise self._stuck("threads wait for each other")
             try:
                 yield

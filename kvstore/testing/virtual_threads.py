@@ -8,6 +8,7 @@ A plain `threading.Thread` stays real, because it often serves a socket. A `thre
 """
 
 import asyncio
+import os
 import sys
 import threading
 import time
@@ -19,7 +20,7 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
-from itertools import count
+from itertools import count, takewhile
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -27,7 +28,7 @@ from pytest import MonkeyPatch
 
 from kvstore.client.deadlines import clocks
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Stuck
-from kvstore.testing.frames import is_application, is_installed, package_of, stack_of
+from kvstore.testing.frames import application_line, is_application, is_installed, package_of, stack_of
 from kvstore.testing.threads import SimThread
 from kvstore.testing.virtual_loop import VirtualLoop
 from kvstore.testing.workers import current_process
@@ -36,6 +37,7 @@ DEFAULT_POOL_THREADS: Final = 32
 """asyncio's own default depends on the machine, which a run must not."""
 OVERSLEEP_S: Final = 1e-6
 """`as_completed` waits again until its deadline is in the past."""
+_LOOP_STEP: Final = asyncio.Handle._run.__code__
 _THREAD_START: Final = threading.Thread.start.__code__
 
 
@@ -46,6 +48,8 @@ class _Job(Future[Any]):
         super().__init__()
         self._number = number
         self.has_left_queue = False
+        own_frames = takewhile(lambda frame: frame.f_code is not _LOOP_STEP, stack_of(sys._getframe()))
+        self.origin = application_line(own_frames).rpartition(os.sep)[2]
 
     def __hash__(self) -> int:
         return self._number
@@ -150,7 +154,7 @@ class VirtualThreads:
             job.has_left_queue = True
             if job.set_running_or_notify_cancel():
                 try:
-                    await SimThread(self._loop, run).serve()
+                    await SimThread(self._loop, run, job.origin).serve()
                 except Stuck as blocked:
                     job.set_exception(blocked)
 

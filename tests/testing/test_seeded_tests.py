@@ -232,7 +232,7 @@ def test_the_timeline_leaves_out_only_longer_runs_of_calls():
     assert "(18 other calls)" in text and all(f"put({at})" in text for at in range(18, 23))
 
 
-@pytest.mark.parametrize("text", ["7", "-1:none", "7.2:1,8"])
+@pytest.mark.parametrize("text", ["7", "-1:none", "7.2:1,8", "7:2@9"])
 def test_a_case_survives_as_text(text):
     assert str(Case.parse(text)) == text
 
@@ -243,7 +243,7 @@ def test_removing_faults_leaves_the_others_unchanged():
     assert Case(7, (2, 5)).plan(choices) == [whole[1], whole[4]]
 
 
-@pytest.mark.parametrize("nemesis", ["", [], 3, "wipe", "partition"])
+@pytest.mark.parametrize("nemesis", ["", [], 3, "wipe", "damage", "partition"])
 def test_an_impossible_nemesis_is_refused(nemesis):
     with pytest.raises(InvalidRequest, match="nemesis"):
         choices_of(nemesis, nodes=1)
