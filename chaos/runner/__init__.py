@@ -14,6 +14,7 @@
     splits.py              splits of the keyspace beside the faults
     planned.py             planned operations instead of faults, and their stricter verdict
     overload.py            too much work instead of faults; `flood.py` makes the calls
+    message_counts.py      the messages that were dropped or reordered
     slow_node.py           one slow node, compared with a dead one
     imports.py             bulk writes over distant and thin links
     parallel_runs.py       several runs at once on one cluster, with one recording

@@ -196,6 +196,9 @@ class Renewal:
 
     async def _extend(self, timeout_s: float) -> None:
         requested_at = self._runtime.clock()
+        if self.expires_at < inf:
+            # A busy cluster may answer late, and a second call would have even less time.
+            timeout_s = max(timeout_s, TRUSTED_SHARE * (self.expires_at - requested_at))
         if not self.lost:
             await self._renew(timeout_s)
         if (error := self.error) is not None:

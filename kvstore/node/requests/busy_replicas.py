@@ -8,10 +8,9 @@ The same holds for the coordinator of a leaderless partition.
 For some seconds afterwards, the unanswered writes are limited too. The leader would otherwise begin its whole queue
 before the next heartbeat arrives. A slow replica holds up no write whose quorum can do without it.
 
-Two kinds of requests are held up in a *lane* of their own, so that the rest of their keyspace passes:
-
-- multi-leader writes that need several disks. Their unanswered ones are limited once the oldest is late;
-- leaderless pages, of which a coordinator fetches only a few at a time.
+Some requests cost little when they begin, and much when they await other replicas: multi-leader writes that need
+several disks, and the pages and commits of leaderless keyspaces. Each kind has a *lane* of its own in the queue, so
+that the rest of its keyspace passes. Once the oldest unanswered request of a lane is late, their bytes are limited.
 """
 
 from collections import defaultdict, deque
@@ -20,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.core.ids import NEVER, Millis, NodeId, PartitionId, ReplicaSetId
-from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.core.staged_names import is_intents
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.requests.messages import Acks, PageRequest, Request, WriteRequest
 from kvstore.partitioning.keyspace_table import Place
@@ -30,14 +29,14 @@ from kvstore.replication.leaderless.configuration import quorum_of
 LIMIT_MS: Final = 10_000
 UNANSWERED_BYTES_MAX: Final = 512 << 10
 LANE_BYTES_MAX: Final = 256 << 10
-"""The same limit for a lane of multi-leader writes."""
-CALL_BYTES: Final = 256
-"""What a write counts besides its commands."""
+"""The same limit for a lane."""
 LATE_MS: Final = 200
-"""A multi-leader write is late after this time and two round trips."""
+"""A request is late after this time and two round trips."""
+STUCK_MS: Final = 2_000
+"""After this time it no longer counts: it may wait for a lock, or for a replica that later requests do not need."""
 
 COMMON_LANE: Final = 0
-PAGES_LANE: Final = 1
+LEADERLESS_LANE: Final = 1
 """The lane of multi-leader writes is the number of disks that they need."""
 
 
@@ -45,11 +44,10 @@ PAGES_LANE: Final = 1
 class _Limit:
     until: int = 0
     unanswered: deque[tuple[int, int, Millis]] = field(default_factory=deque)
-    """The request id, size and beginning of each write. Answered ones are removed only when that matters."""
+    """The request id, size and beginning of each request. Answered ones are removed only when that matters."""
     size_bytes: int = 0
 
-    def add(self, now: Millis, request_id: int, write: WriteRequest) -> None:
-        size_bytes = CALL_BYTES + len(write.commands)
+    def add(self, now: Millis, request_id: int, size_bytes: int) -> None:
         self.unanswered.append((request_id, size_bytes, now))
         self.size_bytes += size_bytes
 
@@ -59,11 +57,11 @@ class _Limit:
             self.size_bytes = sum(size_bytes for _, size_bytes, _ in self.unanswered)
         return self.size_bytes >= bytes_max
 
-    def oldest_at(self, is_open: Callable[[int], bool]) -> Millis:
-        """Return when the oldest unanswered write began; NEVER if there is none."""
+    def oldest_at(self, now: Millis, is_open: Callable[[int], bool]) -> Millis:
+        """Return when the oldest unanswered request began, apart from stuck ones; NEVER if there is none."""
         while self.unanswered:
             request_id, size_bytes, began_at = self.unanswered[0]
-            if is_open(request_id):
+            if is_open(request_id) and now - began_at < STUCK_MS:
                 return began_at
             self.unanswered.popleft()
             self.size_bytes -= size_bytes
@@ -76,12 +74,10 @@ class BusyReplicas:
     def __init__(
         self,
         place_of: Callable[[PartitionId], Place | None],
-        partition_of: Callable[[PartitionId], object],
         liveness: Liveness,
         is_open: Callable[[int], bool],
     ) -> None:
         self._place_of = place_of
-        self._partition_of = partition_of
         self._liveness = liveness
         self._is_down = liveness.is_down
         self._is_open = is_open
@@ -93,7 +89,7 @@ class BusyReplicas:
 
     def on_heartbeat(self, now: Millis, peer: NodeId, busy_replica_sets: list[ReplicaSetId]) -> None:
         for key, limit in list(self._lane_limits.items()):
-            if now >= limit.until and limit.oldest_at(self._is_open) == NEVER:
+            if now >= limit.until and limit.oldest_at(now, self._is_open) == NEVER:
                 del self._lane_limits[key]
 
         if not (busy_replica_sets or self.is_active):
@@ -104,41 +100,38 @@ class BusyReplicas:
         self._limits = {each: limit for each, limit in self._limits.items() if now < limit.until}
         self.is_active = bool(self._by_peer or self._limits)
 
-    def lane_of(self, request: Request) -> int:
-        if type(request) is PageRequest:
-            return PAGES_LANE if isinstance(self._partition_of(request.group), LeaderlessPartition) else COMMON_LANE
+    def lane_of(self, request: Request, forwarded: bool) -> int:
+        if not isinstance(request, (WriteRequest, PageRequest)) or (place := self._place_of(request.group)) is None:
+            return COMMON_LANE
 
-        if type(request) is WriteRequest:
-            place = self._place_of(request.group)
-            if place is not None and place.keyspace.settings.mode == "multileader":
-                needed = _replicas_asked(request, place)
-                return needed if needed > 1 else COMMON_LANE
-        return COMMON_LANE
+        settings = place.keyspace.settings
+        if isinstance(request, PageRequest):
+            return LEADERLESS_LANE if settings.mode == "leaderless" else COMMON_LANE
+        if settings.mode == "multileader":
+            needed = _replicas_asked(request, place)
+            return needed if needed > 1 else COMMON_LANE
+        # The write of a peer may complete a commit that has begun.
+        return LEADERLESS_LANE if is_intents(settings.name) and not forwarded else COMMON_LANE
 
-    def admits(self, now: Millis, request_id: int, request: Request, lane: int) -> bool:
-        """Return whether a request may begin now. If so, count a write as unanswered."""
-        if type(request) is PageRequest:
-            partition = self._partition_of(request.group)
-            return not (isinstance(partition, LeaderlessPartition) and partition.replica.pages.has_queued)
-
-        if type(request) is not WriteRequest or (place := self._place_of(request.group)) is None:
+    def admits(self, now: Millis, request_id: int, request: Request, lane: int, size_bytes: int) -> bool:
+        """Return whether a request may begin now. If so, count it as unanswered."""
+        if not isinstance(request, (WriteRequest, PageRequest)) or (place := self._place_of(request.group)) is None:
             return True
         if lane == COMMON_LANE:
-            return self._admits_to_quorum(now, request_id, request, place)
-        return self._admits_to_lane(now, request_id, request, place, lane)
+            return isinstance(request, PageRequest) or self._admits_to_quorum(now, request_id, request, place)
 
-    def _admits_to_lane(self, now: Millis, request_id: int, write: WriteRequest, place: Place, needed: int) -> bool:
         running = [node for node in place.partition.replicas if not self._is_down(node)]
-        if len(running) < needed:
-            return True  # the replica has the right error for that
+        if len(running) < lane:
+            return True  # too few disks, for which the replica has the right error
 
-        limit = self._lane_limits[place.keyspace.id, needed]
-        if now - limit.oldest_at(self._is_open) >= LATE_MS + 2 * self._liveness.longest_round_trip_ms(running):
+        limit = self._lane_limits[place.keyspace.id, lane]
+        if now - limit.oldest_at(now, self._is_open) >= LATE_MS + 2 * self._liveness.longest_round_trip_ms(running):
             limit.until = now + LIMIT_MS
         if now < limit.until and limit.is_reached(LANE_BYTES_MAX, self._is_open):
             return False
 
-        limit.add(now, request_id, write)
+        is_stored_twice = is_intents(place.keyspace.settings.name)  # as an intent, and by its publication
+        limit.add(now, request_id, 2 * size_bytes if is_stored_twice else size_bytes)
         return True
 
     def _admits_to_quorum(self, now: Millis, request_id: int, write: WriteRequest, place: Place) -> bool:
@@ -158,7 +151,7 @@ class BusyReplicas:
         if limit.is_reached(UNANSWERED_BYTES_MAX, self._is_open):
             return False
 
-        limit.add(now, request_id, write)
+        limit.add(now, request_id, len(write.commands))
         return True
 
 

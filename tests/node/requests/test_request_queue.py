@@ -27,7 +27,7 @@ class Stepped:
             self.gathering,
             int,
             TimeoutExtension(900),
-            SimpleNamespace(is_active=False, lane_of=lambda request: 0),
+            SimpleNamespace(is_active=False, lane_of=lambda *_: 0),
         )
         self.now = 0
         self.refusals = {}
