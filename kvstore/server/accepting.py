@@ -23,7 +23,8 @@ LATE_S: Final = 0.3
 FLOOD_S: Final = 1.0
 LATE_CONNECTIONS_MIN: Final = 8
 """A flood has begun when at least so many connections were late over this time. A burst or a pause ends sooner."""
-REFUSALS_PER_TURN: Final = 1_024
+REFUSING_S_MAX: Final = 0.015
+"""The time for refusals in one turn. Without a limit, they could leave none for the connections that are open."""
 REQUEST_BYTES: Final = 64 << 10
 
 FLOODED: Final = Overloaded("the node gets more connections than it can serve; nothing was done", retry_after_ms=1_000)
@@ -87,13 +88,13 @@ class SheddingListener(Listener):
         self._late_connections = 0
 
     def _on_readable(self, listening: socket.socket) -> None:
-        for _ in range(REFUSALS_PER_TURN):
-            if (accepted := self._accept(listening)) is None:
-                return
+        refuses_until = monotonic() + REFUSING_S_MAX
+        while (accepted := self._accept(listening)) is not None:
             connection, _ = accepted
             connection.setblocking(False)
 
-            if not (self._is_late_in_flood(connection) and self._refuse(connection)):
+            may_refuse = self._is_late_in_flood(connection) and monotonic() < refuses_until
+            if not (may_refuse and self._refuse(connection)):
                 task = self._loop.create_task(self._open(connection))
                 self._opening.add(task)
                 task.add_done_callback(self._opening.discard)

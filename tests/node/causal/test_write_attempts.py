@@ -66,7 +66,7 @@ def test_a_paused_node_refuses_a_write_that_went_to_another_node(mode, conflicts
         cluster.pause(1)
         delay_replication(cluster, "n1", 800)
         assert db.write("k", b"old", write=1, timeout=1).receipt.repeated
-        assert db.delete("k")
+        assert db.delete("k", context=db.read("k"))  # without a context, it could wait for n1
         cluster.resume(1)
         assert values_everywhere(cluster) == {None}
 
