@@ -26,7 +26,7 @@ def test_a_released_path_gives_the_same_object(name: str, module: str) -> None:
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_every_path_in_a_released_manual_can_be_imported(release):
-    pages = ["README.md", "docs/*.md", "docs/*.py", ":!docs/internals", ":!docs/architecture.md"]
+    pages = ["README.md", "docs/*.md", "docs/*.py", ":!docs/internals", ":!*/architecture.md"]
     found = subprocess.run(
         ["git", "grep", "-h", "kvstore", release, "--", *pages], cwd=ROOT, capture_output=True, check=False
     )

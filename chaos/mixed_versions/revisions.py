@@ -17,9 +17,9 @@ RELEASES = ("2c0d979", "57729df9", "d09d3dab", "ca9d0542", "de8c71c3", "ef192f7c
 
 
 @contextmanager
-def checkout(revision: str) -> Iterator[Path]:
-    """Yield a temporary folder with the package `kvstore` of a revision. Raise ConfigError if git does not have it."""
-    archive = _archive(revision)
+def checkout(revision: str, path: str = "kvstore") -> Iterator[Path]:
+    """Yield a temporary folder with the files of a revision below a path. Raise ConfigError if git lacks it."""
+    archive = _archive(revision, path)
     with tempfile.TemporaryDirectory(prefix="kvstore-revision-") as folder:
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:
             extract(files, Path(folder))
@@ -47,8 +47,8 @@ def node_command(tree: Path) -> tuple[str, ...]:
     return ("/usr/bin/env", f"PYTHONPATH={tree}", sys.executable, "-P", "-m", "kvstore", "node", "run", "--config")
 
 
-def _archive(revision: str) -> bytes:
-    command = ["git", "-C", str(ROOT), "archive", "--format=tar", revision, "kvstore"]
+def _archive(revision: str, path: str = "kvstore") -> bytes:
+    command = ["git", "-C", str(ROOT), "archive", "--format=tar", revision, path]
     try:
         return subprocess.run(command, capture_output=True, check=True).stdout
     except FileNotFoundError as error:

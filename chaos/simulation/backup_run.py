@@ -34,6 +34,8 @@ from kvstore.clocks.hybrid_clock import last_timestamp_at
 from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.ids import Millis, NodeId
 from kvstore.crdt import state as crdt
+from kvstore.crdt.maps import value_at
+from kvstore.crdt.updates import Type
 from kvstore.faults import ClockJump
 from kvstore.node.leader.group.closed_timestamps import AHEAD_MS
 from kvstore.partitioning.hashing import partition_of
@@ -156,7 +158,7 @@ class Chain:
 
 def _numbers_in(values: list[bytes]) -> set[int]:
     if values[0].startswith(crdt.MAGIC):
-        return set(crdt.value_of(crdt.merged_all(map(crdt.decode, values))))
+        return set(value_at(crdt.merged_all(map(crdt.decode, values)).fields, (), Type.SET))
     return set(map(int, values))
 
 

@@ -9,6 +9,7 @@ Nodes repeat their reports, and do not wait for an answer.
 import msgspec
 
 from kvstore.access.actions import AccessAction
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import METADATA_GROUP, Incarnation, KeyspaceId, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.data_model.log_entries import LogPosition
 from kvstore.partitioning.keyspaces import Settings
@@ -276,6 +277,8 @@ class BackupPageRequest(msgspec.Struct, frozen=True, gc=False):
     after: bytes = b""
     digest: bytes = b""
     others: bytes = b""
+    level: int = NEWEST_LEVEL
+    """The newest format level that the client reads."""
 
 
 class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
@@ -284,6 +287,7 @@ class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
     group: PartitionId
     node: str
     after: bytes
+    level: int = NEWEST_LEVEL
 
 
 class RestorePageRequest(msgspec.Struct, frozen=True, gc=False):

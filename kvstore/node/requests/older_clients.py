@@ -9,8 +9,8 @@ except in a consumer group: it would not find the positions from before the spli
 
 Only sessions and backups are checked. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
 
-Backups and offline leaders (embedded databases that synchronize a keyspace) get records as they are stored. The
-`check_...` functions refuse those that could not read them, also if their release knows level 3.
+Backups and offline leaders (embedded databases that synchronize a keyspace) get records in the form of their release
+(`replication/multileader/older_forms.py`). The `check_...` functions refuse them where there is no such form.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.errors import InvalidRequest, VersionSkew
-from kvstore.core.format_levels import FIRST_LEVEL, Feature
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import KeyspaceId, Millis, PartitionId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.data_model.commands import CommandBatch
@@ -62,32 +62,31 @@ def check_offline_copy(keyspace: Keyspace, *, knows_id: bool, has_hash_tags: boo
 
 
 def check_offline_message(keyspace: Keyspace, message: object, level: int) -> None:
-    """Keep newer forms from an offline leader that reads only this level, and would end at them or misread them.
+    """Keep the expiry of a CRDT from an offline leader before 0.5, which would end at it.
 
     Raises InvalidRequest, as `check_offline_copy` does.
     """
-    if Feature.RENEWALS.is_at(level):
+    if Feature.CRDT_EDITS.is_at(level) or not keyspace.settings.merges:
         return
 
-    merges = keyspace.settings.merges
     levels = []
     if isinstance(message, Commits):
-        levels = [level_of_change_set(change_set, merges=merges) for change_set in message.change_sets]
+        levels = [level_of_change_set(change_set, merges=True) for change_set in message.change_sets]
     elif isinstance(message, StateFetched):
-        levels = [level_of_record(record, merges=merges) for _, record in message.records]
+        levels = [level_of_record(record, merges=True) for _, record in message.records]
 
-    if max(levels, default=FIRST_LEVEL) > max(level, FIRST_LEVEL):
-        content = "counters or CRDTs that expire" if merges else "values with a changed expiry"
+    if any(map(Feature.CRDT_EDITS.is_at, levels)):
         raise InvalidRequest(
-            f"keyspace {quoted(keyspace.name)} has {content}, which this version cannot read; the data of this "
-            "folder is kept. Upgrade the kvstore package, and open it again"
+            f"keyspace {quoted(keyspace.name)} has CRDTs that expire, which this version cannot read; the data of "
+            "this folder is kept. Upgrade the kvstore package, and open it again"
         )
 
 
 def check_backup_data(keyspace: Keyspace, data: bytes, level: int, *, is_log: bool) -> None:
     """Keep the forms of level 6 from the backup of a client that reads only this level. Raises VersionSkew.
 
-    It would report such a CRDT as damaged, and its restore would replay a renewal as a delete or not at all.
+    A replica of version 0.6 does not convert them. The client would report such a CRDT as damaged, and its restore
+    would replay a renewal as a delete or not at all.
     """
     settings = keyspace.settings
     if Feature.RENEWALS.is_at(level) or settings.mode == "leader":
@@ -105,8 +104,8 @@ def check_backup_data(keyspace: Keyspace, data: bytes, level: int, *, is_log: bo
 def write_level(keyspace: Keyspace, cluster_level: int) -> int:
     """Return the format level that all replicas of a keyspace read, including its offline leaders.
 
-    Nearly every counter has the forms of level 6. So these forms are not written while the keyspace has an older
-    offline leader, which could no longer synchronize.
+    An older offline leader merges concurrent writes by the rules of its release. All leaders must use the same rules,
+    or their values would differ.
     """
     if keyspace.home is not None:
         return min(cluster_level, keyspace.home.level)

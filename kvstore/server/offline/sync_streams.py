@@ -63,7 +63,8 @@ class SyncStream:
         self._runtime = runtime
         self._admit = admit
         self._level = level
-        self._refusal: KvError | None = None
+        self.refusal: KvError | None = None
+        """Set if the offline leader is too old for a message."""
         self.pauses = ChangeSetPauses()
         self._waiting: deque[pb.SyncMessage] = deque()
         self._waiting_bytes = 0
@@ -96,7 +97,7 @@ class SyncStream:
             for _, each in to_send:
                 check_offline_message(keyspace, each, self._level)
         except KvError as error:
-            self._refusal = error
+            self.refusal = error
             self.end()
             return
 
@@ -133,8 +134,8 @@ class SyncStream:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
-            if self._refusal is not None:
-                raise self._refusal
+            if self.refusal is not None:
+                raise self.refusal
         finally:
             self._runtime.sync_streams.remove(self)
             self.end()
