@@ -39,19 +39,20 @@ class RoundTrip:
         self._minima: deque[int] = deque(maxlen=2)
         """The shortest samples of the last half day and of the present one."""
         self._half_day_ends_at = 0
-        self.shortest_at_peer_ms = 0
-        """The peer's `shortest_ms`, which outlasts a restart of this node."""
+        self._has_inherited = False
         self.distance_ms = 0
         """A distance that a test has put between the running nodes. It counts as if it had always been there."""
 
     @property
-    def shortest_ms(self) -> int:
+    def usual_ms(self) -> int:
         """0 before the first sample."""
         return max(self.distance_ms, min(self._minima, default=0))
 
-    @property
-    def usual_ms(self) -> int:
-        return min(self.shortest_ms, self.shortest_at_peer_ms or SAMPLE_MS_MAX)
+    def inherit(self, usual_ms: int, now: Millis) -> None:
+        """Take over what the peer remembers from before this node's start. More than once, it would never expire."""
+        if usual_ms and not self._has_inherited:
+            self._has_inherited = True
+            self._remember(usual_ms, now)
 
     def delay_ms(self, now: Millis) -> float:
         """Return the mean delay of the recent heartbeats; 0 if it is small beside the distance."""

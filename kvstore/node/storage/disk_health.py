@@ -12,7 +12,7 @@ A stall moves a leader only if the other disks are a quorum, because votes have 
 lose a leader that still serves reads, and could not elect another. In the other modes a stalled node forwards its
 requests (`requests/redirects.py`).
 
-A slow node (`members/rating.py`) is treated in the same way, but no leader leaves its preferred zone because of it.
+A slow node (`members/rating.py`) is drained, too, but no leader leaves its preferred zone because of it.
 
 The node calls `on_heartbeat`, and `WriteAdmission` calls `check_write`. A disk has two queues that can stall: one for
 log entries and votes, and one for the rows of flushes (`node/disk_writes.py`).
@@ -143,16 +143,16 @@ class DiskHealth:
         return condition
 
     def _unfit_to_lead(self, raft: RaftReplica, favoured: frozenset[NodeId]) -> frozenset[NodeId]:
-        """Return as many of the nodes with a problem as the quorum can do without, the worst problems first."""
         bad = self._bad.keys() & raft.voters
         stalled = {name for name in bad if self._bad[name] is DiskCondition.STALLED}
+        unfit = next((each for each in (bad, stalled) if self._has_quorum_without(raft, each)), set())
 
-        slow = self._slow.intersection(raft.voters)
-        if favoured.intersection(raft.voters) <= slow | bad:
-            slow -= favoured  # the zone has no better node
-
-        choices = (bad | slow, bad, stalled)
-        return frozenset(next((each for each in choices if self._has_quorum_without(raft, each)), ()))
+        # A slow node can still vote, so it needs only a successor, which must be in the preferred zone if it is.
+        slow = self._slow.intersection(raft.voters) - stalled
+        successors = {name for name in raft.voters if name == self._me or self._liveness.is_up(name)} - slow - bad
+        if successors.isdisjoint(favoured):
+            slow -= favoured
+        return frozenset(unfit | slow if successors else unfit)
 
     def _has_quorum_without(self, raft: RaftReplica, nodes: set[NodeId]) -> bool:
         running = [name for name in raft.voters if name == self._me or self._liveness.is_up(name)]

@@ -84,12 +84,12 @@ def test_a_short_incident_moves_nothing_and_a_relapse_doubles_the_probation():
 
 
 @pytest.mark.detects("load-is-no-slowness")
-def test_a_node_that_fills_its_thin_links_is_only_busy():
+def test_a_node_whose_links_are_late_during_its_bulk_writes_is_only_busy():
     with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
         db = cluster.client(near=1)
         cluster.sleep(1)
-        cluster.inject(Weather(NetworkFaults(bytes_per_s=250_000)))
-        assert set(servers(cluster, db, 9, bytes(100_000), pause_s=0.001)) == {"n1"} and not warnings_of(db)
+        cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=50_000), between(["n1"], ["n2", "n3"])))
+        assert set(servers(cluster, db, 9, bytes(100_000))) == {"n1"} and not warnings_of(db)
 
 
 @pytest.mark.detects("load-is-no-slowness")
@@ -114,12 +114,14 @@ def test_a_distant_node_is_not_slow_and_keeps_its_clients_while_its_disk_costs_l
         assert set(servers(cluster, db, 8)) == {"n3"} and "no faster node is near" in warnings_of(db)[0]
 
 
-def test_a_client_on_the_side_of_a_leader_with_slow_links_stays_and_a_restart_does_not_hide_them():
+def test_a_client_on_the_side_of_a_leader_with_slow_links_stays_and_restarts_do_not_hide_them():
     with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
         cluster.sleep(1)
         cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=50_000), between(["n1"], ["n2", "n3"])))
-        cluster.kill(1)
-        cluster.start(1)
+        for node in cluster.nodes:
+            cluster.kill(node)
+            cluster.start(node)
+            cluster.sleep(1)
         cluster.sleep(8)
         db = cluster.client(near=1)
         assert set(servers(cluster, db, 2)) == {"n1"} and "n1's links" in warnings_of(db)[0]
@@ -132,6 +134,18 @@ def test_a_leader_stays_in_its_zone(nodes):
         cluster.sleep(15)
         slow_down(cluster, "disk", servers(cluster, db, 1)[-1])
         assert set(servers(cluster, db, 9)) == {node for node in cluster.nodes if cluster.zone_of(node) == "z0"}
+
+
+def test_a_slow_node_does_not_lead_again_because_another_one_fails():
+    with SimCluster(seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        cluster.sleep(12)
+        slow = servers(cluster, db, 1)[-1]
+        slow_down(cluster, "disk", slow)
+        successor = servers(cluster, db, 9)[-1]
+        cluster.kill(*set(cluster.nodes) - {slow, successor})
+        cluster.sleep(15)
+        assert set(servers(cluster, db, 1)) == {successor}
 
 
 def test_a_delay_that_lasts_for_a_day_is_distance():
