@@ -212,6 +212,7 @@ of_all_types = pytest.mark.parametrize("histories", [Counters, Sets, Values])
 @pytest.mark.parametrize("length", heavy_after(1, [3, 4, 5]))
 @pytest.mark.detects("earlier-updates-expire")
 @pytest.mark.detects("expired-content-is-hidden")
+@pytest.mark.detects("counter-parts-expire")
 @pytest.mark.timeout(3600)
 def test_all_short_histories_follow_the_rule(mode, histories, length):
     counts = histories(mode, length).check(of_shared_key=length == 5)
@@ -219,10 +220,25 @@ def test_all_short_histories_follow_the_rule(mode, histories, length):
     assert counts["histories"] > 900
 
 
+class LateRenewals(Sets):
+    """A key expires and is created again, its expired content is removed, and any replica renews it."""
+
+    def choices(self, history, past, records):
+        wanted = {1: ("expire", 25), 2: ("add", inf), 4: ("expire", inf)}.get(len(history))
+        for each in super().choices(history, past, records):
+            if (each["kind"], each.get("deadline")) == wanted or ("stable" in each and not wanted):
+                yield each
+
+
+@in_both_modes
+@pytest.mark.detects("hidden-content-waits")
+def test_expired_content_stays_while_a_replica_can_renew_it(mode):
+    assert LateRenewals(mode, 5).check(of_shared_key=True)["histories"] > 50
+
+
 @in_both_modes
 @of_all_types
 @pytest.mark.parametrize("seed", heavy_after(1, range(20)))
-@pytest.mark.detects("hidden-content-waits")
 def test_random_longer_histories_follow_the_rule(mode, histories, seed):
     rng = Random(seed)
     for number in range(100):
