@@ -120,7 +120,7 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
     for replica_set_id in (METADATA_GROUP, *ring.partition_ids_on(machine.name), *here):
         causal = replicas.causal_partition(PartitionId(replica_set_id))
         if causal is not None:
-            if causal.replica.is_recovering:
+            if causal.replica.state.is_recovering:
                 return False
             continue
         host = replicas.raft_group(replica_set_id)

@@ -73,7 +73,9 @@ class KeyScenarioContext(ScenarioContext):
         node = self.cluster.machines[name].node
         host = node.replicas.leaderless_partition(self.partition_id) if node is not None else None
         try:
-            return host is not None and not host.replica.is_recovering and not host.state.record(self.key.encode())
+            return (
+                host is not None and not host.replica.state.is_recovering and not host.state.record(self.key.encode())
+            )
         except Corruption:
             return False
 

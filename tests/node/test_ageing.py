@@ -53,7 +53,9 @@ def test_a_multileader_replica_keeps_the_records_of_its_copy_only_in_its_rows():
         (new,) = moving.spare
         moving.move(new)
         moving.cluster.sleep(10)
-        in_memory = sum(len(record) for _, step in moving.host(new).replica.log._tail for _, record in step.records)
+        in_memory = sum(
+            len(record) for _, step in moving.host(new).replica.state.log._tail for _, record in step.records
+        )
         assert in_memory < 3 * MIB and log_bytes(moving.simulator.machines[new]) < 3 * MIB
 
 

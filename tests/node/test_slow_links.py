@@ -70,7 +70,7 @@ def test_a_lost_disk_is_copied_over_a_slow_link():
         cluster.start(1, wait=False)
         cluster.sleep(15)
         replicas = cluster._cluster.machines["n1"].node.replicas
-        assert not any(replicas.by_id(each.group).replica.is_recovering for each in db.partitions())
+        assert not any(replicas.by_id(each.group).replica.state.is_recovering for each in db.partitions())
 
 
 def test_lost_requests_do_not_slow_down_the_rest_of_a_copy():
@@ -85,7 +85,7 @@ def test_lost_requests_do_not_slow_down_the_rest_of_a_copy():
         cluster.wipe(1)
         cluster.start(1, wait=False)
         cluster.sleep(40)
-        assert not cluster._cluster.machines["n1"].node.replicas.by_id(place.group).replica.is_recovering
+        assert not cluster._cluster.machines["n1"].node.replicas.by_id(place.group).replica.state.is_recovering
 
 
 def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
@@ -99,8 +99,10 @@ def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
         cluster.start(1, wait=False)
         cluster.sleep(10)
         replicas = [machines["n1"].node.replicas.by_id(each.group).replica for each in db.partitions()]
-        assert all(replica.vector for replica in replicas)
-        assert sum(each.repeated_change_sets for each in replicas) <= sum(each.applied_change_sets for each in replicas)
+        assert all(replica.state.vector for replica in replicas)
+        assert sum(each.inbox.repeated_change_sets for each in replicas) <= sum(
+            each.inbox.applied_change_sets for each in replicas
+        )
 
 
 @pytest.mark.parametrize("is_distant", [True, False])
@@ -229,7 +231,7 @@ def test_a_third_leader_forwards_a_write_to_a_distant_one_only_if_its_writer_can
         db.put("large", bytes(400_000))
         cluster.sleep(3)
         third = cluster._machine("n2").node.replicas.by_id(place.group).replica
-        assert third.links["n3"].sent_change_sets == len(cut)
+        assert third.state.links["n3"].sent_change_sets == len(cut)
 
 
 def test_slow_bulk_writes_stay_at_their_coordinator():
@@ -291,4 +293,4 @@ def test_a_distant_node_is_rebuilt_in_few_round_trips(mode):
         cluster.wipe(3)
         cluster.start(3, wait=False)
         cluster.sleep(5.5)  # pages of 500 records would take 6.6 s for each source
-        assert not cluster._machine("n3").node.replicas.by_id(place.group).replica.is_recovering
+        assert not cluster._machine("n3").node.replicas.by_id(place.group).replica.state.is_recovering

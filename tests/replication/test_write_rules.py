@@ -70,7 +70,7 @@ def test_a_retry_at_a_replica_with_half_of_the_batch_does_not_mix(delay_ms, winn
     send_batch(cluster, "n1", 9)
     cluster.now += delay_ms
     send_batch(cluster, "n2", 8)
-    cluster.replicas["n3"].merge([(b"a", cluster.tables["n1"].rows[b"a"])])
+    cluster.replicas["n3"].state.merge([(b"a", cluster.tables["n1"].rows[b"a"])])
     cluster.now += 50
     send_batch(cluster, "n3", 9, first_sent_at=cluster.now - 10)
     assert pair(cluster) == [[winner], [winner]]
@@ -83,7 +83,7 @@ def test_a_retry_at_a_replica_with_half_of_the_batch_does_not_mix(delay_ms, winn
 )
 def test_a_replica_still_writes_after_a_context_has_covered_its_next_dots(counter, value, has_read, left):
     cluster = LeaderlessCluster()
-    cluster.write("n1", b"k", b"old", {cluster.replicas["n2"].actor: counter})
+    cluster.write("n1", b"k", b"old", {cluster.replicas["n2"].state.actor: counter})
     cluster.settle()
     cluster.misses = "n3"  # it merges the record later, which drops a write whose dot is covered
     request_id = cluster.write("n2", b"k", value, cluster.settled_read("n2", b"k").context if has_read else None)

@@ -11,7 +11,7 @@ from kvstore.crdt.state import EMPTY_STATE, Refusal, State, decode
 from kvstore.replication.leaderless import crdt_updates, writes
 from kvstore.replication.leaderless.crdt_updates import ReplacementValue
 from kvstore.replication.leaderless.record_store import merge_versions
-from kvstore.replication.leaderless.replica import LeaderlessReplica
+from kvstore.replication.leaderless.state import ReplicaState
 
 
 def _first_sibling(known: Versions) -> State:
@@ -20,7 +20,7 @@ def _first_sibling(known: Versions) -> State:
 
 
 def _merge_as_plain_values(
-    self: LeaderlessReplica, key: bytes, known: Versions, received: Versions, new_writes: Any
+    self: ReplicaState, key: bytes, known: Versions, received: Versions, new_writes: Any
 ) -> Versions:
     return merge_versions(self.table, known, received, new_writes)
 
@@ -46,7 +46,7 @@ RULES = (
     _crdt_rule(
         "tries-do-not-give-way",
         "Two tries of an update do not replace each other, since each value also contains other updates.",
-        replace_with(LeaderlessReplica, "merge_versions", _merge_as_plain_values),
+        replace_with(ReplicaState, "merge_versions", _merge_as_plain_values),
     ),
     _crdt_rule(
         "removals-have-heard",

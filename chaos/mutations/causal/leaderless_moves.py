@@ -14,16 +14,17 @@ from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata import replica_changes
 from kvstore.node.metadata.commands import replicas as replica_state
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
-from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
+from kvstore.replication.leaderless import catch_up, reads, recovery, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp
 from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
+from kvstore.replication.leaderless.gc_epochs import GcEpochs
 from kvstore.replication.leaderless.hint_store import HintStore
 from kvstore.replication.leaderless.messages import OperationsFetched
 from kvstore.replication.leaderless.operation_copy import OPERATIONS_PER_PAGE
 from kvstore.replication.leaderless.reads import QuorumReads
-from kvstore.replication.leaderless.replica import LeaderlessReplica
-from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneCollector
+from kvstore.replication.leaderless.state import ReplicaState
+from kvstore.replication.leaderless.tombstone_gc import TombstoneCollector
 from kvstore.replication.leaderless.write_acks import WriteReplicator
 
 Function = Callable[..., Any]
@@ -46,7 +47,7 @@ def _trust_recovering(on_compared: Function) -> Function:
 
 
 def _without_bound(on_fetch: Function) -> Function:
-    def broken(source: LeaderlessReplica, sender: NodeId, request: Any, out: Any) -> None:
+    def broken(source: ReplicaState, sender: NodeId, request: Any, out: Any) -> None:
         if request.bound:
             page = source.table.operation_runs(request.start, source.table.timestamp + 1, OPERATIONS_PER_PAGE)
             if page is not None:
@@ -58,7 +59,7 @@ def _without_bound(on_fetch: Function) -> Function:
 
 
 def _ignore_change(handler: Function) -> Function:
-    def broken(self: TombstoneCollector, replica: LeaderlessReplica, *others: Any) -> None:
+    def broken(self: TombstoneCollector, replica: ReplicaState, *others: Any) -> None:
         is_changing = replica.is_changing
         replica.is_changing = False
         handler(self, replica, *others)
@@ -112,7 +113,7 @@ RULES = (
         "copy-after-all-are-joint",
         "A new replica begins to copy when all coordinators send their writes to it.",
         replace_with(
-            reconfiguration,
+            recovery,
             "ReplicaChangeStep",
             SimpleNamespace(COPYING=ReplicaChangeStep.JOINT, CANCELLING=ReplicaChangeStep.CANCELLING),
         ),
@@ -135,7 +136,7 @@ RULES = (
     _rule(
         "staying-replicas-catch-up",
         "When the number of replicas falls, those that stay get the records of those that leave.",
-        replace_with(reconfiguration, "_must_compare", return_false),
+        replace_with(recovery, "_must_compare", return_false),
     ),
     _rule(
         "operations-are-copied",

@@ -24,11 +24,11 @@ from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import (
     causal_buffer,
     conflict_policies,
+    inbox,
     kept_log,
     log_retention,
-    replica,
     row_repair,
-    state_transfer,
+    state_source,
     step_log,
     tombstone_gc,
     writes,
@@ -36,13 +36,16 @@ from kvstore.replication.multileader import (
 from kvstore.replication.multileader.change_sets import ChangeSet, decode_change_set
 from kvstore.replication.multileader.effects import Answer, Effects
 from kvstore.replication.multileader.fetch_hold import FetchHold
+from kvstore.replication.multileader.inbox import Inbox
 from kvstore.replication.multileader.lagging_peers import LaggingPeers
 from kvstore.replication.multileader.local_reads import LocalReads
 from kvstore.replication.multileader.log import Log
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Applied, Commits
+from kvstore.replication.multileader.recovery import Recovery
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.row_repair import RowRepair
+from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.multileader.state_transfer import LEAVES, TREE_BITS, StateTransfer
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.server.offline.sync_barrier import SyncBarrier
@@ -56,25 +59,25 @@ def _refuse_overlap(change_set: ChangeSet, vector: Context) -> bool:
     return vector.get(change_set.origin, 0) == change_set.first - 1 and descends(vector, change_set.needs)
 
 
-def _only_present_actor(self: MultileaderReplica, has: Context) -> set[int]:
+def _only_present_actor(self: ReplicaState, has: Context) -> set[int]:
     return {self.actor}
 
 
 def _only_present_writes(init: Callable[..., None]) -> Callable[..., None]:
     def broken(self: SyncBarrier, leader: MultileaderReplica) -> None:
         init(self, leader)
-        self._local_vector = {leader.actor: leader.counter}
+        self._local_vector = {leader.state.actor: leader.state.counter}
 
     return broken
 
 
 def _apply_twice(original: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: MultileaderReplica, sender: Any, message: Commits, out: Effects) -> None:
+    def broken(self: Inbox, state: ReplicaState, sender: Any, message: Commits, out: Effects) -> None:
         for data in message.change_sets:
             change_set = decode_change_set(data)
-            if self.vector.get(change_set.origin, 0) == change_set.last:
-                self.step_log.apply(self, change_set, data)
-        original(self, sender, message, out)
+            if state.vector.get(change_set.origin, 0) == change_set.last:
+                state.step_log.apply(state, change_set, data, self._recovery.goal)
+        original(self, state, sender, message, out)
 
     return broken
 
@@ -100,7 +103,7 @@ def _merge_once(merge: Callable[..., None]) -> Callable[..., None]:
 
 def _place_within_merge(offset_in_log: Callable[..., Any]) -> Callable[..., Any]:
     def broken(self: VectorFeed, position: Context) -> Any:
-        with replaced(self.partition.replica, "is_recovering", False):  # type: ignore[arg-type]
+        with replaced(self.partition.replica.state, "is_recovering", False):  # type: ignore[arg-type]
             return offset_in_log(self, position)
 
     return broken
@@ -113,7 +116,7 @@ def _finish_early(self: StateTransfer, vector: Context) -> bool:
 def _reset_merged_vector(init: Callable[..., None]) -> Callable[..., None]:
     def broken(self: MultileaderReplica, **arguments: Any) -> None:
         init(self, **arguments)
-        self.merged_vector = {}
+        self.state.merged_vector = {}
 
     return broken
 
@@ -123,7 +126,7 @@ def _drop_missing_keys(init: Callable[..., None]) -> Callable[..., None]:
 
 
 def _send_before_fsync(end_step: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: StepLog, replica: MultileaderReplica, out: Effects) -> None:
+    def broken(self: StepLog, replica: ReplicaState, out: Effects) -> None:
         end_step(self, replica, out)
         persisted = replica.persisted
         replica.persisted = replica.log.last
@@ -142,7 +145,7 @@ def _only_damaged_rows(self: RowRepair, start: bytes, end: bytes) -> list[bytes]
     return [key for key in self._required_vectors if is_within(key, start, end)]
 
 
-def _find_no_gaps(self: Link, leader: MultileaderReplica, now: Millis, out: Any) -> set[int]:
+def _find_no_gaps(self: Link, leader: ReplicaState, now: Millis, out: Any) -> set[int]:
     return set()
 
 
@@ -151,15 +154,15 @@ def _give_up_alone(self: StateTransfer, *arguments: Any) -> list[Link]:
 
 
 def _take_sender_for_source(on_truncated: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: MultileaderReplica, now: Any, sender: Any, *arguments: Any) -> None:
-        with replaced(self.links[sender], "catching_up", False):  # type: ignore[arg-type]
-            on_truncated(self, now, sender, *arguments)
+    def broken(self: Recovery, state: ReplicaState, now: Any, sender: Any, *arguments: Any) -> None:
+        with replaced(state.links[sender], "catching_up", False):  # type: ignore[arg-type]
+            on_truncated(self, state, now, sender, *arguments)
 
     return broken
 
 
 def _take_any_vector(on_applied: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: Link, leader: MultileaderReplica, message: Applied, out: Effects) -> None:
+    def broken(self: Link, leader: ReplicaState, message: Applied, out: Effects) -> None:
         on_applied(self, leader, message, out)
         self._probe_id = 0
 
@@ -171,7 +174,7 @@ _multileader_rule = partial(Rule, mode="multileader")
 
 def _ignore_kept_log(method: Callable[..., Any]) -> Callable[..., Any]:
     def broken(*arguments: Any, **options: Any) -> Any:
-        leader = next(each for each in arguments if isinstance(each, MultileaderReplica))
+        leader = next(each for each in arguments if isinstance(each, ReplicaState))
         with replaced(leader, "has_kept_log", False):  # type: ignore[arg-type]  # an instance works, too
             return method(*arguments, **options)
 
@@ -183,14 +186,14 @@ RULES = (
         "causes-first",
         "A change set is applied after all change sets that it depends on.",
         combine(
-            replace_with(replica, "is_ready", _ignore_dependencies),
+            replace_with(inbox, "is_ready", _ignore_dependencies),
             replace_with(causal_buffer, "is_ready", _ignore_dependencies),
         ),
     ),
     _multileader_rule(
         "applied-once",
         "A change set that is received twice is applied once.",
-        wrap_with(MultileaderReplica, "_on_change_sets", _apply_twice),
+        wrap_with(Inbox, "_on_change_sets", _apply_twice),
     ),
     _multileader_rule(
         "applied-is-on-disk",
@@ -230,7 +233,7 @@ RULES = (
     _multileader_rule(
         "compared-at-rest",
         "A leader applies no change sets of others while it compares its state with another leader's.",
-        replace_with(MultileaderReplica, "_is_fetching_state", property(return_false)),
+        replace_with(Recovery, "is_fetching", property(return_false)),
     ),
     _multileader_rule(
         "fits-before-served",
@@ -273,7 +276,7 @@ RULES = (
     _multileader_rule(
         "no-transfer-for-incomplete-leaders",
         "No state transfer begins for writes that only a leader has that is catching up.",
-        wrap_with(MultileaderReplica, "_on_truncated", _take_sender_for_source),
+        wrap_with(Recovery, "on_truncated", _take_sender_for_source),
     ),
     _multileader_rule(
         "transfer-rejects-damaged-pages",
@@ -283,7 +286,7 @@ RULES = (
     _multileader_rule(
         "hashes-show-damaged-keys",
         "The hashes that a leader offers for a state transfer match no other leader's where it has a damaged key.",
-        replace_with(state_transfer, "_offered_hashes", lambda replica, tree: tree.hashes(TREE_BITS, LEAVES)),
+        replace_with(state_source, "_offered_hashes", lambda replica, tree: tree.hashes(TREE_BITS, LEAVES)),
     ),
     _multileader_rule(
         "dropped-values-are-recorded",
@@ -328,7 +331,7 @@ RULES = (
     _multileader_rule(
         "former-actors-are-sent",
         "An offline leader on a copy of its folder keeps and sends the unsent writes of its former actors.",
-        replace_with(MultileaderReplica, "own_actors_for", _only_present_actor),
+        replace_with(ReplicaState, "own_actors_for", _only_present_actor),
     ),
     _multileader_rule(
         "former-actors-survive-restart",
@@ -343,7 +346,7 @@ RULES = (
     _multileader_rule(
         "overlapping-commits-apply",
         "A change set is applied also if an overlapping one has brought some of its numbers.",
-        replace_with(replica, "is_ready", _refuse_overlap),
+        replace_with(inbox, "is_ready", _refuse_overlap),
     ),
     _multileader_rule(
         "tombstones-await-kept-log",
@@ -354,7 +357,7 @@ RULES = (
         "kept-logs-are-announced",
         "The other leaders keep their tombstones while one applies the log of its older disk.",
         combine(
-            wrap_with(MultileaderReplica, "applied", _ignore_kept_log),
+            wrap_with(ReplicaState, "applied", _ignore_kept_log),
             replace_with(kept_log, "_may_undo_delete", return_false),  # a second guard
         ),
     ),

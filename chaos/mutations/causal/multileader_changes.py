@@ -2,21 +2,20 @@
 
 from functools import partial
 
-from chaos.mutations.patching import Break, Rule, combine, do_nothing, replace_with, return_false, return_true
+from chaos.mutations.patching import Break, Rule, do_nothing, replace_with, return_false, return_true
 from kvstore.core.ids import NodeId
 from kvstore.node.causal.ledger_transfer import LedgerTransfer
 from kvstore.node.multileader import partition, replica_change
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.partitioning.nodes import HomeCluster
-from kvstore.replication.multileader import membership
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.membership import Membership
-from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
 
 
 def _confirm_at_once(name: str) -> Break:
-    return combine(*(replace_with(module, name, lambda replica: "") for module in (membership, replica_change)))
+    return replace_with(replica_change, name, lambda replica: "")
 
 
 def _count_only_serving(self: Membership, needed: int) -> tuple[tuple[NodeId, ...], int]:
@@ -38,7 +37,7 @@ RULES = (
     _rule(
         "only-named-leaders-serve",
         "A leader that arrives or leaves serves no client.",
-        replace_with(MultileaderReplica, "is_serving", property(return_true)),
+        replace_with(ReplicaState, "is_serving", property(return_true)),
     ),
     _rule(
         "all-means-old-and-new",
@@ -58,7 +57,7 @@ RULES = (
     _rule(
         "closed-applies-nothing",
         "A leaving leader that is closed applies and acknowledges no more change sets.",
-        replace_with(MultileaderReplica, "is_closed", property(return_false)),
+        replace_with(ReplicaState, "is_closed", property(return_false)),
     ),
     _rule(
         "tombstones-wait-for-changes",

@@ -67,9 +67,9 @@ def _keep_actor(original: Method) -> Method:
         original(self, batch, partition_id, *others)
         if isinstance(opened := self._replicas.by_id(partition_id), LeaderlessPartition):
             actors = vars(self).setdefault("actors", {})
-            first_actor = actors.setdefault(opened.keyspace.name, opened.replica.actor)
+            first_actor = actors.setdefault(opened.keyspace.name, opened.replica.state.actor)
             if opened.keyspace.ancestors:
-                opened.replica.actor = first_actor
+                opened.replica.state.actor = first_actor
 
     return open_replica
 

@@ -10,10 +10,11 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.replication.leaderless import tombstone_gc
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Comparison, Steps
 from kvstore.replication.leaderless.anti_entropy.scheduler import ExchangeScheduler
+from kvstore.replication.leaderless.gc_epochs import GcEpochs
 from kvstore.replication.leaderless.messages import Repair, Voted
 from kvstore.replication.leaderless.reads import QuorumReads
-from kvstore.replication.leaderless.replica import LeaderlessReplica
-from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneCollector
+from kvstore.replication.leaderless.state import ReplicaState
+from kvstore.replication.leaderless.tombstone_gc import TombstoneCollector
 from kvstore.replication.leaderless.write_acks import ReplicatedRecords
 
 
@@ -36,7 +37,7 @@ def _skip_floor(init: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _keep_old_records(self: ReplicatedRecords, replica: LeaderlessReplica) -> None:
+def _keep_old_records(self: ReplicatedRecords, replica: ReplicaState) -> None:
     self.gc_epoch = replica.gc_epochs.voted_on_disk
 
 

@@ -9,7 +9,7 @@ from kvstore.replication import attempts
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.leaderless.record_store import StepLog
 from kvstore.replication.multileader import conflict_policies
-from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
+from kvstore.replication.multileader.garbage import Garbage
 
 RULES = (
     Rule(
@@ -51,7 +51,7 @@ RULES = (
     Rule(
         "retries-follow-removed-tombstones",
         "A leader timestamps a retry after the tombstones that it has removed, which other leaders may still have.",
-        replace_with(TombstoneCollector, "timestamp_min", 0),
+        replace_with(Garbage, "timestamp_min", 0),
         mode="multileader",
     ),
     Rule(

@@ -4,7 +4,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with
 from kvstore.node.members.address_book import AddressBook
 from kvstore.node.multileader import offline_leaders
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
+from kvstore.replication.multileader.garbage import Garbage
 from kvstore.server.offline import sync_service
 from kvstore.server.peers.duplicate_nodes import DuplicateDetector
 
@@ -22,7 +22,7 @@ RULES = (
     Rule(
         "kept-logs-undo-no-deletes",
         "An unsent put of an older disk is not applied if it may have lost to a collected tombstone.",
-        replace_with(TombstoneCollector, "on_collected", do_nothing),
+        replace_with(Garbage, "on_collected", do_nothing),
         mode="multileader",
     ),
     Rule(

@@ -60,7 +60,7 @@ def _check_readiness(machine: Machine) -> None:
     if node is None or node.ring is None or not node.is_ready:
         return
     causal = (*node.replicas.leaderless_partitions(), *node.replicas.multileader_partitions())
-    recovering: list[ReplicaSetId] = [host.id for host in causal if host.replica.is_recovering]
+    recovering: list[ReplicaSetId] = [host.id for host in causal if host.replica.state.is_recovering]
     recovering += [host.id for host in node.replicas.raft_groups() if host.raft.voter_status is not VoterStatus.VOTER]
     for replica_set_id in recovering:
         replicas = node.ring.replica_set(replica_set_id)

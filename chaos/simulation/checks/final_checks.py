@@ -353,10 +353,10 @@ class FinalChecks:
                 applied = f"applied={group.state.applied}" if group.state is not None else "no state"
                 parts.append(f"[{group.id}] {group.raft} {applied}")
             for partition in node.replicas.leaderless_partitions():
-                recovering = " recovering" if partition.replica.is_recovering else ""
-                parts.append(f"[{partition.id}] {machine.name} log={partition.replica.last}{recovering}")
+                recovering = " recovering" if partition.replica.state.is_recovering else ""
+                parts.append(f"[{partition.id}] {machine.name} log={partition.replica.state.last}{recovering}")
             for leader in node.replicas.multileader_partitions():
-                parts.append(f"[{leader.id}] {machine.name} {leader.replica}")
+                parts.append(f"[{leader.id}] {machine.name} {leader.replica.state}")
         return "; ".join(parts)
 
 

@@ -135,7 +135,7 @@ class LeaderlessInvariants(Invariants):
             known = {}
         if (
             host is not None
-            and host.replica.settings.merges
+            and host.replica.state.settings.merges
             and known.keys() != {each.dot for each in returned.siblings}
         ):
             known = {}  # the siblings of a CRDT are merged for readers, and expire together
@@ -225,7 +225,7 @@ class LeaderlessInvariants(Invariants):
         ]
         have = max(found, key=len, default=list(replicas))
         if host is not None:
-            rounds = host.replica.gc_epochs.collected
+            rounds = host.replica.state.gc_epochs.collected
             have += [
                 name for name in replicas if name not in have and self._has_collected(name, partition_id, key, rounds)
             ]
@@ -251,7 +251,7 @@ class LeaderlessInvariants(Invariants):
         host = node.replicas.leaderless_partition(partition_id) if node is not None else None
         if host is None or was_flipped(self.machines[name], key):
             return False
-        return host.replica.gc_epochs.collected > rounds and not host.state.record(key)
+        return host.replica.state.gc_epochs.collected > rounds and not host.state.record(key)
 
     def _view(self, name: NodeId, partition_id: PartitionId) -> DiskView:
         view = self._views.get((name, partition_id))

@@ -75,7 +75,7 @@ class Leader:
         self.host = host
         self.partition_id = partition_id
         self.applied = applied
-        self.checked_upto = host.replica.persisted
+        self.checked_upto = host.replica.state.persisted
 
 
 class ChangeSetIndex:
@@ -179,7 +179,7 @@ class MultileaderInvariants(Invariants):
             leader = self._open_leaders.get((machine.name, partition_id))
             if leader is None or leader.host is not host:
                 leader = self._observe_leader(machine, host, partition_id)
-            log = host.replica.log
+            log = host.replica.state.log
             if log.last > leader.checked_upto:
                 for index, step in log.after(leader.checked_upto, STEPS):
                     self._check_step(machine, leader, index, step)
@@ -209,8 +209,8 @@ class MultileaderInvariants(Invariants):
         """Start to observe a leader that was opened from its disk, and check its rows."""
         change_sets = self._change_sets_of(partition_id)
         replica = host.replica
-        vector = replica.log.at(replica.persisted).vector
-        actor = replica.actor
+        vector = replica.state.log.at(replica.state.persisted).vector
+        actor = replica.state.actor
 
         # Its own change sets that the disk lacks were lost in a crash. No other leader may have applied them.
         for origin, last in [
@@ -235,7 +235,11 @@ class MultileaderInvariants(Invariants):
         leader = self._open_leaders[machine.name, partition_id] = Leader(
             host, partition_id, change_sets.covered(vector)
         )
-        if not replica.is_recovering and replica.persisted == replica.log.last and not machine.has_bit_rot:
+        if (
+            not replica.state.is_recovering
+            and replica.state.persisted == replica.state.log.last
+            and not machine.has_bit_rot
+        ):
             self._check_rows(machine, leader)
         return leader
 
@@ -243,7 +247,7 @@ class MultileaderInvariants(Invariants):
         """Check that the rows are the result of the change sets that count as applied."""
         host = leader.host
         partition_id = leader.partition_id
-        expected = self._change_sets[partition_id].records_after(leader.applied, host.replica.settings.policy)
+        expected = self._change_sets[partition_id].records_after(leader.applied, host.replica.state.settings.policy)
         found: dict[bytes, bytes] = {}
         start = b""
         more = True
@@ -286,12 +290,12 @@ class MultileaderInvariants(Invariants):
             what = f"group {partition_id}: {machine.name} applies {logged.origin:x}:{logged.last} in entry {index}"
             if known.bit & leader.applied:
                 raise Violation("exactly once", f"{what}, which it has applied already")
-            if known.causes & ~leader.applied and not host.replica.is_recovering:
+            if known.causes & ~leader.applied and not host.replica.state.is_recovering:
                 raise Violation("causal order", f"{what} before its causes")
 
             leader.applied |= known.bit
             self._just_applied.append((partition_id, known))
-            if host.replica.settings.policy is LAST_WRITER_WINS and not host.replica.is_recovering:
+            if host.replica.state.settings.policy is LAST_WRITER_WINS and not host.replica.state.is_recovering:
                 self._check_winners(machine, leader, known)
 
     def _record_execution(self, machine: Machine, partition_id: PartitionId, known: KnownChangeSet) -> None:

@@ -59,7 +59,7 @@ class TombstoneInvariants:
         for name, machine in self._cluster.machines.items():
             host = machine.node.replicas.leaderless_partition(partition_id) if machine.node is not None else None
             try:
-                if host is not None and host.replica.is_coordinator and not host.replica.is_recovering:
+                if host is not None and host.replica.state.is_coordinator and not host.replica.state.is_recovering:
                     self._check_record(name, partition_id, key, host.state.known(key))
             except Corruption:
                 continue

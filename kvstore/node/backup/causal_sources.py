@@ -68,25 +68,25 @@ class MultileaderSource(Source):
     """One leader. Any other one can continue its log from a vector."""
 
     def __init__(self, partition: MultileaderPartition, me: NodeId, form: ClientForm) -> None:
-        if partition.replica.is_recovering or partition.replica.state_transfer is not None:
+        if partition.replica.state.is_recovering or partition.replica.recovery.transfer is not None:
             raise catching_up(me)
-        super().__init__(me, partition.replica.vector, partition.state.timestamp)
+        super().__init__(me, partition.replica.state.vector, partition.state.timestamp)
         self._partition = partition
         self._form = form
 
     def mark(self) -> BackupAnswer:
-        self._position = self._partition.replica.vector
+        self._position = self._partition.replica.state.vector
         return super().mark()
 
     def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
         records, upto = _records(self._partition.state, start, end, bytes_max)
-        if self._partition.replica.row_repair.damaged_keys(start, upto or end):
+        if self._partition.replica.state.row_repair.damaged_keys(start, upto or end):
             raise catching_up(self._me)
         return self._form.of_records(records), upto
 
     def log(self, after: bytes) -> BackupAnswer:
         """Return the change sets that a vector does not cover, in causal order, and the vector that includes them."""
-        log = self._partition.replica.log
+        log = self._partition.replica.state.log
         vector = decode_position(after)
 
         # The log is read from before the first write that the backup lacks.
@@ -96,7 +96,7 @@ class MultileaderSource(Source):
             raise FeedCompacted(f"the log of {self._me} does not reach back to the position of the backup")
         self._partition.reader_hold.on_read(index)
 
-        now = self._partition.replica.clock.latest
+        now = self._partition.replica.state.clock.latest
         converter = older_forms.ChangeSetConverter(
             self._form.level, self._partition.state, now, merges=self._form.merges
         )
@@ -125,9 +125,9 @@ class LeaderlessSource(Source):
     """One replica. Its positions are valid only for itself, and until it restarts."""
 
     def __init__(self, partition: LeaderlessPartition, me: NodeId, form: ClientForm) -> None:
-        if partition.replica.is_recovering:
+        if partition.replica.state.is_recovering:
             raise catching_up(me)
-        position = {LOG: partition.replica.last.index, ACTOR_KEY: partition.replica.log_id}
+        position = {LOG: partition.replica.state.last.index, ACTOR_KEY: partition.replica.state.log_id}
         super().__init__(me, position, partition.state.timestamp)
         self._partition = partition
         self._form = form
@@ -148,7 +148,7 @@ class LeaderlessSource(Source):
 
         The merge drops siblings that are retries of writes which this replica knows to be overwritten.
         """
-        if not self._partition.replica.row_repair.was_damaged(key):
+        if not self._partition.replica.state.row_repair.was_damaged(key):
             known = self._partition.state.known(key)
             theirs = merge_versions(self._partition.state, known, theirs, new_writes_in(theirs, known))
         return causality.encode(theirs)

@@ -49,7 +49,7 @@ class CausalFeed(ABC, Generic[P]):
     @property
     def end(self) -> int:
         """A number that changes whenever an entry is on disk."""
-        return self.partition.replica.persisted
+        return self.partition.replica.state.persisted
 
     @property
     def timestamp(self) -> int:
@@ -102,7 +102,7 @@ class CausalFeed(ABC, Generic[P]):
     @property
     def last_entry(self) -> Context:
         """The id of the log and its last entry, which may not be on disk yet."""
-        return {LOG: self.partition.state.applied.index, ACTOR_KEY: self.partition.replica.log_id}
+        return {LOG: self.partition.state.applied.index, ACTOR_KEY: self.partition.replica.state.log_id}
 
     @property
     def first_position(self) -> Context:

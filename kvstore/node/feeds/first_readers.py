@@ -54,11 +54,11 @@ class FirstReaders:
     def retain_at_leaders(self, out: StepOutput, partition: MultileaderPartition, *, is_announcement: bool) -> None:
         """Retain a multileader feed here, and announce the watch to the other leaders unless one of them has."""
         partition.retain_feed(out)
-        if is_announcement or partition.replica.is_offline_leader:
+        if is_announcement or partition.replica.state.is_offline_leader:
             return
         if out.now.monotonic >= partition.announces_watch_at:
             partition.announces_watch_at = Millis(out.now.monotonic + ANNOUNCE_INTERVAL_MS)
-            for peer in partition.replica.up:
+            for peer in partition.replica.state.up:
                 self._forwards.notify(out, FeedRequest(partition.id), peer)
 
     def wait(self, out: StepOutput, request_id: int, request: FeedRequest, partition: LeaderPartition) -> None:

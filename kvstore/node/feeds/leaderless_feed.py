@@ -37,7 +37,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
     @property
     def end(self) -> int:
         """The last entry on disk, or a later one after which the retention has begun."""
-        return max(self.partition.replica.persisted, self.partition.log.begins)
+        return max(self.partition.replica.state.persisted, self.partition.log.begins)
 
     @property
     def end_position(self) -> Context:
@@ -61,7 +61,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
 
     def inheritance_sources(self, change: ReplicaChange) -> list[NodeId]:
         """Return the old replica whose feed this one can continue; none after a restart."""
-        compared = self.partition.replica.compared_source
+        compared = self.partition.replica.state.compared_source
         if compared is None:
             return []
         source, _ = compared
@@ -73,7 +73,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         None if the inherited feed may still lack records that the source had in the comparison
         (`replication/leaderless/catch_up.py`).
         """
-        compared = self.partition.replica.compared_source
+        compared = self.partition.replica.state.compared_source
         end = decode_context(inherited.position)
         is_in_sources_log = end[ACTOR_KEY] == inherited.source_end[ACTOR_KEY]
         if compared is None or not is_in_sources_log or end[LOG] < inherited.source_end[LOG]:

@@ -70,7 +70,7 @@ class SplitFeeds:
     def on_opened(self, replica: CausalReplica, place: Place) -> None:
         """Give a child its inherited feed before it logs anything. A recovering one may lack its parent's rows."""
         page = self._pages.pop(replica.id, None)
-        if page is not None and not replica.replica.is_recovering:
+        if page is not None and not replica.replica.state.is_recovering:
             replica.inherited_feed = InheritedFeed.of(page, self._feed_of(replica, place).end_position)
             if isinstance(replica, LeaderlessPartition):
                 replica.log.retain()

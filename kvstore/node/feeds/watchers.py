@@ -297,7 +297,7 @@ class Feeds:
     def _send_changes(self, out: StepOutput, watched: WatchedPartition) -> None:
         """Answer waiting requests with the changes that were applied since the last call."""
         feed = watched.feed
-        if isinstance(feed, VectorFeed) and not feed.partition.replica.is_serving:
+        if isinstance(feed, VectorFeed) and not feed.partition.replica.state.is_serving:
             self._answer_all(out, watched, self._empty_answer(watched))  # a new leader needs recent cursors
             return
 

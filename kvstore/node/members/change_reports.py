@@ -50,7 +50,7 @@ class ReplicaChangeReporter:
     def _flush_source(self, change: ReplicaChange) -> None:
         """Write the rows of a leaderless replica to disk now, if the change waits for them."""
         source = self._replicas.leaderless_partition(PartitionId(change.replica_set_id))
-        if source is not None and source.state.flushed.index < source.replica.awaited_flush:
+        if source is not None and source.state.flushed.index < source.replica.state.awaited_flush:
             self._flush_scheduler.flush_now(source)
 
     def _report(self, out: StepOutput, change: ReplicaChange) -> None:

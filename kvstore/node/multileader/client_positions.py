@@ -17,7 +17,7 @@ class ClientPositions:
     def __init__(self, replica: MultileaderReplica) -> None:
         self._replica = replica
         self._compared_at = Millis(-NEVER)
-        self._persisted = replica.vector
+        self._persisted = replica.state.vector
         """The vector of the log on disk. It is the one in receipts, since a crash could undo the rest."""
         self._encoded = b""
 
@@ -27,7 +27,7 @@ class ClientPositions:
 
     def for_receipt(self) -> bytes:
         if not self._encoded:
-            self._encoded = encode_context(self._replica.common_writes.for_session(self._persisted))
+            self._encoded = encode_context(self._replica.state.common_writes.for_session(self._persisted))
         return self._encoded
 
     def is_due(self, now: Millis) -> bool:
@@ -39,12 +39,14 @@ class ClientPositions:
         replica = self._replica
 
         # Offline leaders do not count, because they refuse the tokens and cursors of the cluster.
-        links = [link for link in replica.links.values() if link.offline_relation is None]
+        links = [link for link in replica.state.links.values() if link.is_replica]
         are_vectors_known = all(link.ever_sent_vector and not link.catching_up for link in links)
-        if replica.is_recovering or not (are_vectors_known and replica.is_serving):
+        if replica.state.is_recovering or not (are_vectors_known and replica.state.is_serving):
             return
 
         vectors = [self._persisted, *(link.vector for link in links)]
-        replica.common_writes = find_common_writes(vectors, {replica.actor, *(link.actor for link in links)})
+        replica.state.common_writes = find_common_writes(
+            vectors, {replica.state.actor, *(link.actor for link in links)}
+        )
         self._compared_at = now
         self._encoded = b""

@@ -39,7 +39,7 @@ class KeptLogReader:
             change_sets = [
                 change_set.data for entry in entries for change_set in decode_step(entry.payload).change_sets
             ]
-            if self._replica.settings.policy is LAST_WRITER_WINS:
+            if self._replica.state.settings.policy is LAST_WRITER_WINS:
                 change_sets = self._without_deleted_values(out, change_sets)
         except Corruption as error:
             out.damaged.append((self._partition, str(error)))
@@ -52,9 +52,10 @@ class KeptLogReader:
     def _without_deleted_values(self, out: StepOutput, change_sets: list[bytes]) -> list[bytes]:
         replica = self._replica
         lost: list[DroppedValue] = []
-        timestamp = replica.tombstone_collector.collected_timestamp
+        timestamp = replica.state.garbage.collected_timestamp
         change_sets = [
-            without_deleted_values(data, replica.table, replica.vector, timestamp, lost) for data in change_sets
+            without_deleted_values(data, replica.state.table, replica.state.vector, timestamp, lost)
+            for data in change_sets
         ]
         out.lost += [(self._partition, value) for value in lost]
         return change_sets

@@ -41,7 +41,7 @@ def leaders_with_older_log(
     """
     if not joined or not _is_before_log(replica, cursor):
         return ()
-    numbers = {peer: replicas.joined_by(peer) or 0 for peer in replica.up}
+    numbers = {peer: replicas.joined_by(peer) or 0 for peer in replica.state.up}
     return tuple(peer for peer, number in numbers.items() if number == min(numbers.values()) < joined)
 
 
@@ -50,12 +50,12 @@ def leaders_with_parents_feed(replica: MultileaderReplica, cursor: bytes) -> tup
 
     Raises InvalidRequest or Corruption.
     """
-    if cursor and decode_position(cursor).get(ACTOR_KEY) != replica.log_id and _is_before_log(replica, cursor):
-        return tuple(replica.up)
+    if cursor and decode_position(cursor).get(ACTOR_KEY) != replica.state.log_id and _is_before_log(replica, cursor):
+        return tuple(replica.state.up)
     return ()
 
 
 def _is_before_log(replica: MultileaderReplica, cursor: bytes) -> bool:
-    if not cursor or replica.is_recovering:
+    if not cursor or replica.state.is_recovering:
         return False
-    return replica.log.find_cursor(decode_position(cursor), replica.vector, Index(0)) is None
+    return replica.state.log.find_cursor(decode_position(cursor), replica.state.vector, Index(0)) is None

@@ -19,7 +19,7 @@ class MissedWrites:
     def __init__(self, replica: MultileaderReplica) -> None:
         self._replica = replica
         self._until: int | None = None
-        self._awaited: dict[NodeId, Context | None] = dict.fromkeys(replica.up) if replica.log.last else {}
+        self._awaited: dict[NodeId, Context | None] = dict.fromkeys(replica.state.up) if replica.state.log.last else {}
         """None: the peer has not sent its vector yet. A new partition has missed nothing."""
 
     def on_step(self, now: Millis) -> None:
@@ -28,12 +28,12 @@ class MissedWrites:
         self._until = self._until or now + FORWARDING_MS_MAX
 
         for peer, vector in list(self._awaited.items()):
-            link = self._replica.links.get(peer)
+            link = self._replica.state.links.get(peer)
             if link is None or now >= self._until:
                 del self._awaited[peer]
             elif link.ever_sent_vector:
                 vector = self._awaited[peer] = vector or link.vector
-                if link.catching_up or descends(self._replica.vector, vector):
+                if link.catching_up or descends(self._replica.state.vector, vector):
                     del self._awaited[peer]
 
     def substitutes(self, now: Millis, *, has_position: bool) -> tuple[NodeId, ...]:
@@ -43,5 +43,9 @@ class MissedWrites:
             return ()
 
         replica = self._replica
-        ahead = [peer for peer in replica.up if peer in self._awaited]
-        return tuple(peer for peer in ahead if not has_position or descends(replica.links[peer].vector, replica.vector))
+        ahead = [peer for peer in replica.state.up if peer in self._awaited]
+        return tuple(
+            peer
+            for peer in ahead
+            if not has_position or descends(replica.state.links[peer].vector, replica.state.vector)
+        )

@@ -13,7 +13,7 @@ from kvstore.core.text_format import quoted
 from kvstore.partitioning.keyspace_table import Place
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, Policy
-from kvstore.replication.multileader.log_shipping import OfflineRelation
+from kvstore.replication.multileader.offline_leaders import OfflineRelation
 from kvstore.replication.multileader.older_forms import needs_conversion
 
 

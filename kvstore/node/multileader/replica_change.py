@@ -12,9 +12,12 @@ The node sends these reports to the metadata leader, which begins the next step 
 A report that is not done says in words what the replica waits for; operators see that in the status of the change.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
+from kvstore.clocks.causality import Context, descends
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
+from kvstore.core.ids import NodeId
 from kvstore.partitioning.replica_change import (
     MULTILEADER_ADMITTING,
     MULTILEADER_CLOSING,
@@ -23,7 +26,6 @@ from kvstore.partitioning.replica_change import (
     Progress,
     ReplicaChange,
 )
-from kvstore.replication.multileader.membership import closing_waits_for, copying_waits_for, joint_waits_for
 from kvstore.replication.multileader.replica import MultileaderReplica
 
 _TIMESTAMP_BYTES: Final = 8
@@ -34,16 +36,16 @@ def progress_of(replica: MultileaderReplica, change: ReplicaChange, missing_merg
     step = change.present_step
     waits_for = ""
     if step is MULTILEADER_ADMITTING:
-        return Progress(True, value=replica.clock.latest.to_bytes(_TIMESTAMP_BYTES))
-    if step is MULTILEADER_COPYING and replica.me in change.arriving:
+        return Progress(True, value=replica.state.clock.latest.to_bytes(_TIMESTAMP_BYTES))
+    if step is MULTILEADER_COPYING and replica.state.me in change.arriving:
         waits_for = copying_waits_for(replica)
         if missing_merge_function:
             waits_for = f"it lacks the merge function {missing_merge_function}: install it, or cancel the change"
     elif step is MULTILEADER_JOINT:
         waits_for = joint_waits_for(replica)
-    elif step is MULTILEADER_CLOSING and replica.me in change.leaving:
+    elif step is MULTILEADER_CLOSING and replica.state.me in change.leaving:
         waits_for = closing_waits_for(replica)
-    return Progress(not waits_for, waits_for, replica.fetched_bytes if replica.me in change.arriving else 0)
+    return Progress(not waits_for, waits_for, replica.state.fetched_bytes if replica.state.me in change.arriving else 0)
 
 
 def observe_clocks(clock: HybridClock, change: ReplicaChange | None) -> None:
@@ -54,3 +56,31 @@ def observe_clocks(clock: HybridClock, change: ReplicaChange | None) -> None:
     """
     for value in change.values.values() if change is not None else ():
         clock.observe(Timestamp(int.from_bytes(value)))
+
+
+def copying_waits_for(replica: MultileaderReplica) -> str:
+    """Return why an arriving leader cannot serve yet; empty if it can."""
+    return replica.recovery.transfer.waits_for(replica.state) if replica.recovery.transfer is not None else ""
+
+
+def joint_waits_for(replica: MultileaderReplica) -> str:
+    """Return why the arriving leaders may lack writes that this one has acknowledged; empty if they lack none."""
+    if dead := [node for node in replica.state.membership.arriving if node in replica.state.membership.dead]:
+        return f"{', '.join(dead)} is dead"
+    return _lacking(replica, replica.state.membership.arriving, replica.state.vector_at_step)
+
+
+def closing_waits_for(replica: MultileaderReplica) -> str:
+    """Return why a leaving leader cannot be deleted yet; empty if it can."""
+    if replica.recovery.transfer is not None:
+        return replica.recovery.transfer.waits_for(replica.state)
+    if not replica.state.peers:
+        return "all remaining replicas are dead, so this one has the only copy"
+    return _lacking(replica, [link.peer for link in replica.state.peers], replica.state.vector)
+
+
+def _lacking(replica: MultileaderReplica, peers: Iterable[NodeId], vector: Context) -> str:
+    links = [replica.state.links[peer] for peer in peers]
+    complete = [link for link in links if link.has_sent_vector and not link.catching_up]
+    lacking = [link.peer for link in links if link not in complete or not descends(link.vector, vector)]
+    return f"its last writes are not on {', '.join(lacking)} yet" if lacking else ""

@@ -17,10 +17,10 @@ from kvstore.replication.multileader.replica import MultileaderReplica
 def explain_tombstone(replica: MultileaderReplica, key: bytes, wall: Millis) -> AdminResult | Failure:
     """Return the answer as of the wall time `wall`."""
     try:
-        siblings = replica.table.known(key).siblings
+        siblings = replica.state.table.known(key).siblings
         if any(each.value is not None and not 0 < each.expires <= wall for each in siblings):
             return _answer("alive")
-        return _answer("kept" if siblings else "absent", replica.tombstone_collector.objections(replica, key))
+        return _answer("kept" if siblings else "absent", replica.tombstone_collector.objections(replica.state, key))
     except Corruption as error:
         return Failure.of(error)
 

@@ -256,10 +256,10 @@ class ReplicaLifecycle:
             self._split_copies.apply_fence(partition)
             self._split_feeds.on_opened(partition, place)
         if isinstance(partition, MultileaderPartition):
-            partition.replica.has_kept_log = self._kept.has_copy_of(partition_id)
+            partition.replica.state.has_kept_log = self._kept.has_copy_of(partition_id)
 
         # After the loss of the disk, the metadata may be older than what the replica knew before.
-        if isinstance(partition, LeaderlessPartition) and not partition.replica.configuration.is_current:
+        if isinstance(partition, LeaderlessPartition) and not partition.replica.state.configuration.is_current:
             self._inactive.add(partition_id)
         elif isinstance(partition, MultileaderPartition) and not self.is_metadata_current():
             partition.deactivate()

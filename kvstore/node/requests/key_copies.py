@@ -42,13 +42,13 @@ def read_key_copy(replicas: Replicas, partition_id: PartitionId, key: bytes, wal
     versions = partition.view.unexpired(partition.state.record(key), wall)
     check_response_size([versions])
     if not isinstance(partition, LeaderlessPartition):
-        return KeyCopy(versions=versions, position=encode_context(partition.replica.vector))
+        return KeyCopy(versions=versions, position=encode_context(partition.replica.state.vector))
     replica = partition.replica
     owners = replica.hints.owners_of(key) | replica.write_replicator.lagging_with(key)
     return KeyCopy(
         versions=versions,
-        hints_for=tuple(sorted(owners - {replica.me})),
-        is_repair_paused=replica.throttle.is_paused,
+        hints_for=tuple(sorted(owners - {replica.state.me})),
+        is_repair_paused=replica.state.throttle.is_paused,
     )
 
 

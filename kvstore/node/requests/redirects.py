@@ -134,12 +134,12 @@ class Redirects:
     def _substitutes(self, request: Request, partition: CausalReplica) -> tuple[NodeId, ...]:
         """Return the replicas that serve a request while this one recovers, arrives, leaves or has a slow disk."""
         if isinstance(partition, LeaderlessPartition):
-            is_serving = partition.replica.is_coordinator or isinstance(request, OutcomeRequest)
+            is_serving = partition.replica.state.is_coordinator or isinstance(request, OutcomeRequest)
         else:
-            is_serving = partition.replica.is_serving and not partition.replica.is_recovering
+            is_serving = partition.replica.state.is_serving and not partition.replica.state.is_recovering
 
         if not is_serving:
-            return tuple(partition.replica.up)
+            return tuple(partition.replica.state.up)
         return () if isinstance(request, OutcomeRequest) else self._liveness.substitutes_in_stall(partition.voters)
 
     def forward_feed(self, out: StepOutput, request_id: int, request: FeedRequest, partition: CausalReplica) -> bool:

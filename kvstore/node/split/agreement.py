@@ -20,13 +20,13 @@ LAG_MAX: Final = 20_000
 
 def is_intact(parent: CausalReplica) -> bool:
     """Return whether the digest stands for the replica's records: nothing is being recovered, repaired or counted."""
-    if parent.replica.is_recovering:
+    if parent.replica.state.is_recovering:
         return False
     if not parent.has_other_source:
         return True
     if isinstance(parent, LeaderlessPartition):
-        return parent.tree.is_complete and not parent.replica.row_repair
-    return parent.replica.state_transfer is None and not parent.replica.has_kept_log
+        return parent.tree.is_complete and not parent.replica.state.row_repair
+    return parent.replica.recovery.transfer is None and not parent.replica.state.has_kept_log
 
 
 def is_quiet(parent: CausalReplica) -> bool:
@@ -40,7 +40,7 @@ def is_quiet(parent: CausalReplica) -> bool:
 
 def reconcile(out: StepOutput, parent: CausalReplica) -> None:
     """Let the first replica of a leaderless parent exchange its differences with all others."""
-    if isinstance(parent, LeaderlessPartition) and parent.replica.me == parent.voters[0]:
+    if isinstance(parent, LeaderlessPartition) and parent.replica.state.me == parent.voters[0]:
         parent.step_replica(out, ReconciliationRequested())
 
 
@@ -49,12 +49,12 @@ def is_close_to_peers(parent: CausalReplica) -> bool:
     if isinstance(parent, LeaderlessPartition):
         anti_entropy = parent.replica.anti_entropy
         return anti_entropy is None or not anti_entropy.is_reconciling
-    return all(link.lag(parent.replica) <= LAG_MAX for link in parent.replica.peers)
+    return all(link.lag(parent.replica.state) <= LAG_MAX for link in parent.replica.state.peers)
 
 
 def seal_of(parent: CausalReplica) -> SplitSeal:
     """Return the seal for the present records of an intact replica."""
     if isinstance(parent, LeaderlessPartition):
         return SplitSeal(parent.tree.tree.root.to_bytes(8, "big"))
-    vector = parent.replica.vector
-    return SplitSeal(encode_context(dict(sorted(vector.items()))), vector, parent.replica.row_repair.keys)
+    vector = parent.replica.state.vector
+    return SplitSeal(encode_context(dict(sorted(vector.items()))), vector, parent.replica.state.row_repair.keys)

@@ -44,7 +44,7 @@ def set_aside_kept(
     except Corruption:
         out.lost_suffixes += (LostSuffix(parent, kept.log_start, {successor.first_partition: ()}, "none"),)
         return
-    if not any(descends(child.replica.vector, vector) for child in children):
+    if not any(descends(child.replica.state.vector, vector) for child in children):
         set_aside(out, parent, state, successor)
 
 

@@ -189,5 +189,5 @@ def _far_behind(replicas: Replicas) -> Iterator[str]:
             if each.pace == ProgressState.SNAPSHOT.value and is_voter and not (each.down or each.recovering):
                 yield f"{each.peer} is far behind in group {replica.id}, and gets a snapshot"
     leaders = (partition.replica for partition in replicas.multileader_partitions())
-    if copying := sum(each.state_transfer is not None and not each.is_recovering for each in leaders):
+    if copying := sum(each.recovery.transfer is not None and not each.state.is_recovering for each in leaders):
         yield f"{copying} multileader replicas are far behind, and copy the state of another leader"

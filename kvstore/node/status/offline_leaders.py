@@ -13,7 +13,7 @@ from kvstore.core.text_format import format_names, quoted
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.status.document import OfflineLeaderStatus
 from kvstore.partitioning.ring import Ring
-from kvstore.replication.multileader.log_shipping import Link
+from kvstore.replication.multileader.offline_leaders import OfflineLink
 from kvstore.replication.multileader.replica import MultileaderReplica
 
 
@@ -39,29 +39,28 @@ def offline_leaders_status(
 ) -> list[OfflineLeaderStatus]:
     """Describe the offline leaders of all partitions on this node."""
     # An offline leader has a link to each partition of its keyspace, and one line in the status.
-    links: dict[tuple[str, NodeId], list[tuple[MultileaderReplica, Link]]] = {}
+    links: dict[tuple[str, NodeId], list[tuple[MultileaderReplica, OfflineLink]]] = {}
     for partition in replicas.multileader_partitions():
-        for link in partition.replica.links.values():
-            if link.offline_relation is not None:
+        for link in partition.replica.state.links.values():
+            if isinstance(link, OfflineLink):
                 links.setdefault((partition.keyspace.name, link.peer), []).append((partition.replica, link))
 
     found = []
     for (keyspace, peer), here in sorted(links.items()):
         _, first_link = here[0]
-        relation = first_link.offline_relation
-        prefix = relation.prefix.decode(errors="replace") if relation is not None else ""
+        prefix = first_link.relation.prefix.decode(errors="replace")
 
         # Until the offline leader has said what it has, neither figure is known.
         known = [(replica, link) for replica, link in here if link.ever_sent_vector]
-        lag = sum(link.lag(replica) for replica, link in known) if known else None
-        waiting = sum(link.lead(replica) for replica, link in known) if known else None
+        lag = sum(link.lag(replica.state) for replica, link in known) if known else None
+        waiting = sum(link.lead(replica.state) for replica, link in known) if known else None
 
         problem = problems.get(peer, SyncProblem(""))
         status = OfflineLeaderStatus(
             name=peer,
             keyspace=keyspace,
             prefix=prefix,
-            connected=any(peer not in replica.down for replica, _ in here),
+            connected=any(peer not in replica.state.down for replica, _ in here),
             lag=lag,
             heard_ms=replicas.offline_leader_message_at.get(peer, 0),
             waiting=waiting if problem.refused_writes is None else problem.refused_writes,

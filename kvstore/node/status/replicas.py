@@ -132,9 +132,9 @@ def _partition_statuses(group: SharedGroup, places: list[Place], status: Partiti
 def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now: Instant) -> PartitionStatus:
     """Describe a leaderless replica in the same form: it has no leader, and everything that it has is committed."""
     replica = partition.replica
-    last = partition.replica.last.index
+    last = partition.replica.state.last.index
     counts = replica.anti_entropy.counts if replica.anti_entropy is not None else Counts()
-    hints: dict[str, int] = {peer: count for peer in replica.peers if (count := replica.hints.count(peer))}
+    hints: dict[str, int] = {peer: count for peer in replica.state.peers if (count := replica.hints.count(peer))}
 
     return PartitionStatus(
         group=partition.id,
@@ -147,19 +147,19 @@ def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now:
         applied=partition.state.applied.index,
         last=last,
         log_start=partition.state.flushed.index,
-        standing="recovering" if replica.is_recovering else "voter",
+        standing="recovering" if replica.state.is_recovering else "voter",
         quiesced=False,
         unflushed_rows=partition.state.dirty_rows,
         followers=[],
         mode="leaderless",
-        replicas=sorted([replica.me, *replica.peers]),
+        replicas=sorted([replica.state.me, *replica.state.peers]),
         hints=hints,
         hints_dropped=replica.hints.dropped,
         read_repairs=replica.reads.repairs,
         exchanges=counts.exchanges,
         exchanged_keys=counts.pulled + counts.pushed,
-        siblings_max=replica.sibling_counter.most_siblings,
-        damaged_rows=replica.row_repair.found,
+        siblings_max=replica.state.sibling_counter.most_siblings,
+        damaged_rows=replica.state.row_repair.found,
         collected=replica.tombstone_collector.collected,
         kept_tombstones=replica.tombstone_collector.kept,
         lacks=partition.missing_merge_function,
@@ -170,8 +170,8 @@ def _leaderless_status(partition: LeaderlessPartition, place: Place | None, now:
 def _multileader_status(partition: MultileaderPartition, place: Place | None) -> PartitionStatus:
     """Describe a multileader replica in the same form."""
     replica = partition.replica
-    last = partition.replica.log.last
-    lags: dict[str, int] = {link.peer: lag for link in replica.peers if (lag := link.lag(replica))}
+    last = partition.replica.state.log.last
+    lags: dict[str, int] = {link.peer: lag for link in replica.state.peers if (lag := link.lag(replica.state))}
 
     return PartitionStatus(
         group=partition.id,
@@ -183,16 +183,16 @@ def _multileader_status(partition: MultileaderPartition, place: Place | None) ->
         commit=last,
         applied=partition.state.applied.index,
         last=last,
-        log_start=replica.log.start_index,
-        standing="recovering" if replica.is_recovering else "voter",
+        log_start=replica.state.log.start_index,
+        standing="recovering" if replica.state.is_recovering else "voter",
         quiesced=False,
         unflushed_rows=partition.state.dirty_rows,
         followers=[],
         mode="multileader",
-        replicas=sorted(replica.membership.serving),
-        damaged_rows=replica.row_repair.found,
+        replicas=sorted(replica.state.membership.serving),
+        damaged_rows=replica.state.row_repair.found,
         lacks=partition.missing_merge_function,
         lag=lags,
-        topology=replica.settings.topology,
+        topology=replica.state.settings.topology,
         hub=replica.log_shipper.hub,
     )

@@ -36,7 +36,7 @@ def hints_status(replicas: Replicas) -> HintsStatus:
     waiting: Counter[str] = Counter()
     all_hints = [partition.replica.hints for partition in replicas.leaderless_partitions()]
     for partition in replicas.leaderless_partitions():
-        waiting.update({peer: partition.replica.hints.count(peer) for peer in partition.replica.peers})
+        waiting.update({peer: partition.replica.hints.count(peer) for peer in partition.replica.state.peers})
 
     # The hint stores, for partitions without a replica here, count in their common budget.
     budget = replicas.hint_stores.budget

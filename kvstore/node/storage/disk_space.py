@@ -125,7 +125,9 @@ class DiskSpace:
     def drops_page(self, replica_set_id: ReplicaSetId, page: PageFetched) -> bool:
         """Return whether a page is dropped that a leaderless replica would store. Pages of scans never are."""
         replica = self._replicas.by_id(replica_set_id)
-        if not (page.records and isinstance(replica, LeaderlessPartition) and replica.replica.would_store(page)):
+        if not (
+            page.records and isinstance(replica, LeaderlessPartition) and replica.replica.recovery.would_store(page)
+        ):
             return False
 
         # All partitions may copy at the same time, and their pages are in the log before they become rows.

@@ -39,26 +39,35 @@ write merges the siblings that the write did not replace. Readers get one value 
 A crash never loses what a replica has acknowledged, because its log entry is on disk before `Stored` leaves. Other
 replicas may still have what it sent before that, so it writes as a new actor afterwards (`clocks/causality.py`).
 
-    messages.py        messages between replicas; read this first
-    effects.py         client requests, results and effects       settings.py       limits, times and throttle
-    replica.py         dispatches events                          record_store.py   table of records, merging, step log
-    writes.py          client writes                              write_acks.py     acknowledgements of replicas
-    crdt_updates.py    updates of CRDTs                           operation_copy.py outcomes of writes for a new replica
-    reads.py           reads by key                               hedging.py        when to query one more replica
-    read_repair.py     repairs what a read found stale            read_state.py     the state of one read
-    range_reads.py     reads by range                             staleness.py      stale replicas, many siblings
-    rebuild.py         rebuild of a lost disk
-    tombstone_gc.py    removal of tombstones, by vote             configuration.py  quorums in a replica change
-    reconfiguration.py from one step of a change to the next      catch_up.py       how a new replica gets the records
+Each group of modules builds on those before it. The state:
 
-    early_writes.py                   writes that wait for the value which they replace
-    publications.py                   the records of committed transactions
-    handoff.py                        hints that a coordinator keeps in memory; fallback nodes for sloppy writes
-    hint_store.py                     the hints of a fallback node, on disk
+    messages.py        messages between replicas; read this first
+    effects.py         client requests, results and effects       settings.py        limits, times and throttle
+    state.py           records, log and peers of a replica        record_store.py    table of records, step log
+    configuration.py   the replicas and their quorums             hedging.py         when to query one more replica
+    damaged_rows.py    rows that cannot be read                   gc_epochs.py       which records are too old
+    staleness.py       counts stale replicas and siblings
+
+Reads and writes:
+
+    writes.py          client writes                              write_acks.py      acknowledgements of replicas
+    reads.py           reads by key                               read_state.py      the reads in progress
+    read_repair.py     repairs what a read found stale            special_repairs.py the same, with damage or a move
+    range_reads.py     reads by range                             peer_requests.py   answers to a coordinator
+    crdt_updates.py    updates of CRDTs                           early_writes.py    writes that wait for a value
+    handoff.py         hints in memory; sloppy quorums            hint_store.py      hints on a fallback node's disk
+
+Work in the background, and the whole:
+
+    recovery.py        chooses between the next two               rebuild.py         rebuild of a lost disk
+    catch_up.py        how a new replica gets the records         operation_copy.py  and the outcomes of writes
+    tombstone_gc.py    removal of tombstones, by vote             reconfiguration.py the next step of a replica change
+    replica.py         passes each event to its part
+
     anti_entropy/driver.py            connects anti-entropy to the steps of a replica
     anti_entropy/scheduler.py         when to compare with which replica; requests and timeouts
     anti_entropy/merkle_exchange.py   the active side of a comparison
-    anti_entropy/responder.py         the passive side of a comparison; repair of damaged rows
+    anti_entropy/responder.py         the passive side of a comparison
 
 Anti-entropy finds the differences that hints and reads did not repair, because a node was away for too long or a key is
 never read. It compares Merkle trees (`replication/merkle.py`).

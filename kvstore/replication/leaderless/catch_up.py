@@ -20,7 +20,6 @@ comparison finds only on the new replica are therefore logged again.
 """
 
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
@@ -34,10 +33,8 @@ from kvstore.replication.leaderless.messages import (
     Record,
 )
 from kvstore.replication.leaderless.operation_copy import RUN_BYTES, remember_runs
+from kvstore.replication.leaderless.state import ReplicaState
 from kvstore.replication.transit import next_page_factor
-
-if TYPE_CHECKING:
-    from kvstore.replication.leaderless.replica import LeaderlessReplica
 
 
 class Phase(Enum):
@@ -73,9 +70,9 @@ class CatchUp:
         """The log entry with the last of the records and operations."""
         self._problem = ""
 
-    def is_complete(self, replica: "LeaderlessReplica") -> bool:
+    def is_complete(self, state: ReplicaState) -> bool:
         """Return whether everything is on disk."""
-        return self.phase is Phase.DISK and replica.persisted >= self._ends_at and not replica.row_repair
+        return self.phase is Phase.DISK and state.persisted >= self._ends_at and not state.row_repair
 
     @property
     def _needed(self) -> list[NodeId]:
@@ -84,121 +81,123 @@ class CatchUp:
             [] if self.phase is Phase.DISK else self._uncompared if self.phase is Phase.COMPARE else self._sources[:1]
         )
 
-    def waits_for(self, replica: "LeaderlessReplica") -> str:
+    def waits_for(self, state: ReplicaState) -> str:
         """Return what the catch-up is doing, for operators."""
         names = ", ".join(self._needed)
-        if names and replica.down.issuperset(self._needed):
+        if names and state.down.issuperset(self._needed):
             return f"waits for {names} to be up, or to be declared dead"
         return f"{self.phase.value} {names}{self._problem}".rstrip()
 
-    def wake_at(self, replica: "LeaderlessReplica") -> Millis | None:
+    def wake_at(self, state: ReplicaState) -> Millis | None:
         """Return when to call `advance`; None: after another event."""
-        return None if self._compares_with is not None or replica.down.issuperset(self._needed) else self._next_at
+        return None if self._compares_with is not None or state.down.issuperset(self._needed) else self._next_at
 
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def advance(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
-        """Send the next request, or begin the next comparison, if it is due."""
-        self._leave_out_dead(replica)
+    def advance(self, state: ReplicaState, now: Instant, out: Effects) -> NodeId | None:
+        """Send the next request if it is due. Return the peer with which anti-entropy must now compare, if any."""
+        self._leave_out_dead(state)
         if self.phase is Phase.COMPARE and not self._uncompared:
-            self._enter(replica, Phase.OPERATIONS if self._bound else Phase.DISK)
-        peer = next((node for node in self._needed if node not in replica.down), None)
+            self._enter(state, Phase.OPERATIONS if self._bound else Phase.DISK)
+        peer = next((node for node in self._needed if node not in state.down), None)
         if peer is None or self._compares_with is not None or now.monotonic < self._next_at:
-            return
+            return None
+
         if self.phase is Phase.COMPARE:
-            assert replica.anti_entropy is not None, "a replica that catches up has a Merkle tree"
             self._compares_with = peer
             if self._is_new and peer == self._sources[0]:
-                replica.compared_source = peer, replica.log_index
-            replica.anti_entropy.catch_up_with(replica, now, peer, out)
-        elif replica.throttle.free_at > now.monotonic:
-            self._next_at = replica.throttle.free_at
-        elif self._fetch_id and replica.settings.transit.is_under_way(peer, self._sent_at, now.monotonic):
-            self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
-        else:  # a repeated request keeps its id, so that the response of a slow source still counts
-            self._fetch_id = self._fetch_id or replica.next_number()
-            self._sent_at = now.monotonic
-            self._next_at = Millis(now.monotonic + replica.settings.store_timeout_ms)
-            out.send.append((peer, self._request(replica)))
+                state.compared_source = peer, state.log_index
+            return peer
 
-    def _request(self, replica: "LeaderlessReplica") -> Message:
+        if state.throttle.free_at > now.monotonic:
+            self._next_at = state.throttle.free_at
+        elif self._fetch_id and state.settings.transit.is_under_way(peer, self._sent_at, now.monotonic):
+            self._next_at = Millis(now.monotonic + state.settings.retry_ms)
+        else:  # a repeated request keeps its id, so that the response of a slow source still counts
+            self._fetch_id = self._fetch_id or state.next_number()
+            self._sent_at = now.monotonic
+            self._next_at = Millis(now.monotonic + state.settings.store_timeout_ms)
+            out.send.append((peer, self._request(state)))
+        return None
+
+    def _request(self, state: ReplicaState) -> Message:
         if self.phase is not Phase.RECORDS:
             return FetchOperations(self._fetch_id, self._bound, self._operations_cursor)
-        settings = replica.settings
+        settings = state.settings
         # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
         return FetchPage(self._fetch_id, self.cursor, b"", *settings.page_limits(self._page_factor), True)
 
-    def _enter(self, replica: "LeaderlessReplica", phase: Phase) -> None:
+    def _enter(self, state: ReplicaState, phase: Phase) -> None:
         self.phase = phase
         self._fetch_id = 0
         self._next_at = Millis(0)
-        self._ends_at = replica.log_index
+        self._ends_at = state.log_index
 
-    def _leave_out_dead(self, replica: "LeaderlessReplica") -> None:
-        dead = replica.configuration.dead
+    def _leave_out_dead(self, state: ReplicaState) -> None:
+        dead = state.configuration.dead
         if self.phase is Phase.DISK or (self._sources and dead.isdisjoint(self._sources)):
             return
         has_lost_source = not self._sources or self._sources[0] in dead
         self._sources = [node for node in self._sources if node not in dead]
         self._uncompared = [node for node in self._uncompared if node not in dead]
         if not self._sources:
-            self._enter(replica, Phase.DISK)
+            self._enter(state, Phase.DISK)
         elif has_lost_source and self._is_new:
-            self._begin_again(replica)
+            self._begin_again(state)
 
-    def _begin_again(self, replica: "LeaderlessReplica") -> None:
+    def _begin_again(self, state: ReplicaState) -> None:
         """Get a new bound, and compare with the source after that. The records continue at their cursor."""
         self._bound = 0
         self._operations_cursor = b""
         self._uncompared = list(dict.fromkeys([*self._uncompared, self._sources[0]]))
-        self._enter(replica, Phase.BOUND)
+        self._enter(state, Phase.BOUND)
 
     # ── responses ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def on_operations_fetched(self, replica: "LeaderlessReplica", now: Instant, reply: OperationsFetched) -> None:
+    def on_operations_fetched(self, state: ReplicaState, now: Instant, reply: OperationsFetched) -> None:
         """Handle the bound, or remember the next page of operations."""
         if reply.id != self._fetch_id:
             return
         if self.phase is Phase.BOUND:
             self._bound = reply.timestamp
             self._actor = reply.actor
-            self._enter(replica, Phase.RECORDS)
+            self._enter(state, Phase.RECORDS)
         elif reply.actor != self._actor:  # the source may have lost records since it sent the bound
-            self._begin_again(replica)
+            self._begin_again(state)
         else:
-            remember_runs(replica, reply.runs)
+            remember_runs(state, reply.runs)
             # For the throttle, ten operations count as one key.
-            self._charge(replica, now, sum(count for _, _, count, _ in reply.runs) / 10, RUN_BYTES * len(reply.runs))
+            self._charge(state, now, sum(count for _, _, count, _ in reply.runs) / 10, RUN_BYTES * len(reply.runs))
             self._operations_cursor = reply.upto
-            self._enter(replica, Phase.OPERATIONS if reply.upto else Phase.DISK)
+            self._enter(state, Phase.OPERATIONS if reply.upto else Phase.DISK)
 
     def awaits(self, reply: PageFetched) -> bool:
         return reply.id == self._fetch_id
 
-    def on_page_fetched(self, replica: "LeaderlessReplica", now: Instant, reply: PageFetched) -> bool:
+    def on_page_fetched(self, state: ReplicaState, now: Instant, reply: PageFetched) -> bool:
         """Store the next page of records. Return False if it is no response to this catch-up."""
         if not self.awaits(reply):
             return False
         if not reply.recovering:
-            replica.merge_each(reply.records)
-            self._charge(replica, now, len(reply.records), sum(len(key) + len(each) for key, each in reply.records))
-            round_trip_ms = replica.settings.transit.round_trip_ms(self._sources[0])
+            state.merge_each(reply.records)
+            self._charge(state, now, len(reply.records), sum(len(key) + len(each) for key, each in reply.records))
+            round_trip_ms = state.settings.transit.round_trip_ms(self._sources[0])
             self._page_factor = next_page_factor(self._page_factor, now.monotonic - self._sent_at, round_trip_ms)
             self.cursor = reply.upto or self.cursor
-            self._enter(replica, Phase.RECORDS if reply.upto else Phase.COMPARE)
+            self._enter(state, Phase.RECORDS if reply.upto else Phase.COMPARE)
         return True
 
     @staticmethod
-    def _charge(replica: "LeaderlessReplica", now: Instant, keys: float, size: int) -> None:
-        replica.copied_bytes += size
-        replica.throttle.charge(now.monotonic, keys, size)
+    def _charge(state: ReplicaState, now: Instant, keys: float, size: int) -> None:
+        state.copied_bytes += size
+        state.throttle.charge(now.monotonic, keys, size)
 
-    def on_peer_lacks(self, replica: "LeaderlessReplica", record: Record) -> None:
+    def on_peer_lacks(self, state: ReplicaState, record: Record) -> None:
         """Handle a record that the peer of the present comparison lacks."""
         if self._is_new and self._compares_with in self._sources[:1]:
-            replica.step_log.log([record])
+            state.step_log.log([record])
 
-    def on_compared(self, replica: "LeaderlessReplica", outcome: ExchangeResult) -> None:
+    def on_compared(self, state: ReplicaState, outcome: ExchangeResult) -> None:
         """Handle the end of a comparison. One with a replica that has lost its disk is repeated later, unless that
         replica is retiring: it is not rebuilt any more.
         """
@@ -207,11 +206,11 @@ class CatchUp:
             return
         self._compares_with = None
         self._problem = ""
-        replica.copied_bytes += outcome.bytes
+        state.copied_bytes += outcome.bytes
         if self.phase is not Phase.COMPARE or peer not in self._uncompared:
             return  # the source was declared dead meanwhile
         self._uncompared.remove(peer)
-        if outcome.failed or (outcome.peer_recovering and not replica.configuration.is_switched):
+        if outcome.failed or (outcome.peer_recovering and not state.configuration.is_switched):
             self._problem = f" ({outcome.failed or f'{peer} has lost its disk and is being rebuilt'})"
-            self._next_at = Millis(outcome.began + outcome.ms + replica.settings.retry_ms)
+            self._next_at = Millis(outcome.began + outcome.ms + state.settings.retry_ms)
             self._uncompared.append(peer)

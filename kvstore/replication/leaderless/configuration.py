@@ -122,3 +122,18 @@ def copies_in_both(configuration: Configuration, copies: int, holders: Collectio
     """Return the number of copies to report to the client. It holds whether the change ends or is cancelled."""
     pending = count_among(holders, configuration.pending_replicas)
     return copies if pending == len(configuration.pending_replicas) else min(copies, pending)
+
+
+def other_replicas_needed(replicas: int, write_quorum: int) -> int:
+    """Return how many other replicas together have every acknowledged write that the lost disk had.
+
+    An acknowledged write was on W disks. One of them may be the lost one, so at least W - 1 of the N - 1 others have
+    it, and so does one of any N - W + 1 others. With W = 1 perhaps none of them has it, and all others must be copied.
+    W is capped at a majority, because a read repair with quorum writes to only that many disks, and because a request
+    may ask for a smaller W than its keyspace. A request that asks for less than a majority, in a keyspace that has
+    more, takes a risk: one lost disk may lose its write.
+
+    >>> other_replicas_needed(3, 2), other_replicas_needed(3, 3), other_replicas_needed(3, 1)
+    (2, 2, 2)
+    """
+    return min(replicas - 1, replicas - min(write_quorum, majority(replicas)) + 1)

@@ -14,36 +14,34 @@ before it has merged its record. Hence the order:
 If the source restarts in between, it may have lost records, and all three are repeated.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import FetchOperations, OperationRun, OperationsFetched
-
-if TYPE_CHECKING:
-    from kvstore.replication.leaderless.replica import LeaderlessReplica
+from kvstore.replication.leaderless.state import ReplicaState
 
 OPERATIONS_PER_PAGE: Final = 2_000
 RUN_BYTES: Final = 8
 """Approximate size of a run on the wire."""
 
 
-def on_fetch_operations(replica: "LeaderlessReplica", sender: NodeId, request: FetchOperations, out: Effects) -> None:
+def on_fetch_operations(state: ReplicaState, sender: NodeId, request: FetchOperations, out: Effects) -> None:
     """Answer a new replica. Operations are read from the rows, so the answer may have to wait for a flush."""
-    table = replica.table
+    table = state.table
     page: tuple[list[OperationRun], bytes] | None = [], b""
     if not request.bound:
-        replica.awaited_flush = replica.log_index
+        state.awaited_flush = state.log_index
     elif request.bound <= table.timestamp:  # otherwise the bound is from a lost disk, and the actor shows that
         page = table.operation_runs(request.start, request.bound, OPERATIONS_PER_PAGE)
-    if page is not None and not replica.is_recovering:
-        out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.timestamp, replica.log_id)))
+    if page is not None and not state.is_recovering:
+        out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.timestamp, state.log_id)))
 
 
-def remember_runs(replica: "LeaderlessReplica", runs: list[OperationRun]) -> None:
+def remember_runs(state: ReplicaState, runs: list[OperationRun]) -> None:
     """Remember and log those of these operations that are new to this replica."""
-    table = replica.table
+    table = state.table
     for client, first, count, timestamp in runs:
         for offset in range(count):
             try:
@@ -52,4 +50,4 @@ def remember_runs(replica: "LeaderlessReplica", runs: list[OperationRun]) -> Non
                 is_known = False
             if not is_known:
                 table.remember(client, first + offset, timestamp + offset)
-                replica.step_log.log_copied((client, first + offset, timestamp + offset))
+                state.step_log.log_copied((client, first + offset, timestamp + offset))

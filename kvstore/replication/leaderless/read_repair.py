@@ -1,177 +1,117 @@
 """Read repair: a read that finds different records merges them, and writes the result to the replicas that lacked it.
 
-`reads.py` calls `merge_and_repair` when it has the responses of R replicas. The repair is blocking, as in Cassandra:
+`reads.py` begins a `ReadRepair` when it has the responses of R replicas. The repair is blocking, as in Cassandra:
 the client gets its answer only when the repaired replicas have the merged records on disk. With R more than half of N,
 no later read can miss them, so reads never go back in time.
 
-A read repairs only the replicas that it has queried. Hints and anti-entropy repair the others. While the replicas
-change, a quorum of the pending replicas (which get writes but no reads) may have to store the result as well, even if
-all responses were equal (`configuration.py`).
+A read repairs only the replicas that it has queried. Hints and anti-entropy repair the others.
 
 `tests/scripts/leaderless/read_repair.txt` shows a repair message by message.
 """
 
-from collections.abc import Collection
-from typing import TYPE_CHECKING
+from functools import reduce
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, covers, decode, encode, merged
-from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.causality import Versions, decode, encode, merged
 from kvstore.core.ids import Instant, NodeId
-from kvstore.replication.leaderless.configuration import copies_in_both, count_among
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import Record
-from kvstore.replication.leaderless.read_state import Read
+from kvstore.replication.leaderless.read_state import OpenReads, Read
 from kvstore.replication.leaderless.record_store import new_writes_in
-from kvstore.replication.leaderless.staleness import Staleness
-from kvstore.replication.leaderless.write_acks import ReplicatedRecords
-
-if TYPE_CHECKING:
-    from kvstore.replication.leaderless.replica import LeaderlessReplica
-
-
-def merge_and_repair(replica: "LeaderlessReplica", now: Instant, read: Read, out: Effects) -> None:
-    """Merge all records, and send the result to the replicas that lacked something.
-
-    The coordinator stores it too, unless its own records did not count: a result from R replicas is not enough to
-    replace a damaged row. `QuorumReads.repair_row` queries enough.
-    """
-    is_row_repair = not read.requests
-    lacking: dict[NodeId, list[Record]] = {}
-    ours: list[Record] = []
-    for position, key in enumerate(read.keys):
-        known = replica.known_or_unknown(key)
-        before = encode(known) if known.context else b""
-        answers = {peer: answers[position] for peer, answers in read.full_records.items()}
-        record, versions = _merge_answers(replica, key, known, before, list(answers.values()))
-        read.records.append(record)
-
-        was_damaged = is_row_repair and replica.row_repair.on_repaired(key)
-        if was_damaged and not record:
-            record = encode(EMPTY_VERSIONS)  # the damaged row must be replaced by something
-        if was_damaged or (record != before and (read.counts_self or is_row_repair)):
-            ours.append((key, record))
-            replica.store(key, record, versions, new_writes_in(versions, known))
-
-        # The digests that are left match the coordinator's, so their replicas have what it had before the merge.
-        answers.update(dict.fromkeys(read.digests, before))
-        for peer, answer in answers.items():
-            if answer != record:
-                lacking.setdefault(peer, []).append((key, record))
-
-        if read.answered_by > 1 and not is_row_repair:
-            compared = [before, *answers.values()] if read.counts_self else list(answers.values())
-            behind = [answer for answer in compared if answer != record]
-            _record_staleness(replica.reads.staleness, now, versions, behind)
-
-    replica.step_log.log(ours)
-    _repair(replica, now, read, ours, lacking, out)
-
-
-def _merge_answers(
-    replica: "LeaderlessReplica", key: bytes, known: Versions, before: bytes, answers: list[bytes]
-) -> tuple[bytes, Versions]:
-    """Merge all answers into `known`, whose encoded form is `before`. Return the result encoded and decoded."""
-    theirs = EMPTY_VERSIONS
-    for answer in answers:
-        if answer and answer != before:
-            theirs = merged(theirs, decode(answer))
-    if theirs is EMPTY_VERSIONS:
-        return before, known
-    both = replica.merge_versions(key, known, theirs, new_writes_in(theirs, known))
-    return encode(both), both
-
-
-def _repair(
-    replica: "LeaderlessReplica",
-    now: Instant,
-    read: Read,
-    ours: list[Record],
-    lacking: dict[NodeId, list[Record]],
-    out: Effects,
-) -> None:
-    """Replicate the merged records. `ReadRepair.on_progress` answers when they are on the disks that need them."""
-    read.repaired = tuple(sorted([*lacking, replica.me] if ours else lacking))
-    replica.reads.repairs += sum(map(len, lacking.values())) + len(ours)
-
-    # One message serves all targets, so it has every record that any of them lacks.
-    records = dict(ours)
-    for missed in lacking.values():
-        records.update(missed)
-    repair = ReadRepair(read, must_store={replica.me, *lacking})
-    targets = tuple(lacking)
-
-    if read.pending_quorum:
-        repair.holders = [peer for peer in read.responders if peer not in lacking]
-        found = {key: record for key, record in zip(read.keys, read.records, strict=True) if record}
-        if not found:
-            read.pending_quorum = 0  # there is nothing to store
-        elif not repair.is_stored_on(replica, repair.must_store):
-            # The other pending replicas have not responded, so they may lack any of the records.
-            records = found
-            targets += tuple(node for node in replica.pending_replicas if node not in (replica.me, *read.responders))
-
-    replica.write_replicator.begin(replica, now, list(records.items()), targets, repair, out)
+from kvstore.replication.leaderless.state import ReplicaState
+from kvstore.replication.leaderless.write_acks import ReplicatedRecords, WriteReplicator
 
 
 class ReadRepair:
-    """Holds back the answer to a read until the replicas have acknowledged the merged records."""
+    """Merges the responses of one read, and holds back its answer until the stale replicas have stored the result."""
 
-    __slots__ = ("holders", "must_store", "read")
-    is_write = False
+    is_write = False  # it is a `write_acks.Waiter`
 
-    def __init__(self, read: Read, must_store: set[NodeId]) -> None:
-        self.read = read
-        self.must_store = must_store
-        """Replicas that must have the merged records on disk before the answer."""
-        self.holders: Collection[NodeId] = ()
-        """The replicas that had them already; only if there are pending replicas."""
+    def __init__(self, state: ReplicaState, read: Read, open_reads: OpenReads) -> None:
+        self._state = state
+        self._read = read
+        self._open_reads = open_reads
+        self.lacking: dict[NodeId, list[Record]] = {state.me: []}
+        """The merged records that each replica must store. The coordinator is listed even if it lacks none, because
+        its own records may not be on its disk yet.
+        """
+        self.differences: list[tuple[Versions, list[bytes]]] = []
+        """For each key, the merged versions and the responses that were behind them."""
 
     def request_ids(self) -> list[int]:
-        """See `write_acks.Waiter`."""
-        return self.read.request_ids()
+        return self._read.request_ids()
 
-    def on_progress(
-        self, replica: "LeaderlessReplica", now: Instant, replicated: ReplicatedRecords, out: Effects
-    ) -> bool:
-        """Finish the read when the repaired replicas have stored the merged records (see `write_acks.Waiter`)."""
-        read = self.read
-        if not replica.reads.is_open(read):
-            return True
-        if self.is_stored_on(replica, replicated.stored):
-            if read.pending_quorum:
-                holders = self._holders_with(replica, replicated.stored)
-                read.answered_by = copies_in_both(replica.configuration, read.answered_by, holders)
-            replica.reads.finish(read, out)
-            return True
+    def begin(self, now: Instant, replicator: WriteReplicator, out: Effects) -> None:
+        """Merge the responses, and send the result to the stale replicas."""
+        state = self._state
+        read = self._read
+        read.records = [self._merge(key, position) for position, key in enumerate(read.keys)]
+        read.repaired = tuple(sorted(node for node, records in self.lacking.items() if records))
 
-        may_still_store = replicated.stored | replicated.unacknowledged
-        if not self.is_stored_on(replica, may_still_store):
-            replica.reads.fail(read, len(replicated.stored), sorted(replicated.stored), out)
-            return True
+        state.step_log.log(self.lacking[state.me])
+        records, peers = self._records_to_send()
+        replicator.begin(state, now, records, peers, self, out)
 
-        if now.monotonic >= read.deadline:
-            replica.reads.drop(read)
-            return True
-        return False
+    # ── finding the stale replicas ────────────────────────────────────────────────────────────────────────────────────
 
-    def is_stored_on(self, replica: "LeaderlessReplica", stored: set[NodeId]) -> bool:
-        """Return whether the read may be answered if these replicas have acknowledged the result."""
-        if not self.must_store <= stored:
-            return False
-        if not self.read.pending_quorum:
-            return True
-        return count_among(self._holders_with(replica, stored), replica.pending_replicas) >= self.read.pending_quorum
+    def _merge(self, key: bytes, position: int) -> bytes:
+        """Return the merged record of a key, and note the replicas that have another one."""
+        state = self._state
+        known = state.known_or_unknown(key)
+        own_record = encode(known) if known.context else b""
+        fetched = {peer: records[position] for peer, records in self._read.full_records.items()}
 
-    def _holders_with(self, replica: "LeaderlessReplica", stored: set[NodeId]) -> set[NodeId]:
-        """Return all replicas with the result. The coordinator does not store it unless its own records count."""
-        return {*self.holders, *(node for node in stored if self.read.counts_self or node != replica.me)}
+        versions = known
+        merged_record = own_record
+        differing = [decode(record) for record in fetched.values() if record and record != own_record]
+        if differing:
+            theirs = reduce(merged, differing)
+            versions = state.merge_versions(key, known, theirs, new_writes_in(theirs, known))
+            merged_record = encode(versions)
 
+        # A replica that sent only a digest has the coordinator's record. Otherwise its own would have been fetched.
+        responses = fetched | dict.fromkeys(self._read.digests, own_record)
+        if self._read.counts_self:
+            responses[state.me] = own_record
+        self._repair_stale(key, responses, known, versions, merged_record)
+        return merged_record
 
-def _record_staleness(staleness: Staleness, now: Instant, versions: Versions, behind: list[bytes]) -> None:
-    """Record the age of the oldest write that one of these answers lacks."""
-    contexts = [decode(answer).context if answer else {} for answer in behind]
-    missing_timestamps = [
-        each.timestamp for each in versions.siblings for context in contexts if not covers(context, each.dot)
-    ]
-    if missing_timestamps:
-        staleness.stale(now.monotonic, now.wall - wall_of(Timestamp(min(missing_timestamps))))
+    def _repair_stale(
+        self, key: bytes, responses: dict[NodeId, bytes], known: Versions, versions: Versions, merged_record: bytes
+    ) -> None:
+        """Note the merged record for each replica that responded with another one. The coordinator stores it now."""
+        stale = {node: record for node, record in responses.items() if record != merged_record}
+        self.differences.append((versions, list(stale.values())))
+
+        for node in stale:
+            self.lacking.setdefault(node, []).append((key, merged_record))
+        if self._state.me in stale:
+            self._state.store(key, merged_record, versions, new_writes_in(versions, known))
+
+    def _records_to_send(self) -> tuple[list[Record], tuple[NodeId, ...]]:
+        """Return the records and their receivers. One message serves all, so it has what any of them lacks."""
+        records = {key: record for missed in self.lacking.values() for key, record in missed}
+        peers = tuple(node for node in self.lacking if node != self._state.me)
+        return list(records.items()), peers
+
+    # ── waiting for their disks ───────────────────────────────────────────────────────────────────────────────────────
+
+    def on_progress(self, state: ReplicaState, now: Instant, replicated: ReplicatedRecords, out: Effects) -> bool:
+        """Answer the read if the merged records are on all disks that need them. Return whether it has ended."""
+        read = self._read
+        stored = replicated.stored
+        may_still_store = stored | replicated.unacknowledged
+
+        if self._is_enough(stored):
+            self._finish(stored, out)
+        elif not self._is_enough(may_still_store):
+            self._open_reads.fail(read, len(stored), sorted(stored), out)
+        elif now.monotonic >= read.deadline:
+            self._open_reads.drop(read)
+        return not self._open_reads.is_open(read)
+
+    def _is_enough(self, stored: set[NodeId]) -> bool:
+        """Return whether the read may be answered once these replicas have the result on disk."""
+        return stored.issuperset(self.lacking)
+
+    def _finish(self, stored: set[NodeId], out: Effects) -> None:
+        self._open_reads.finish(self._read, out)

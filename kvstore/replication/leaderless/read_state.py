@@ -1,7 +1,12 @@
 """The state of one read by key at its coordinator: the replicas that were queried, their responses, and the result."""
 
+from collections.abc import Iterator
+from typing import TypeVar
+
+from kvstore.clocks.causality import most_siblings
+from kvstore.core.errors import KvError, QuorumNotMet
 from kvstore.core.ids import NEVER, Instant, Millis, NodeId
-from kvstore.replication.leaderless.effects import ReadRequested
+from kvstore.replication.leaderless.effects import Effects, ReadDone, ReadRequested, Refused
 
 
 class Read:
@@ -80,3 +85,45 @@ class Read:
 
     def request_ids(self) -> list[int]:
         return [request.request_id for request in self.requests]
+
+
+class OpenReads(dict[int, Read]):
+    """The reads in progress, by their numbers. Each ends once, in one of these ways."""
+
+    def is_open(self, read: Read) -> bool:
+        return read.number in self
+
+    def finish(self, read: Read, out: Effects) -> None:
+        """Answer each request with the records of its keys."""
+        if self.pop(read.number, None) is None:
+            return
+
+        peers = tuple(read.responders)
+        for request, part in with_slices(read.requests):
+            records = read.records[part]
+            done = ReadDone(records, read.answered_by, most_siblings(records), read.repaired, peers)
+            out.replies.append((request.request_id, done))
+
+    def fail(self, read: Read, got: int, names: list[NodeId], out: Effects) -> None:
+        """Refuse the read because too few replicas responded."""
+        self.refuse(read, QuorumNotMet(needed=read.needed, got=got, replicas=" ".join(names)), out)
+
+    def refuse(self, read: Read, error: KvError, out: Effects) -> None:
+        if self.pop(read.number, None) is not None:
+            out.replies += [(request.request_id, Refused(error)) for request in read.requests]
+
+    def drop(self, read: Read) -> None:
+        """Drop a read without an answer."""
+        self.pop(read.number, None)
+
+
+_WithKeys = TypeVar("_WithKeys", Read, ReadRequested)
+
+
+def with_slices(members: list[_WithKeys]) -> Iterator[tuple[_WithKeys, slice]]:
+    """Yield each member of a shared read with the positions of its keys among those of all members."""
+    start = 0
+    for member in members:
+        end = start + len(member.keys)
+        yield member, slice(start, end)
+        start = end

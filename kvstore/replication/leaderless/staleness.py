@@ -12,7 +12,9 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.ids import Millis
+from kvstore.clocks.causality import Versions, covers, decode
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.core.ids import Instant, Millis
 from kvstore.replication.leaderless.settings import SIBLINGS_WARNED
 
 BOUNDS_MS: Final = (10, 100, 1_000, 10_000, 60_000, 600_000, 3_600_000)
@@ -56,6 +58,15 @@ class Staleness:
     def read(self, now: Millis, keys: int) -> None:
         """Record that `keys` keys were read from two replicas or more."""
         self._minute_at(now).reads += keys
+
+    def compare(self, now: Instant, versions: Versions, behind: list[bytes]) -> None:
+        """Record the age of the oldest write in `versions` that one of these answers lacks."""
+        contexts = [decode(answer).context if answer else {} for answer in behind]
+        missing_timestamps = [
+            each.timestamp for each in versions.siblings for context in contexts if not covers(context, each.dot)
+        ]
+        if missing_timestamps:
+            self.stale(now.monotonic, now.wall - wall_of(Timestamp(min(missing_timestamps))))
 
     def stale(self, now: Millis, age_ms: int) -> None:
         """Record that a replica lacked a write of this age for one of these keys."""

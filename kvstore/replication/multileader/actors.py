@@ -1,7 +1,7 @@
 """Actors of leaders, and the proof that one belongs to an offline leader.
 
 Change sets with the numbers of another actor would take the place of that actor's writes, whatever their keys. An
-offline leader that has only the keys with a prefix (`log_shipping.py`) may lack the right to those keys. So its actor
+offline leader that has only the keys with a prefix may lack the right to those keys. So its actor
 is a hash of a random *proof*, which it stores in its log and sends only to nodes, with its change sets. Other leaders
 see the actor, and cannot compute the proof from it.
 

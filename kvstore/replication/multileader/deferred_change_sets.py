@@ -14,13 +14,17 @@ one's vector, which it does when a request there depends on writes that it lacks
 Safety does not depend on this module: it acts like a network that delays change sets and loses acknowledgements.
 """
 
-from typing import Final
+from typing import Final, Protocol
 
 from kvstore.core.ids import NEVER, Index, Instant, Millis
-from kvstore.replication.multileader.writes import OpenWrites
 
 BUSY_INTERVALS: Final = 10
 """A node stays busy for this many intervals after writes have overlapped."""
+
+
+class HasWrites(Protocol):
+    @property
+    def has_unpersisted(self) -> bool: ...
 
 
 class WriteLoad:
@@ -29,12 +33,12 @@ class WriteLoad:
     def __init__(self) -> None:
         self.overlapped_at = Millis(-NEVER)
         self._last_client = 0
-        self._last_writes = OpenWrites()
+        self._last_writes: HasWrites | None = None
         """Those of the leader that got the last write."""
 
-    def before_write(self, now: Millis, client: int, writes: OpenWrites) -> None:
+    def before_write(self, now: Millis, client: int, writes: HasWrites) -> None:
         """Record that a client adds a write to these."""
-        if client != self._last_client and self._last_writes.has_unpersisted:
+        if client != self._last_client and self._last_writes is not None and self._last_writes.has_unpersisted:
             self.overlapped_at = now
         self._last_client = client
         self._last_writes = writes

@@ -7,7 +7,7 @@ That delete must not defeat a later expiry, so it waits for a round (`vector_rou
 stable, because a leader that has not applied it may still add to an old sum. While a leader is away, the rows stay.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.clocks.causality import Context, Sibling, Versions, descends
 from kvstore.core.errors import Corruption
@@ -20,26 +20,24 @@ from kvstore.replication.crdt import causal_records
 from kvstore.replication.crdt.causal_writes import without_expired
 from kvstore.replication.crdt.expiry import Deadlines
 from kvstore.replication.multileader.change_sets import Change
+from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.multileader.vector_rounds import INTERVAL_MS_MIN
 from kvstore.replication.table_scans import Tombstones
-
-if TYPE_CHECKING:
-    from kvstore.replication.multileader.replica import MultileaderReplica
 
 KEYS_PER_TICK: Final = 200
 BYTES_PER_TICK: Final = 256 << 10
 """A delete names all that it removes, so it is as large as its value."""
 
 
-def due_at(replica: "MultileaderReplica", known: Versions) -> Millis | None:
+def due_at(state: ReplicaState, known: Versions) -> Millis | None:
     """Return when some content has expired by the clocks of all leaders; None if this leader never deletes it."""
     gone = causal_records.hides_from(known)
-    if not gone or replica.is_offline_leader:  # it does not know the other offline leaders
+    if not gone or state.is_offline_leader:  # it does not know the other offline leaders
         return None
-    return Millis(gone + replica.clock.ahead_ms_max)
+    return Millis(gone + state.clock.ahead_ms_max)
 
 
-def delete_some(replica: "MultileaderReplica", now: Instant, due: Tombstones, until: Millis, stable: Context) -> None:
+def delete_some(state: ReplicaState, now: Instant, due: Tombstones, until: Millis, stable: Context) -> None:
     """Delete some of the rows that were due by the time `until`."""
     size = 0
     for key in due.pop_due(until, KEYS_PER_TICK):
@@ -47,12 +45,12 @@ def delete_some(replica: "MultileaderReplica", now: Instant, due: Tombstones, un
             due.retry_at([key], until)
             continue
 
-        dot = (replica.actor, replica.counter + 1)
-        timestamp = replica.clock.reserve(now.wall, 1)
+        dot = (state.actor, state.counter + 1)
+        timestamp = state.clock.reserve(now.wall, 1)
         try:
-            replica.row_repair.check(replica, key)
-            known = replica.table.known(key)
-            removal = removal_of(known, dot, timestamp, until - replica.clock.ahead_ms_max, stable)
+            state.row_repair.check(state, key)
+            known = state.table.known(key)
+            removal = removal_of(known, dot, timestamp, until - state.clock.ahead_ms_max, stable)
         except Corruption:
             continue  # its repair records it again
 
@@ -60,7 +58,7 @@ def delete_some(replica: "MultileaderReplica", now: Instant, due: Tombstones, un
             due.retry_at([key], Millis(now.wall + INTERVAL_MS_MIN))
         else:
             change = Change(key, Sibling(*dot, timestamp, removal))
-            replica.step_log.write(replica, change, replica.settings.policy.after(known, change))
+            state.step_log.write(state, change, state.settings.policy.after(known, change))
             size += len(removal)
 
 

@@ -16,14 +16,12 @@ the log has grown by a quarter of its limit in one round, until a shorter round 
 """
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.clocks.causality import Context, descends
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.replication.multileader.log_shipping import Link
-
-if TYPE_CHECKING:
-    from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.replication.multileader.state import ReplicaState
 
 FAR_LOG_DIVISOR: Final = 4
 PROGRESS_DIVISOR: Final = 2
@@ -64,16 +62,16 @@ class _Lag:
             # An allowance that writers have not used expires. Otherwise a pause would permit a long burst.
             self.excess_bytes = max(0, self.excess_bytes) - gained // PROGRESS_DIVISOR
 
-    def follow_round(self, replica: "MultileaderReplica", applied: Context) -> None:
+    def follow_round(self, state: ReplicaState, applied: Context) -> None:
         """Update `is_far`, and begin the next round if the peer has applied the vector of this one."""
-        is_long_round = self.position - self.round_position > replica.settings.log_bytes_max // FAR_LOG_DIVISOR
+        is_long_round = self.position - self.round_position > state.settings.log_bytes_max // FAR_LOG_DIVISOR
         if not descends(applied, self.round_vector):
             self.is_far |= is_long_round
             return
 
-        self.round_vector = replica.vector
+        self.round_vector = state.vector
         self.round_position = self.position
-        if not is_long_round or descends(applied, replica.vector):
+        if not is_long_round or descends(applied, state.vector):
             self.is_far = False
             self.excess_bytes = self.written_bytes = self.gained_bytes = 0
 
@@ -90,36 +88,36 @@ class LaggingPeers:
         self.slows_writers = False
         """Whether the log had grown too fast for a peer at the last update."""
 
-    def update(self, replica: "MultileaderReplica", now: Millis) -> None:
-        position = replica.log.step.position
+    def update(self, state: ReplicaState, now: Millis) -> None:
+        position = state.log.step.position
         lags = {}
-        for peer, link in replica.links.items():
-            if link.offline_relation is not None or peer in replica.down:
+        for peer, link in state.links.items():
+            if not link.is_replica or peer in state.down:
                 continue
-            lag = self._lags.get(peer) or _Lag(replica.vector, position, position, link.progress)
+            lag = self._lags.get(peer) or _Lag(state.vector, position, position, link.progress)
             lag.count(now, position, link.progress)
-            lag.follow_round(replica, link.vector)
+            lag.follow_round(state, link.vector)
             lags[peer] = lag
 
         self._lags = lags
         self.slows_writers = any(lag.slows_writers(now) for lag in lags.values())
 
-    def log_needed_from(self, replica: "MultileaderReplica", upto: Index) -> Index:
+    def log_needed_from(self, state: ReplicaState, upto: Index) -> Index:
         """Return the first entry, at most `upto`, that the log keeps for peers that catch up. Raise Corruption."""
         needed = upto
         for peer, lag in self._lags.items():
-            link = replica.links.get(peer)
+            link = state.links.get(peer)
             if link is None or not lag.written_bytes:
                 continue
-            if lag.written_bytes <= lag.gained_bytes + replica.settings.log_bytes_max:
-                needed = min(needed, _needed_by(link, replica, upto))
+            if lag.written_bytes <= lag.gained_bytes + state.settings.log_bytes_max:
+                needed = min(needed, _needed_by(link, state, upto))
             elif lag.gained_bytes:
                 lag.written_bytes = lag.gained_bytes = 0  # it loses the log, and may do better with a state transfer
         return needed
 
 
-def _needed_by(link: Link, replica: "MultileaderReplica", upto: Index) -> Index:
-    log = replica.log
-    if log.find_position(link.vector, {replica.actor}, upto) is None:
+def _needed_by(link: Link, state: ReplicaState, upto: Index) -> Index:
+    log = state.log
+    if log.find_position(link.vector, {state.actor}, upto) is None:
         return log.start_index  # it fetches a state, perhaps from another leader, and will continue from here
-    return link.needs_from(replica, upto)
+    return link.needs_from(state, upto)

@@ -1,6 +1,6 @@
 """Membership: the nodes that lead a partition, while leaders arrive and leave (`partitioning/replica_change.py`).
 
-A replica change has these steps. The functions `*_waits_for` say why a leader cannot confirm a step yet.
+A replica change has these steps. `node/multileader/replica_change.py` decides when a leader confirms one.
 
     admitting   every leader links to the arriving ones, and stops collecting tombstones
     copying     an arriving leader fetches the state, and then follows the logs. It serves no client
@@ -21,10 +21,8 @@ last writes may still spread. So collection continues only when no dead node is 
 sent after that.
 """
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from kvstore.clocks.causality import Context, descends
 from kvstore.core.ids import NodeId
 from kvstore.partitioning.replica_change import (
     MULTILEADER_COPYING,
@@ -33,9 +31,6 @@ from kvstore.partitioning.replica_change import (
     ReplicaSet,
     Step,
 )
-
-if TYPE_CHECKING:
-    from kvstore.replication.multileader.replica import MultileaderReplica
 
 ALL_LEADERS: Final = 1 << 16
 """The quorum of a write to all leaders, whatever their number is when it is acknowledged."""
@@ -96,31 +91,3 @@ class Membership(NamedTuple):
     def is_settled(self) -> bool:
         """Whether tombstones may become stable."""
         return self.step is None and not self.dead and self.is_current
-
-
-def copying_waits_for(replica: "MultileaderReplica") -> str:
-    """Return why an arriving leader cannot serve yet; empty if it can."""
-    return replica.state_transfer.waits_for(replica) if replica.state_transfer is not None else ""
-
-
-def joint_waits_for(replica: "MultileaderReplica") -> str:
-    """Return why the arriving leaders may lack writes that this one has acknowledged; empty if they lack none."""
-    if dead := [node for node in replica.membership.arriving if node in replica.membership.dead]:
-        return f"{', '.join(dead)} is dead"
-    return _lacking(replica, replica.membership.arriving, replica.vector_at_step)
-
-
-def closing_waits_for(replica: "MultileaderReplica") -> str:
-    """Return why a leaving leader cannot be deleted yet; empty if it can."""
-    if replica.state_transfer is not None:
-        return replica.state_transfer.waits_for(replica)
-    if not replica.peers:
-        return "all remaining replicas are dead, so this one has the only copy"
-    return _lacking(replica, [link.peer for link in replica.peers], replica.vector)
-
-
-def _lacking(replica: "MultileaderReplica", peers: Iterable[NodeId], vector: Context) -> str:
-    links = [replica.links[peer] for peer in peers]
-    complete = [link for link in links if link.has_sent_vector and not link.catching_up]
-    lacking = [link.peer for link in links if link not in complete or not descends(link.vector, vector)]
-    return f"its last writes are not on {', '.join(lacking)} yet" if lacking else ""

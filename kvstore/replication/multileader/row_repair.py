@@ -28,7 +28,7 @@ from kvstore.replication.multileader.messages import FetchState, StateFetched
 from kvstore.replication.multileader.step_log import observe_writes
 
 if TYPE_CHECKING:
-    from kvstore.replication.multileader.replica import MultileaderReplica
+    from kvstore.replication.multileader.state import ReplicaState
 
 _REQUESTS_PER_TICK = 100
 _OPEN_REQUESTS_MAX = 10 * _REQUESTS_PER_TICK
@@ -84,57 +84,57 @@ class RowRepair:
         self._required_vectors = dict.fromkeys(self._required_vectors, vector)
         self._also_damaged_at.clear()
 
-    def check(self, replica: "MultileaderReplica", key: bytes) -> None:
+    def check(self, state: "ReplicaState", key: bytes) -> None:
         """Raise Corruption if the key cannot be served."""
         if self._keys and key in self._keys:
-            if self.is_lost(replica, key):
+            if self.is_lost(state, key):
                 raise Corruption.of_lost_key(key)
             raise Corruption("the row of this key is damaged, and is being repaired from another leader", key=key)
 
-    def check_range(self, replica: "MultileaderReplica", start: bytes, end: bytes) -> None:
+    def check_range(self, state: "ReplicaState", start: bytes, end: bytes) -> None:
         """Raise Corruption if a key from `start` to before `end` (b"": no end) cannot be served."""
         for key in self._keys:
             if is_within(key, start, end):
-                self.check(replica, key)
+                self.check(state, key)
 
-    def is_lost(self, replica: "MultileaderReplica", key: bytes) -> bool:
+    def is_lost(self, state: "ReplicaState", key: bytes) -> bool:
         """Return whether no leader has a readable row of a damaged key."""
-        return self._is_damaged_everywhere(replica, key) and not self._readable_records(replica, key)
+        return self._is_damaged_everywhere(state, key) and not self._readable_records(state, key)
 
-    def _is_damaged_everywhere(self, replica: "MultileaderReplica", key: bytes) -> bool:
-        return key in self._required_vectors and _sources(replica).issubset(self._also_damaged_at.get(key, ()))
+    def _is_damaged_everywhere(self, state: "ReplicaState", key: bytes) -> bool:
+        return key in self._required_vectors and _sources(state).issubset(self._also_damaged_at.get(key, ()))
 
-    def _readable_records(self, replica: "MultileaderReplica", key: bytes) -> list[Versions]:
+    def _readable_records(self, state: "ReplicaState", key: bytes) -> list[Versions]:
         """Return the rows of all leaders, without the writes that no leader has applied.
 
         No vector could show that such writes were replaced.
         """
         records = [record for record, _ in self._also_damaged_at.get(key, {}).values()]
         with suppress(Corruption):
-            records.append(replica.table.record(key))
-        applied = self._applied_anywhere(replica, key)
-        parts = (applied_part(replica.settings.policy, decode(record), applied) for record in records if record)
+            records.append(state.table.record(key))
+        applied = self._applied_anywhere(state, key)
+        parts = (applied_part(state.settings.policy, decode(record), applied) for record in records if record)
         return [versions for versions in parts if versions.siblings]
 
-    def _applied_anywhere(self, replica: "MultileaderReplica", key: bytes) -> Context:
+    def _applied_anywhere(self, state: "ReplicaState", key: bytes) -> Context:
         vectors = (vector for _, vector in self._also_damaged_at.get(key, {}).values())
-        return reduce(joined, vectors, replica.vector)
+        return reduce(joined, vectors, state.vector)
 
-    def _merge_readable(self, replica: "MultileaderReplica", key: bytes) -> None:
+    def _merge_readable(self, state: "ReplicaState", key: bytes) -> None:
         """Restore a key from what is left of it, if that is the job of this leader.
 
         The vectors of the leaders also cover the writes that these rows lack, so they cannot show which values were
         replaced. All are kept, except in a CRDT, where an older part of a counter would count twice.
         """
-        is_first = not replica.is_offline_leader and all(replica.me < peer for peer in _sources(replica))
-        records = self._readable_records(replica, key) if is_first and self._is_damaged_everywhere(replica, key) else []
+        is_first = not state.is_offline_leader and all(state.me < peer for peer in _sources(state))
+        records = self._readable_records(state, key) if is_first and self._is_damaged_everywhere(state, key) else []
         if not records:
             return
-        policy, merged = replica.settings.policy, EMPTY_VERSIONS
+        policy, merged = state.settings.policy, EMPTY_VERSIONS
         for versions in records:
             ours, theirs = (merged.context, versions.context) if policy is CRDT else ({}, {})
             merged = policy.merged(merged, ours, versions, theirs)
-        self.restore(replica, key, encode_record(merged), self._applied_anywhere(replica, key))
+        self.restore(state, key, encode_record(merged), self._applied_anywhere(state, key))
 
     def damaged_keys(self, start: bytes, end: bytes) -> list[bytes]:
         """Return the keys from `start` to before `end` (b"": no end) that must not be copied.
@@ -143,19 +143,19 @@ class RowRepair:
         """
         return [key for key in self._keys if is_within(key, start, end)]
 
-    def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
+    def tick(self, state: "ReplicaState", now: Instant, out: Effects) -> None:
         """Request the rows that are still damaged, from another leader each time."""
-        if replica.state_transfer is not None or now.monotonic < self._next_at:
-            return  # the state transfer is about to change what is applied
-        self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
-        peers = [peer for peer in replica.sources if not replica.links[peer].catching_up]
-        self._repeat_stuck_repairs(replica, now.monotonic, peers)
+        if now.monotonic < self._next_at:
+            return
+        self._next_at = Millis(now.monotonic + state.settings.retry_ms)
+        peers = [peer for peer in state.sources if not state.links[peer].catching_up]
+        self._repeat_stuck_repairs(state, now.monotonic, peers)
         keys = list(islice(self._required_vectors, _REQUESTS_PER_TICK))
         for key in keys:
             self._required_vectors[key] = self._required_vectors.pop(key)  # lost keys must not block the others
-            self._merge_readable(replica, key)
+            self._merge_readable(state, key)
             if peers and key in self._required_vectors:
-                number = replica.next_number()
+                number = state.next_number()
                 self._requests[number] = key
                 self._attempts[key] += 1
                 # The request is for a page of one record that begins at the key.
@@ -163,23 +163,23 @@ class RowRepair:
         for number in list(self._requests)[:-_OPEN_REQUESTS_MAX]:
             del self._requests[number]
 
-    def _repeat_stuck_repairs(self, replica: "MultileaderReplica", now: Millis, peers: list[NodeId]) -> None:
+    def _repeat_stuck_repairs(self, state: "ReplicaState", now: Millis, peers: list[NodeId]) -> None:
         """Repair keys again whose new records depend on writes that none of these leaders has had for `stuck_ms`."""
-        available = reduce(joined, (replica.links[peer].vector for peer in peers), replica.vector)
+        available = reduce(joined, (state.links[peer].vector for peer in peers), state.vector)
         stuck = [key for key, goal in self._keys.items() if goal is not None and not descends(available, goal)]
         self._stuck_since = {key: self._stuck_since.get(key, now) for key in stuck}
         for key in stuck:
-            if now - self._stuck_since[key] >= replica.settings.stuck_ms:
+            if now - self._stuck_since[key] >= state.settings.stuck_ms:
                 del self._stuck_since[key]
-                self._keys[key], self._required_vectors[key] = None, replica.vector
+                self._keys[key], self._required_vectors[key] = None, state.vector
 
-    def on_fetched(self, replica: "MultileaderReplica", sender: NodeId, page: StateFetched) -> bool:
+    def on_fetched(self, state: "ReplicaState", sender: NodeId, page: StateFetched, *, is_transferring: bool) -> bool:
         """Restore a damaged row from a response. Return False if the response belongs to no such request."""
         key = self._requests.pop(page.id, None)
         if key is None:
             return False
         vector, needs = decode_context(page.vector), self._required_vectors.get(key)
-        if needs is None or page.catching_up or replica.state_transfer is not None:
+        if needs is None or page.catching_up or is_transferring:
             return True
         record = dict(page.records).get(key, b"")
         if not descends(vector, needs):
@@ -187,29 +187,29 @@ class RowRepair:
         elif key in page.damaged:
             self._also_damaged_at.setdefault(key, {})[sender] = record, vector
         else:
-            self.restore(replica, key, record, vector)
+            self.restore(state, key, record, vector)
         return True
 
-    def restore(self, replica: "MultileaderReplica", key: bytes, record: bytes, vector: Context) -> None:
+    def restore(self, state: "ReplicaState", key: bytes, record: bytes, vector: Context) -> None:
         """Replace a damaged row. The key is served again when `vector` is applied."""
-        replica.step_log.replace(replica, key, record)
+        state.step_log.replace(state, key, record)
         if record:
             versions = decode(record)
-            observe_writes(replica, versions.siblings)
-            replica.tombstone_collector.record(key, versions)
+            observe_writes(state, versions.siblings)
+            state.garbage.record(key, versions)
         self._keys[key] = vector
         self.missing_keys.add(key)
         del self._required_vectors[key], self._attempts[key]
         self._also_damaged_at.pop(key, None)
-        self.on_applied(replica)
+        self.on_applied(state)
 
-    def on_applied(self, replica: "MultileaderReplica") -> None:
+    def on_applied(self, state: "ReplicaState") -> None:
         """Serve repaired keys again if everything in their records is applied now."""
-        for key in [key for key, goal in self._keys.items() if goal is not None and descends(replica.vector, goal)]:
+        for key in [key for key, goal in self._keys.items() if goal is not None and descends(state.vector, goal)]:
             del self._keys[key]
             self.missing_keys.discard(key)
-            replica.step_log.delay_reads(key)
+            state.step_log.delay_reads(key)
 
 
-def _sources(replica: "MultileaderReplica") -> set[NodeId]:
-    return {peer for peer, link in replica.links.items() if link.is_source}
+def _sources(state: "ReplicaState") -> set[NodeId]:
+    return {peer for peer, link in state.links.items() if link.is_source}

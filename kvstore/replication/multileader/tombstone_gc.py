@@ -11,30 +11,25 @@ becomes a tombstone if that takes long (`expired_values.py`). With siblings, del
 newest sibling expires, it stays as a tombstone while an older one lives, because a reader that takes the newest would
 otherwise get the older value. CRDTs are deleted by `expired_crdts.py`.
 
-Offline leaders, which are embedded databases that synchronize a keyspace (`log_shipping.py`), must confirm a delete,
-too. `TombstoneCollector.tick` is the entry point.
+Offline leaders (`offline_leaders.py`) must confirm a delete, too. `TombstoneCollector.tick` is the entry point.
 """
 
 from collections.abc import Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from kvstore.clocks.causality import Context, Sibling, Versions, covers, descends, joined, write_order
-from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
-from kvstore.replication.expired_values import ExpiredValues
 from kvstore.replication.multileader import expired_crdts
 from kvstore.replication.multileader.conflict_policies import CRDT, build_versions, encode_record
 from kvstore.replication.multileader.effects import Effects
+from kvstore.replication.multileader.garbage import Garbage
+from kvstore.replication.multileader.log_shipping import Link
+from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.multileader.vector_rounds import INTERVAL_MS_MIN, VectorRounds
-from kvstore.replication.table_scans import SCAN_INTERVAL_MS, TOMBSTONES_MAX, Tombstones
-
-if TYPE_CHECKING:
-    from kvstore.replication.multileader.log_shipping import Link
-    from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.replication.table_scans import SCAN_INTERVAL_MS, TOMBSTONES_MAX
 
 KEYS_PER_TICK: Final = 1_000
 RETRY_DELAY_MS: Final = 1_000
@@ -44,16 +39,12 @@ RETRY_DELAY_MS: Final = 1_000
 class TombstoneCollector:
     """Finds and removes the tombstones and expired values of one leader."""
 
-    def __init__(self, replica: "MultileaderReplica") -> None:
-        holds_crdts = replica.settings.policy is CRDT
-        gone_from = partial(expired_crdts.due_at if holds_crdts else _first_due, replica)
-        self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, gone_from)
+    def __init__(self, garbage: Garbage) -> None:
+        self._garbage = garbage
+        self.tombstones = garbage.tombstones
         self.rounds = VectorRounds()
         self._awaits_round = False
         """Whether one of the waiting keys has an expired value."""
-        self._expired_values = ExpiredValues(replica.table, replica.clock, replica.settings.collect_after_ms)
-        self._unreported_timestamp: int = replica.clock.latest
-        """A bound for tombstones that `collected_timestamp` misses: those of repaired rows, and of earlier releases."""
         self._waiting: list[bytes] = []
         """Keys that are due but not stable. They are tried again when all leaders have applied more."""
         self._next_at = Millis(0)
@@ -64,32 +55,16 @@ class TombstoneCollector:
         self._candidate: Context = {}
         self._candidate_requires: Context | None = None
         """When this leader has applied this, `_candidate` is stable."""
-        self.collected_timestamp = 0
-        """The largest timestamp that was collected here, or at the source of a state transfer (`kept_log.py`)."""
-
-    @property
-    def timestamp_min(self) -> int:
-        """The smallest timestamp for a retry. An older one could win here, and lose where a tombstone is still kept."""
-        return max(self.collected_timestamp, self._unreported_timestamp) + 1
 
     @property
     def none_before(self) -> Millis | None:
         """A wall-clock time before which no record can be collected; None if none is known."""
         return None if self._waiting else self.tombstones.none_before
 
-    def on_collected(self, timestamp: int) -> None:
-        """Record that the rows lack a tombstone or an expired value with this timestamp."""
-        self.collected_timestamp = max(self.collected_timestamp, timestamp)
-
-    def record(self, key: bytes, versions: Versions) -> None:
-        """Record the present versions of a key."""
-        self.tombstones.record(key, versions)
-        self._expired_values.record(key, versions)
-
     def wake_at(self, now: Instant) -> Millis | None:
         """Return when to call `tick`."""
         collect_at = self._collect_at(now)
-        reduce_at = self._expired_values.wake_at(now)
+        reduce_at = self._garbage.expired_values.wake_at(now)
         if collect_at is None or reduce_at is None:
             return reduce_at if collect_at is None else collect_at
         return min(collect_at, reduce_at)
@@ -108,18 +83,18 @@ class TombstoneCollector:
         due = self.tombstones.next_at
         return due is not None and due <= now.wall and len(self._waiting) < TOMBSTONES_MAX
 
-    def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
+    def tick(self, state: ReplicaState, now: Instant, out: Effects) -> None:
         """Check some more rows. Remove those that are stable, and the expired values of the others."""
-        if replica.is_recovering:
+        if state.is_recovering:
             return
         if now.monotonic >= self._next_at:
-            self._collect_some(replica, now, out)
-        self._expired_values.follow(now, is_blocked=bool(self._waiting))
-        for key, versions in self._expired_values.pop_reduced(now):
-            replica.step_log.replace(replica, key, encode_record(versions))
+            self._collect_some(state, now, out)
+        self._garbage.expired_values.follow(now, is_blocked=bool(self._waiting))
+        for key, versions in self._garbage.expired_values.pop_reduced(now):
+            state.step_log.replace(state, key, encode_record(versions))
 
-    def _collect_some(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
-        if not replica.clock.is_wall_checked:
+    def _collect_some(self, state: ReplicaState, now: Instant, out: Effects) -> None:
+        if not state.clock.is_wall_checked:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             return
 
@@ -129,10 +104,10 @@ class TombstoneCollector:
             return
 
         # This comes before the next round begins, which makes the vectors of the peers outdated.
-        self.rounds.update(replica, now)
-        progress = (self.stable_vector(replica), self.rounds.confirmed_until)
-        if replica.settings.policy is CRDT:
-            self._delete_crdts(replica, now, out)
+        self.rounds.update(state, now)
+        progress = (self.stable_vector(state), self.rounds.confirmed_until)
+        if state.settings.policy is CRDT:
+            self._delete_crdts(state, now, out)
             return
 
         # Keys that could not be collected get another try only after some progress.
@@ -143,43 +118,42 @@ class TombstoneCollector:
             self._waiting = []
         if self._is_due(now):
             due_keys = self.tombstones.pop_due(now.wall, KEYS_PER_TICK)
-            self._waiting += [key for key in due_keys if not self._collect(replica, key, now.wall)]
+            self._waiting += [key for key in due_keys if not self._collect(state, key, now.wall)]
 
         if self._awaits_round:
-            self.rounds.request(replica, now, out)
+            self.rounds.request(state, now, out)
         if self._waiting:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
-            for peer in replica.sources:
-                link = replica.links[peer]
-                # A source with an offline relation is a node of this offline leader's cluster, and sends the stable
-                # vector with its own.
-                if link.offline_relation is not None or link.knows_other_leaders(replica):
-                    link.request_vector(replica, out)
+            for peer in state.sources:
+                link = state.links[peer]
+                # A node of the home cluster sends the stable vector with its own.
+                if link.is_home or link.knows_other_leaders(state):
+                    link.request_vector(state, out)
 
-    def _delete_crdts(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
-        if not (replica.is_serving and replica.membership.is_settled) or replica.is_splitting or replica.has_kept_log:
+    def _delete_crdts(self, state: ReplicaState, now: Instant, out: Effects) -> None:
+        if not (state.is_serving and state.membership.is_settled) or state.is_splitting or state.has_kept_log:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             return
 
         until = min(self.rounds.confirmed_until, now.wall)
-        expired_crdts.delete_some(replica, now, self.tombstones, until, self._stable)
+        expired_crdts.delete_some(state, now, self.tombstones, until, self._stable)
 
         due = self.tombstones.next_at
         if due is not None and until < due <= now.wall:
-            self.rounds.request(replica, now, out)
+            self.rounds.request(state, now, out)
             self._next_at = Millis(now.monotonic + INTERVAL_MS_MIN)
 
-    def _collect(self, replica: "MultileaderReplica", key: bytes, wall: Millis) -> bool:
+    def _collect(self, state: ReplicaState, key: bytes, wall: Millis) -> bool:
         """Remove the deleted and expired values of a key that are stable. Return False if some are not stable yet."""
         try:
-            replica.row_repair.check(replica, key)
-            siblings = replica.table.known(key).siblings
+            state.row_repair.check(state, key)
+            siblings = state.table.known(key).siblings
         except Corruption:
             self.tombstones.retry_at([key], Millis(wall + RETRY_DELAY_MS))
             return True  # the key is in the queue again, and does not wait for the stable vector
 
         gone = [each for each in siblings if each.value is None or 0 < each.expires <= wall]
-        final = [each for each in gone if not self._may_be_renewed(replica, each)]
+        final = [each for each in gone if not self._may_be_renewed(state, each)]
         self._awaits_round |= len(final) < len(gone)
 
         stable = [each for each in final if covers(self._stable, each.dot)]
@@ -189,53 +163,45 @@ class TombstoneCollector:
 
         after = build_versions(left)
         if after.siblings != siblings:
-            replica.step_log.replace(replica, key, encode_record(after))
-            self.on_collected(max(each.timestamp for each in stable))
+            state.step_log.replace(state, key, encode_record(after))
+            self._garbage.on_collected(max(each.timestamp for each in stable))
         if len(stable) < len(gone):
             return False
         self.tombstones.record(key, after)  # another value may expire later
         return True
 
-    def _may_be_renewed(self, replica: "MultileaderReplica", gone: Sibling) -> bool:
-        return bool(replica.links) and _due_at(replica, gone) > self.rounds.confirmed_until
+    def _may_be_renewed(self, state: ReplicaState, gone: Sibling) -> bool:
+        return bool(state.links) and _due_at(state, gone) > self.rounds.confirmed_until
 
-    def stable_vector(self, replica: "MultileaderReplica") -> Context:
+    def stable_vector(self, state: ReplicaState) -> Context:
         """Return the vector of writes that no older write can follow any more."""
         # The log of an older disk may still bring writes that a tombstone must beat (`kept_log.py`).
-        if replica.has_kept_log:
+        if state.has_kept_log:
             return self._stable
 
-        homes = [
-            link
-            for link in replica.links.values()
-            if link.offline_relation is not None and link.offline_relation.is_home
-        ]
+        homes = [link for link in state.links.values() if link.is_home]
         if homes:  # an offline leader does not know the other offline leaders; the cluster does
             for link in homes:
                 # `link.stable` is the cluster's stable vector, and what this leader must have applied to rely on it.
-                if link.stable is not None and descends(replica.vector, link.stable[1]):
+                if link.stable is not None and descends(state.vector, link.stable[1]):
                     self._stable = joined(self._stable, link.stable[0])
-        elif replica.membership.is_settled and all(
-            link.has_reliable_vector(replica)
+        elif state.membership.is_settled and all(
+            link.has_reliable_vector(state)
             and not link.catching_up  # it may discard the value that has replaced its tombstone (`state_transfer.py`)
-            for link in replica.links.values()
+            for link in state.links.values()
         ):
-            self._update_stable(replica)
+            self._update_stable(state)
         return self._stable
 
-    def on_copying_records(self, wall: Millis, latest: Timestamp) -> None:
-        """Handle a step that may copy records of another leader, which has removed tombstones of its own."""
-        self._unreported_timestamp = max(self._unreported_timestamp, latest, timestamp_at(wall) - 1)
-
-    def require_new_vectors(self, replica: "MultileaderReplica") -> None:
+    def require_new_vectors(self, state: ReplicaState) -> None:
         """Handle the end of a change of leaders: earlier vectors may lack the last writes of a dead leader."""
         self._candidate_requires = None
         self.rounds.forget_answers()
-        for link in replica.links.values():
+        for link in state.links.values():
             link.has_sent_vector = False
-            link.require_new_vector(replica)
+            link.require_new_vector(state)
 
-    def on_writer_ended(self, replica: "MultileaderReplica", ended: "Link") -> None:
+    def on_writer_ended(self, state: ReplicaState, ended: Link) -> None:
         """Handle that a leader was removed, or may have lost its disk.
 
         Writes that it announced may never arrive. Its other writes may have reached a peer after that peer sent its
@@ -243,53 +209,56 @@ class TombstoneCollector:
         """
         self._candidate_requires = None
         self.rounds.forget_answers()
-        for link in replica.links.values():
-            if link is not ended and (link.offline_relation is None or ended.offline_relation is None):
-                link.require_new_vector(replica)
+        for link in state.links.values():
+            if link is not ended and (link.is_replica or ended.is_replica):
+                link.require_new_vector(state)
 
-    def _update_stable(self, replica: "MultileaderReplica") -> None:
+    def _update_stable(self, state: ReplicaState) -> None:
         # The candidate is what all leaders had applied at one time. It is kept until it becomes stable, because under
         # load this leader might never have applied all of the latest vectors.
-        if self._candidate_requires is not None and descends(replica.vector, self._candidate_requires):
+        if self._candidate_requires is not None and descends(state.vector, self._candidate_requires):
             self._stable, self._candidate_requires = self._candidate, None
         if self._candidate_requires is None:
-            vectors = [replica.vector, *(link.vector for link in replica.links.values())]
+            vectors = [state.vector, *(link.vector for link in state.links.values())]
             actors = set.intersection(*map(set, vectors))
             self._candidate = {actor: min(vector[actor] for vector in vectors) for actor in actors}
             self._candidate_requires = {}
             for vector in vectors:
                 self._candidate_requires = joined(self._candidate_requires, vector)
-            if descends(replica.vector, self._candidate_requires):
+            if descends(state.vector, self._candidate_requires):
                 self._stable, self._candidate_requires = self._candidate, None
 
-    def objections(self, replica: "MultileaderReplica", key: bytes) -> dict[NodeId, str]:
+    def objections(self, state: ReplicaState, key: bytes) -> dict[NodeId, str]:
         """Return the leaders that prevent the removal of a deleted key's row, with the reasons. Raise Corruption."""
-        dots = [each.dot for each in replica.table.known(key).siblings if each.value is None or each.expires]
+        dots = [each.dot for each in state.table.known(key).siblings if each.value is None or each.expires]
         lacking = {
-            link.peer: "has not applied it" if link.peer not in replica.down else "is away, and has not applied it"
-            for link in replica.links.values()
+            link.peer: "has not applied it" if link.peer not in state.down else "is away, and has not applied it"
+            for link in state.links.values()
             if not all(covers(link.vector, dot) for dot in dots)
         }
         if dots and not lacking:
             lacking = {
                 peer: "is away, and may have a renewal, or older writes of a leader that has ended"
-                for peer, link in replica.links.items()
-                if link.is_vector_outdated and peer in replica.down and not replica.is_offline_leader
+                for peer, link in state.links.items()
+                if link.is_vector_outdated and peer in state.down and not state.is_offline_leader
             }
-        if dots and not lacking and not replica.membership.is_settled:
-            return {replica.me: "waits until the replicas have changed, and none of them is dead"}
-        return lacking or ({replica.me: "waits for older writes of other leaders, or until it is due"} if dots else {})
+        if dots and not lacking and not state.membership.is_settled:
+            return {state.me: "waits until the replicas have changed, and none of them is dead"}
+        return lacking or ({state.me: "waits for older writes of other leaders, or until it is due"} if dots else {})
 
 
-def _first_due(replica: "MultileaderReplica", versions: Versions) -> Millis | None:
+def first_due(state: ReplicaState, versions: Versions) -> Millis | None:
     """Return the wall-clock time from which the first of these values can be removed; None if no value ever can."""
+    if state.settings.policy is CRDT:
+        return expired_crdts.due_at(state, versions)
+
     siblings = _without_hiding_tombstone(versions.siblings)
-    return min((_due_at(replica, each) for each in siblings if each.value is None or each.expires), default=None)
+    return min((_due_at(state, each) for each in siblings if each.value is None or each.expires), default=None)
 
 
-def _due_at(replica: "MultileaderReplica", gone: Sibling) -> Millis:
+def _due_at(state: ReplicaState, gone: Sibling) -> Millis:
     """Return when a value has expired by the clocks of all leaders, so that none renews it; 0 for a deleted one."""
-    margin_ms = replica.clock.ahead_ms_max if gone.expires and replica.links else 0
+    margin_ms = state.clock.ahead_ms_max if gone.expires and state.links else 0
     return Millis(gone.expires + margin_ms)
 
 

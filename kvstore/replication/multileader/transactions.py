@@ -7,7 +7,6 @@ one change set, so all leaders show them together.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from kvstore.clocks.causality import EMPTY_VERSIONS, Context, visible_at
 from kvstore.core.errors import KvError
@@ -18,11 +17,9 @@ from kvstore.data_model.commands import Command
 from kvstore.replication.crdt import causal_records
 from kvstore.replication.multileader.conflict_policies import CRDT
 from kvstore.replication.multileader.effects import WriteRequested
+from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.write_rules import Decision, Proposal
 from kvstore.transactions.causal_commits import CausalCommit, record_digest
-
-if TYPE_CHECKING:
-    from kvstore.replication.multileader.replica import MultileaderReplica
 
 
 @dataclass(slots=True)
@@ -41,7 +38,7 @@ class TransactionCounts:
 
 
 def commit_each(
-    replica: "MultileaderReplica",
+    state: ReplicaState,
     now: Instant,
     request: WriteRequested,
     contexts: list[Context],
@@ -58,9 +55,9 @@ def commit_each(
         try:
             with before_any_change:
                 # A retry of a committed transaction is not checked again: its own writes may have changed the keys.
-                is_repeated = replica.table.outcome(request.client, commands[0].sequence) is not None
-                changed = None if is_repeated else _first_changed(replica, now, transaction)
-                proposals = [_proposal(replica, *each) for each in zip(commands, contexts[own], strict=True)]
+                is_repeated = state.table.outcome(request.client, commands[0].sequence) is not None
+                changed = None if is_repeated else _first_changed(state, now, transaction)
+                proposals = [_proposal(state, *each) for each in zip(commands, contexts[own], strict=True)]
             decisions += write(proposals) if changed is None else _refused(transaction, Status.CONFLICT, changed)
         except KvError:
             if not any(each.is_accepted for each in decisions):
@@ -69,13 +66,13 @@ def commit_each(
     return decisions
 
 
-def _first_changed(replica: "MultileaderReplica", now: Instant, transaction: CausalCommit) -> int | None:
+def _first_changed(state: ReplicaState, now: Instant, transaction: CausalCommit) -> int | None:
     """Return the position of the first check whose key now looks different to a reader. Raises Corruption."""
-    wall = replica.clock.expiry_time(now.wall)
-    merger = replica.settings.merger
-    unexpired = causal_records.visible_at if replica.settings.policy is CRDT else visible_at
+    wall = state.clock.expiry_time(now.wall)
+    merger = state.settings.merger
+    unexpired = causal_records.visible_at if state.settings.policy is CRDT else visible_at
     for position, (key, digest) in enumerate(transaction.checks):
-        record = replica.record_for_client(key)
+        record = state.record_for_client(key)
         if record:
             record = unexpired(record, wall)
             record = record if merger is None else merger.merge_for_reader(record, wall)
@@ -84,9 +81,9 @@ def _first_changed(replica: "MultileaderReplica", now: Instant, transaction: Cau
     return None
 
 
-def _proposal(replica: "MultileaderReplica", command: Command, context: Context) -> Proposal:
+def _proposal(state: ReplicaState, command: Command, context: Context) -> Proposal:
     """Let a write replace all values of this leader. If the transaction has read the key, it has seen exactly those."""
-    known = replica.table.known(command.key)
+    known = state.table.known(command.key)
     return Proposal(command, context or known.context, known)
 
 

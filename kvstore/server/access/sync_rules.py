@@ -66,7 +66,7 @@ def ms_until_due(runtime: "NodeRuntime", partition_id: PartitionId, writes: list
     """
     timestamp = Timestamp(max((each.timestamp for each in writes), default=0))
     partition = runtime.node.replicas.multileader_partition(partition_id)
-    if partition is not None and wall_of(timestamp) <= wall_of(partition.replica.clock.latest):
+    if partition is not None and wall_of(timestamp) <= wall_of(partition.replica.state.clock.latest):
         return 0
     return ms_ahead(runtime.node, runtime.now().wall, timestamp)
 

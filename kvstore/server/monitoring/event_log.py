@@ -226,7 +226,7 @@ class ClusterEventLog:
     def log_siblings(self, node: "Node") -> None:
         """Log keys that have reached the warning level of siblings, each once."""
         for host in node.replicas.leaderless_partitions():
-            for key, count in host.replica.sibling_counter.keys.items():
+            for key, count in host.replica.state.sibling_counter.keys.items():
                 if (host.id, key) not in self._reported_keys:
                     self._reported_keys.add((host.id, key))
                     self._log(

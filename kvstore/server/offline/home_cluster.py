@@ -191,7 +191,7 @@ class HomeClusterClient:
     async def _begin_session(self, name: str) -> HomeCluster:
         """Begin a new session, unless the cluster never accepted this one and the folder is certainly no copy."""
         place = self._runtime.directory.place
-        timestamps = [each.replica.clock.latest for each in self._partitions(name)]
+        timestamps = [each.replica.state.clock.latest for each in self._partitions(name)]
         timestamps.append(timestamp_at(max(self._runtime.wall(), self._keyspace(name)[1].admitted_ms)))
 
         def with_session(home: HomeCluster) -> HomeCluster:
@@ -397,7 +397,7 @@ class HomeClusterClient:
         # If this folder may be a copy, the cluster checks by version vectors that it lacks no confirmed deletes.
         if home.maybe_copied_at and keyspace.settings.conflicts == "lww":
             hello.maybe_copied_at = home.maybe_copied_at
-            hello.vectors.extend(encode_context(each.replica.vector) for each in partitions)
+            hello.vectors.extend(encode_context(each.replica.state.vector) for each in partitions)
         return hello
 
     async def rejoin(self, name: str, new_name: NodeId) -> None:
@@ -422,7 +422,7 @@ class HomeClusterClient:
         A folder that has writes already does not wait: commit 2c0d979 did not, and its folders must open offline.
         """
         keyspace, _ = self._keyspace(name)
-        has_writes = any(any(each.replica.vector.values()) for each in self._partitions(name))
+        has_writes = any(any(each.replica.state.vector.values()) for each in self._partitions(name))
         if keyspace.settings.conflicts != "lww" or has_writes:
             return
         ends_at = self._runtime.loop.time() + WELCOME_S_MAX
@@ -446,7 +446,7 @@ class HomeClusterClient:
     def status(self, name: str) -> SyncStatus:
         """Report how many writes wait, and why. Raises InvalidRequest if the keyspace has not joined a cluster."""
         partitions = self._partitions(name)
-        is_connected = name in self._tasks and all(each.replica.sources for each in partitions)
+        is_connected = name in self._tasks and all(each.replica.state.sources for each in partitions)
         waiting = sum(each.count_waiting_writes() for each in partitions)
 
         error: KvError | None
@@ -504,7 +504,7 @@ class HomeClusterClient:
 
             early_s = self._early_s(name)
             is_too_early = early_s > max(0.0, ends_at - self._runtime.loop.time())
-            up = {peer for barrier in barriers for peer in barrier.replica.sources}
+            up = {peer for barrier in barriers for peer in barrier.replica.state.sources}
 
             # A replica that has come up is first asked for its present version vector. After that the wait ends with
             # an error if writes can never be sent, with success if all is exchanged, and with an error if only writes

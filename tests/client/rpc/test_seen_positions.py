@@ -190,7 +190,7 @@ def test_a_write_that_was_lost_with_its_disk_does_not_block_deletes_for_good(clu
 
 def test_a_leader_that_is_back_but_refuses_reads_has_not_lost_the_write(cluster, monkeypatch):
     def read_unless_at_n1(partition, *args):
-        if partition.replica.me == "n1":
+        if partition.replica.state.me == "n1":
             raise NotReady("n1 is starting")
         read(partition, *args)
 

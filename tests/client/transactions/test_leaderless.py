@@ -14,7 +14,7 @@ from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core import format_levels
 from kvstore.faults import MoveReplicas
 from kvstore.node.leaderless.publisher import Publisher
-from kvstore.replication.leaderless.replica import LeaderlessReplica
+from kvstore.replication.leaderless import peer_requests
 from kvstore.testing import SimCluster
 
 STRATEGIES = ["optimistic", "pessimistic"]
@@ -144,7 +144,7 @@ def test_a_published_commit_conflicts_with_an_earlier_read(cluster, carts, strat
 
 @pytest.mark.detects("intents-outlast-failed-publications", "publications-reach-a-majority")
 def test_an_intent_stays_until_a_majority_has_it(cluster, db, carts):
-    with patch.object(LeaderlessReplica, "_on_store", lambda *_: None):
+    with patch.object(peer_requests, "on_store", lambda *_: None):
         commit(carts, a=b"1")
         cluster.sleep(6)
         assert intents(db) == [b"a"]
@@ -154,7 +154,7 @@ def test_an_intent_stays_until_a_majority_has_it(cluster, db, carts):
 
 @pytest.mark.detects("deletes-spare-later-intents")
 def test_a_slow_publication_leaves_a_later_intent(cluster, carts):
-    with dying_clients(), patch.object(LeaderlessReplica, "_on_store", lambda *_: None):
+    with dying_clients(), patch.object(peer_requests, "on_store", lambda *_: None):
         commit(carts, a=b"1")
         tx = carts.transaction()
         tx.put("a", b"2")

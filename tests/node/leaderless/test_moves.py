@@ -63,17 +63,17 @@ def test_a_move_copies_each_row_about_once_also_across_a_restart():
         moving.db.put_many({f"key-{n:08}": bytes(100) for n in range(4_000)})
         (new,) = moving.spare
         moving.begin(new, *moving.old[1:])
-        moving.wait(lambda: moving.host(new) and moving.host(new).replica.copied_bytes)
+        moving.wait(lambda: moving.host(new) and moving.host(new).replica.state.copied_bytes)
         moving.cluster.sleep(1.3)
         assert moving.waits_for() == [f"{new}: copies the records of {moving.old[0]}"]
-        copied = moving.host(new).replica.copied_bytes
+        copied = moving.host(new).replica.state.copied_bytes
         moving.cluster.kill(new)
         moving.cluster.start(new)
         moving.finish()
         state = moving.host(new).state
         least = sum(len(key) + len(state.record(key)) for key in (b"key-%08d" % n for n in range(4_000)))
         assert least / 4 < copied < least / 2, "the throttle lets 1,000 keys a second pass"
-        assert least <= copied + moving.host(new).replica.copied_bytes <= 1.1 * least
+        assert least <= copied + moving.host(new).replica.state.copied_bytes <= 1.1 * least
 
 
 def test_a_retried_increment_counts_once_after_the_move():
@@ -173,8 +173,10 @@ def test_a_replica_on_an_older_disk_takes_no_part_until_it_has_the_present_metad
         moving.set_replicas(3)
         cluster.inject(RestoreDisk(first))
         cluster.inject(Restart((first,)))
-        moving.wait(lambda: moving.node(first) and moving.host(first) and moving.host(first).replica.is_recovering)
-        moving.wait(lambda: not moving.host(first).replica.is_recovering)
+        moving.wait(
+            lambda: moving.node(first) and moving.host(first) and moving.host(first).replica.state.is_recovering
+        )
+        moving.wait(lambda: not moving.host(first).replica.state.is_recovering)
         assert moving.values_on(first, "k") == [b"v"]
 
 
@@ -271,10 +273,10 @@ def test_a_collector_that_lost_its_disk_does_not_repeat_the_number_of_a_round():
         cluster.kill(other)
         cluster.sleep(5)
         assert f"{other} is down" in str(moving.db.why_not_gc("k"))  # hints may have this round as their GC epoch
-        lost_round = moving.host(collector).replica.gc_epochs.voted
+        lost_round = moving.host(collector).replica.state.gc_epochs.voted
         cluster.start(other)
         cluster.kill(collector)
         cluster.wipe(collector)
         cluster.start(collector)
-        moving.wait(lambda: not moving.host(collector).replica.is_recovering)
-        assert moving.host(collector).replica.gc_epochs.voted >= lost_round
+        moving.wait(lambda: not moving.host(collector).replica.state.is_recovering)
+        assert moving.host(collector).replica.state.gc_epochs.voted >= lost_round

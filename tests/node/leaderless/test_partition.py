@@ -250,7 +250,7 @@ def test_a_wiped_node_is_filled_again_and_does_not_count_before() -> None:
     carts.start(N2)
     carts.run(5_000)
     host = carts.nodes[N2].replicas.leaderless_partition(carts.partition_id())
-    assert host is not None and not host.replica.is_recovering
+    assert host is not None and not host.replica.state.is_recovering
     assert all(carts.records(N2, b"k%d" % n) == carts.records(N1, b"k%d" % n) for n in range(40))
 
 
@@ -350,8 +350,8 @@ def test_writes_of_one_step_share_a_message_and_are_answered_separately() -> Non
     carts = Carts()
     host = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
-    before = host.replica.last.index
-    senseless = {host.replica.actor: 1 << 40}
+    before = host.replica.state.last.index
+    senseless = {host.replica.state.actor: 1 << 40}
     commands = [
         Command(1, Kind.PUT.value, b"k", b"a"),
         Command(1, Kind.PUT.value, b"k", b"b"),
@@ -369,7 +369,7 @@ def test_writes_of_one_step_share_a_message_and_are_answered_separately() -> Non
     carts.run(100)
     answers = [carts.answers[one.request_id] for one in requested]
     assert [type(answer) for answer in answers] == [Written, Written, Failure]
-    assert host.replica.last.index == before + 1, "one entry for all of them"
+    assert host.replica.state.last.index == before + 1, "one entry for all of them"
     assert all(sorted(carts.read(name, b"k").values) == [b"a", b"b"] for name in carts.names)
     assert carts.read(N2, b"j") == EMPTY_VERSIONS
 
@@ -383,7 +383,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     carts = Carts()
     host = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
-    before = host.replica.last.index
+    before = host.replica.state.last.index
     monkeypatch.setattr("kvstore.node.causal.collected_writes.BATCH_BYTES_MAX", 1)
     requested = [
         ClientRequest(client, put_of(carts, client, b"k%d" % client), Millis(1 << 40), NEWEST_LEVEL)
@@ -392,7 +392,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     carts.step(N1, requested)
     carts.run(100)
     assert all(isinstance(carts.answers[one.request_id], Written) for one in requested)
-    assert host.replica.last.index == before + 3, "each by itself, for each is too large already"
+    assert host.replica.state.last.index == before + 3, "each by itself, for each is too large already"
 
 
 def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:

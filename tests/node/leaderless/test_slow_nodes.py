@@ -84,7 +84,7 @@ def test_a_node_that_is_fast_again_is_queried_as_before() -> None:
     assert carts.suspicion(n1, n2) < 1
     carts.asked.clear()
     carts.read(n1, b"k")
-    assert carts.asked == [carts.nodes[n1].replicas.leaderless_partition(carts.partition_id()).replica.peers[0]]  # type: ignore[union-attr]
+    assert carts.asked == [carts.nodes[n1].replicas.leaderless_partition(carts.partition_id()).replica.state.peers[0]]  # type: ignore[union-attr]
 
 
 def test_requests_are_passed_on_to_a_replica_that_is_not_slow() -> None:
@@ -116,7 +116,7 @@ def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estima
     carts.run(500)
     host = carts.nodes[n1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
-    carts.slow = host.replica.peers[0]
+    carts.slow = host.replica.state.peers[0]
     before = carts.now
     assert carts.read(n1, b"k").values == [b"v"]
     assert carts.now - before <= 20, "no read waited until it was suspected"
@@ -124,7 +124,7 @@ def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estima
     assert (status.hedged.asked, status.hedged.won, status.hedged.refused) == (1, 1, 0)
     assert status.peers[carts.slow].patience_ms >= 5
     assert all(
-        host.replica.hedging is carts.nodes[n1].replicas.hedging
+        host.replica.state.hedging is carts.nodes[n1].replicas.hedging
         for host in carts.nodes[n1].replicas.leaderless_partitions()
     )
 
@@ -142,7 +142,7 @@ def test_hedged_reads_can_be_turned_off() -> None:
     carts.run(500)
     host = carts.nodes[n1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
-    carts.slow = host.replica.peers[0]
+    carts.slow = host.replica.state.peers[0]
     before = carts.now
     assert carts.read(n1, b"k").values == [b"v"]
     assert carts.now - before >= 200, "the retry"

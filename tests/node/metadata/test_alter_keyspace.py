@@ -170,7 +170,7 @@ def test_topology_and_merge_function_change_while_leaders_write():
             assert [len(list(db.scan(f"{number}:"))) for db in clients] == [3, 3, 3]
             replicas = [each.replica for node in nodes_of(cluster) for each in node.replicas.multileader_partitions()]
             assert {each.log_shipper.hub for each in replicas} == {hub}
-        assert {link.scope.name for each in replicas for link in each.links.values()} == {"OWN"}
+        assert {link.scope.name for each in replicas for link in each.state.links.values()} == {"OWN"}
         clients[0].put("tags", b'["a"]')
         clients[0].put("tags", b'["b"]')
         with pytest.raises(KvError, match="siblings"):

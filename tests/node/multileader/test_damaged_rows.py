@@ -96,8 +96,10 @@ def test_a_leader_that_compares_hashes_does_not_take_a_damaged_key_for_absent():
 def test_a_record_ahead_of_the_vector_is_refused_also_after_a_restart():
     with moving_with_damage(3, 3) as moving:
         replica = moving.host("n1").replica
-        replica.on_damage(b"b")
-        replica.row_repair.restore(replica, b"b", encode(Versions({9: 1}, (Sibling(9, 1, 1, b"early"),))), {9: 1})
+        replica.state.on_damage(b"b")
+        replica.state.row_repair.restore(
+            replica.state, b"b", encode(Versions({9: 1}, (Sibling(9, 1, 1, b"early"),))), {9: 1}
+        )
         moving.db.put("a", b"w", write="all")
         for node in moving.old:
             moving.cluster.kill(node)
@@ -105,17 +107,19 @@ def test_a_record_ahead_of_the_vector_is_refused_also_after_a_restart():
         moving.wait(lambda: moving.host("n1"))
         replica = moving.host("n1").replica
         with pytest.raises(Corruption, match="is being repaired"):
-            replica.row_repair.check(replica, b"b")
+            replica.state.row_repair.check(replica.state, b"b")
 
 
 def test_a_tombstone_from_a_repair_is_collected():
     with moving_with_damage(1, 1, conflicts="lww") as moving:
         replica = moving.host("n1").replica
-        tombstone = Sibling(replica.actor, replica.counter, 1, None)
-        replica.on_damage(b"b")
-        replica.row_repair.restore(replica, b"b", encode(Versions(replica.vector, (tombstone,))), replica.vector)
+        tombstone = Sibling(replica.state.actor, replica.state.counter, 1, None)
+        replica.state.on_damage(b"b")
+        replica.state.row_repair.restore(
+            replica.state, b"b", encode(Versions(replica.state.vector, (tombstone,))), replica.state.vector
+        )
         moving.db.put("a", b"w")
-        moving.wait(lambda: not replica.table.record(b"b"))
+        moving.wait(lambda: not replica.state.table.record(b"b"))
 
 
 @pytest.mark.detects("repairs-advance-the-clock")
@@ -123,7 +127,9 @@ def test_a_write_after_a_repair_wins_over_the_repaired_value_of_a_clock_that_is_
     with moving_with_damage(1, 1, conflicts="lww") as moving:
         replica = moving.host("n1").replica
         ahead = moving.db.put("a", b"w").stamp + (5_000 << 16)
-        value = Sibling(replica.actor, replica.counter, ahead, b"repaired")
-        replica.on_damage(b"b")
-        replica.row_repair.restore(replica, b"b", encode(Versions(replica.vector, (value,))), replica.vector)
+        value = Sibling(replica.state.actor, replica.state.counter, ahead, b"repaired")
+        replica.state.on_damage(b"b")
+        replica.state.row_repair.restore(
+            replica.state, b"b", encode(Versions(replica.state.vector, (value,))), replica.state.vector
+        )
         assert moving.db.put("b", b"later").stamp > ahead

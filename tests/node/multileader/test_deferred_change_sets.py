@@ -4,7 +4,7 @@ from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.effects import ClientRequest, Stopping
 from kvstore.node.requests.messages import Acks, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest
 from kvstore.partitioning.keyspaces import RING, Settings
-from kvstore.replication.multileader.log_shipping import OfflineRelation
+from kvstore.replication.multileader.offline_leaders import OfflineRelation
 from tests.support.node.three_nodes import SteppedCluster
 
 ALL = {"n1", "n2", "n3"}
@@ -55,17 +55,17 @@ def test_other_leaders_get_several_writes_as_one_entry():
 def test_only_some_messages_are_acknowledged_and_the_leader_learns_the_rest_later():
     cluster = Writers()
     replica = cluster.replica("n1").replica
-    link = replica.links["n3"]
+    link = replica.state.links["n3"]
     known_counts = set()
     for number in range(12):
         cluster.write(b"%d" % number)
         cluster.run(10)
         assert cluster.holders(b"%d" % number) == ALL
-        known_counts.add(link.vector[replica.actor])
+        known_counts.add(link.vector[replica.state.actor])
     assert 3 <= len(known_counts) <= 5
 
     cluster.run(400)
-    assert link.lag(replica) == 0
+    assert link.lag(replica.state) == 0
 
 
 def busy_receiver():

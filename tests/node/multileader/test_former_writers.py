@@ -71,7 +71,7 @@ def test_a_session_requires_a_former_writer_that_one_replica_lacks(cluster):
     near, far = cluster.client(near="n1"), cluster.client(near="n3", timeout=2)
     cluster.partition(["n1", "n2"], ["n3"])
     near.put("key", b"new")
-    leader_at(cluster, "n1").replica.write_as_another()
+    leader_at(cluster, "n1").replica.state.write_as_another()
     far.put_many({"a": b"v", "b": b"v"})  # so the sum of its counters is large enough
     cluster.sleep(1.5)
 
@@ -91,7 +91,7 @@ def test_a_short_cursor_continues_at_another_leader_with_the_writes_of_new_actor
     db = cluster.client(near="n2")
     for key in "ab":
         db.put(key, b"v")
-        leader_at(cluster, "n2").replica.write_as_another()
+        leader_at(cluster, "n2").replica.state.write_as_another()
     cluster.kill("n2")
     cluster.start("n2")
     assert keys_until_end(db, cursor) == [b"a", b"b"]
@@ -114,17 +114,17 @@ def test_a_short_cursor_and_token_continue_after_a_split(cluster):
 @pytest.mark.detects("log-keeps-the-base-of-its-vectors")
 def test_a_log_that_was_cut_has_small_entries_and_whole_vectors_after_a_crash(cluster):
     db = cluster.client(near="n1")
-    size_before = leader_at(cluster, "n1").replica.log.step.position
+    size_before = leader_at(cluster, "n1").replica.state.log.step.position
     for number in range(100):
         db.put(f"key{number}", b"v")
     cluster.sleep(1)
     before = leader_at(cluster, "n1").replica
-    assert before.log.step.position - size_before < 100 * 10 * FORMER
+    assert before.state.log.step.position - size_before < 100 * 10 * FORMER
 
     cluster.kill("n1")
     cluster.start("n1")
-    log = leader_at(cluster, "n1").replica.log
-    assert log.start_index > FORMER and log.step.vector == before.vector
+    log = leader_at(cluster, "n1").replica.state.log
+    assert log.start_index > FORMER and log.step.vector == before.state.vector
     assert all(len(log.at(index).vector) == FORMER + 1 for index in range(log.start_index, log.last))
 
 
@@ -132,9 +132,9 @@ def test_a_leader_that_cannot_complete_an_acknowledgement_asks_for_the_whole_vec
     db = cluster.client(near="n1").with_options(write="all")
     db.put("key", b"1")
     replica = leader_at(cluster, "n1").replica
-    replica.links["n2"].vector = {}
+    replica.state.links["n2"].vector = {}
     db.put("key", b"2", timeout=0.05)
-    assert replica.links["n2"].vector == replica.links["n3"].vector == replica.vector
+    assert replica.state.links["n2"].vector == replica.state.links["n3"].vector == replica.state.vector
 
 
 def test_vectors_stay_whole_while_older_nodes_may_read_them(monkeypatch):
@@ -142,4 +142,4 @@ def test_vectors_stay_whole_while_older_nodes_may_read_them(monkeypatch):
     with SimCluster(mode="multileader", conflicts="lww", partitions=1) as cluster:
         add_former_actors(cluster, FORMER)
         assert len(decode_context(cluster.client(near="n1").write("key", b"v").receipt.position)) == FORMER + 1
-        assert not leader_at(cluster, "n1").replica.log.step.base
+        assert not leader_at(cluster, "n1").replica.state.log.step.base

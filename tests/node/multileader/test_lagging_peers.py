@@ -23,7 +23,7 @@ def replica_of(cluster, name):
 
 
 def lag_bytes(cluster):
-    return len(VALUE) * replica_of(cluster, "n1").links["n3"].lag(replica_of(cluster, "n1"))
+    return len(VALUE) * replica_of(cluster, "n1").state.links["n3"].lag(replica_of(cluster, "n1").state)
 
 
 @asynccontextmanager
@@ -53,12 +53,12 @@ def test_a_leader_behind_the_logs_needs_one_state_transfer_while_both_others_wri
             cluster.start("n3")
             await asyncio.sleep(1)
             returned = replica_of(cluster, "n3")
-            assert returned.state_transfer is not None
+            assert returned.recovery.transfer is not None
 
             transfers = set()
             written_before = len(written)
-            while returned.state_transfer is not None or lag_bytes(cluster) > LOG_BYTES:
-                transfers.add(returned.state_transfer)
+            while returned.recovery.transfer is not None or lag_bytes(cluster) > LOG_BYTES:
+                transfers.add(returned.recovery.transfer)
                 assert cluster.now < 15 and len(transfers - {None}) == 1
                 await asyncio.sleep(0.05)
             assert len(written) > written_before + 30
@@ -79,7 +79,7 @@ def test_a_slow_leader_stays_within_the_log_and_small_writes_do_not_wait():
                 assert cluster.now - began < 0.02
                 assert lag_bytes(cluster) < LOG_BYTES
 
-        assert replica_of(cluster, "n3").fetched_bytes == 0
+        assert replica_of(cluster, "n3").state.fetched_bytes == 0
         assert len(written) * len(VALUE) > 3 * 1_500_000, "the writer gets most of what the link carries"
 
     with SimCluster(seed=1, mode="multileader", partitions=1, settings=SETTINGS) as cluster:
@@ -95,8 +95,8 @@ def test_a_leader_without_progress_neither_slows_writers_nor_holds_the_log():
 
         assert len(written) > 60
         (partition,) = cluster._cluster.machines["n1"].node.replicas.multileader_partitions()
-        last = partition.replica.log.last
-        assert partition.lagging_peers.log_needed_from(partition.replica, last) == last
+        last = partition.replica.state.log.last
+        assert partition.lagging_peers.log_needed_from(partition.replica.state, last) == last
 
     with SimCluster(seed=1, mode="multileader", partitions=1, settings=SETTINGS) as cluster:
         cluster.run(main(cluster))

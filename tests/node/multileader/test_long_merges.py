@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.errors import FeedCompacted
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.node import Node
-from kvstore.replication.multileader.state_transfer import HashTreeBuild
+from kvstore.replication.multileader.state_source import HashTreeBuild
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.testing import SimCluster
 
@@ -60,7 +60,7 @@ def test_a_cursor_of_another_leader_does_not_continue_within_a_merge(monkeypatch
     on_time, merges = MultileaderPartition.on_time, []
 
     def merge_once(host, out):
-        if (transfer := host.replica.state_transfer) is not None and transfer.is_merging:
+        if (transfer := host.replica.recovery.transfer) is not None and transfer.is_merging:
             if merges:
                 host.wake_at = out.now.monotonic + 100
                 return

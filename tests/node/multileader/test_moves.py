@@ -62,7 +62,7 @@ def test_a_node_that_lost_its_disk_serves_only_with_current_metadata():
         moving.cluster.start(wiped, wait=False)
         is_current = moving.node(wiped).lifecycle.is_metadata_current
         moving.node(wiped).lifecycle.is_metadata_current = lambda: False
-        moving.wait(lambda: moving.host(wiped) and not moving.host(wiped).replica.is_recovering)
+        moving.wait(lambda: moving.host(wiped) and not moving.host(wiped).replica.state.is_recovering)
         assert answer(moving, wiped, FeedRequest(moving.partition_id)).receipt.node == other
         moving.node(wiped).lifecycle.is_metadata_current = is_current
         moving.cluster.sleep(1)
@@ -133,11 +133,11 @@ def test_a_dead_leader_is_replaced():
 @pytest.mark.detects("new-leader-observes-clocks")
 def test_a_new_leader_writes_with_larger_timestamps_than_the_old_one_has_used():
     with moving_leaders(2, 1) as moving:
-        old = moving.host(moving.old[0]).replica.clock
+        old = moving.host(moving.old[0]).replica.state.clock
         now = moving.simulator.machines[moving.old[0]].clock.instant(moving.simulator.now)
         old.observe(timestamp_at(now.wall + 60_000))
         moving.move(*moving.spare)
-        assert moving.host(moving.spare[0]).replica.clock.latest >= old.latest
+        assert moving.host(moving.spare[0]).replica.state.clock.latest >= old.latest
 
 
 @pytest.mark.detects("offline-leaders-follow-moves")

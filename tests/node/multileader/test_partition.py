@@ -72,9 +72,9 @@ def test_change_sets_that_arrive_together_are_applied_in_several_steps(monkeypat
                 cluster.step(to, [event])
     replica = host(cluster, N3, group).replica
     cluster.step(N3, frames)
-    assert replica.applied_change_sets == 2
+    assert replica.inbox.applied_change_sets == 2
     cluster.run(50)
-    assert (replica.applied_change_sets, replica.repeated_change_sets) == (6, 0)
+    assert (replica.inbox.applied_change_sets, replica.inbox.repeated_change_sets) == (6, 0)
 
 
 def test_any_node_takes_writes_and_the_others_get_them(notes: tuple[SteppedCluster, PartitionId]) -> None:
@@ -143,11 +143,11 @@ def test_a_restart_finds_acknowledged_writes_and_keeps_its_actor(notes: tuple[St
         cluster.answer(N1, put(cluster, group, b"%d" % number, b"%d" % number))
     cluster.run(200)  # some of it is in the rows
     cluster.answer(N1, put(cluster, group, b"last"))
-    actor = host(cluster, N1, group).replica.actor
+    actor = host(cluster, N1, group).replica.state.actor
     cluster.crash(N1)
     cluster.start(N1)
     cluster.run(1_000)
-    assert host(cluster, N1, group).replica.actor == actor
+    assert host(cluster, N1, group).replica.state.actor == actor
     assert known(cluster, N1, group).values == [b"last"] and known(cluster, N1, group, b"7").values == [b"7"]
 
 
@@ -177,13 +177,13 @@ def test_a_leader_on_an_older_copy_of_its_disk_uses_no_number_twice(notes: tuple
 def test_a_copy_without_writes_is_still_a_copy_at_the_next_start(notes: tuple[SteppedCluster, PartitionId]) -> None:
     cluster, group = notes
     cluster.answer(N1, put(cluster, group, b"v"))
-    before = host(cluster, N1, group).replica.actor
+    before = host(cluster, N1, group).replica.state.actor
     cluster.places[N1] = "there"
     for _ in range(2):
         cluster.crash(N1)
         cluster.start(N1)
         cluster.run(1_000)
-        assert host(cluster, N1, group).replica.actor != before
+        assert host(cluster, N1, group).replica.state.actor != before
 
 
 def test_logs_are_shortened_when_all_have_what_is_in_them() -> None:
@@ -191,7 +191,7 @@ def test_logs_are_shortened_when_all_have_what_is_in_them() -> None:
     for _ in range(30):
         cluster.answer(N1, put(cluster, group, b"v", write_quorum=3, key=b"%d" % cluster.sequence))
         cluster.run(50)
-    log = host(cluster, N1, group).replica.log
+    log = host(cluster, N1, group).replica.state.log
     assert log.start_index > 20
     assert len(log.after(log.start_index, 100)) == log.last - log.start_index
 
@@ -204,7 +204,7 @@ def test_a_leader_that_was_down_too_long_gets_the_state_and_others_serve_meanwhi
     for number in range(40):
         cluster.answer(N1, put(cluster, group, b"v" * 100, b"%d" % number))
         cluster.run(50)
-    assert host(cluster, N1, group).replica.log.start_index > 5
+    assert host(cluster, N1, group).replica.state.log.start_index > 5
     cluster.cut = set()
     cluster.run(5_000)
     assert known(cluster, N3, group, b"3").values == [b"v" * 100] and known(cluster, N1, group, b"mine").values == [
@@ -217,14 +217,14 @@ def test_the_partitions_of_a_keyspace_share_the_memory_for_fetched_states() -> N
     cluster.answer(N1, CreateKeyspaceRequest(Settings("many", mode="multileader", partitions=64)))
     cluster.run(1_000)
     one_of_many = host(cluster, N1, cluster.partition_id_of(b"key", "many"))
-    assert one_of_many.replica.settings.kept_bytes_max == 2 << 20
-    assert host(cluster, N1, group).replica.settings.kept_bytes_max == 32 << 20
+    assert one_of_many.replica.state.settings.kept_bytes_max == 2 << 20
+    assert host(cluster, N1, group).replica.state.settings.kept_bytes_max == 32 << 20
 
 
 def test_a_leader_that_merges_a_large_state_does_not_report_a_lost_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, group = made(log_bytes_max=KIB)
     replica = host(cluster, N3, group).replica
-    replica.settings = replica.settings._replace(kept_bytes_max=1, page_records=2)
+    replica.state.settings = replica.state.settings._replace(kept_bytes_max=1, page_records=2)
     cluster.cut = {N3}
     cluster.run(2_000)
     for number in range(40):
@@ -254,7 +254,7 @@ def test_a_lost_disk_is_filled_again_and_requests_go_elsewhere_until_then(
     cluster.wipe(N1)
     cluster.start(N1)
     cluster.run(5_000)
-    assert known(cluster, N1, group).values == [b"v"] and not host(cluster, N1, group).replica.is_recovering
+    assert known(cluster, N1, group).values == [b"v"] and not host(cluster, N1, group).replica.state.is_recovering
 
 
 def test_status_shows_lagging_leaders(notes: tuple[SteppedCluster, PartitionId]) -> None:

@@ -9,7 +9,7 @@ from kvstore.node.leader.group import read_confirmation
 from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT
 from kvstore.node.leader.serving import reads
 from kvstore.node.requests import read_router
-from kvstore.replication.leaderless import range_reads
+from kvstore.replication.leaderless import peer_requests, range_reads
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.testing import SimCluster
 
@@ -55,8 +55,8 @@ def test_a_leaderless_coordinator_fetches_few_large_pages_at_a_time(window_recor
 
 
 def test_a_page_that_waits_for_a_silent_replica_makes_room(monkeypatch):
-    fetch = LeaderlessReplica._on_fetch_page
-    monkeypatch.setattr(LeaderlessReplica, "_on_fetch_page", lambda me, *rest: me.me == "n3" or fetch(me, *rest))
+    fetch = peer_requests.on_fetch_page
+    monkeypatch.setattr(peer_requests, "on_fetch_page", lambda me, *rest: me.me == "n3" or fetch(me, *rest))
 
     async def run(db):
         stuck = asyncio.ensure_future(anext(db.scan(read="all")))

@@ -60,7 +60,7 @@ def test_the_context_of_a_collected_key_replaces_no_write_of_a_child():
         cluster.db.put("k", b"seen")
         held = cluster.db.read("k").version
         cluster.db.delete("k")
-        cluster.wait(lambda: not cluster.replica_on("n1").replica.table.known(b"k").context)
+        cluster.wait(lambda: not cluster.replica_on("n1").replica.state.table.known(b"k").context)
 
         cluster.split()
         cluster.db.put("k", b"unseen")

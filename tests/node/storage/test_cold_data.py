@@ -15,8 +15,8 @@ from kvstore.faults.units import SECOND
 from kvstore.node.requests.cluster_requests import RestorePageRequest
 from kvstore.node.requests.messages import AdminResult
 from kvstore.partitioning.keyspaces import MODES
+from kvstore.replication.leaderless import peer_requests
 from kvstore.replication.leaderless.messages import Fetch
-from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.storage.keys import ARCHIVE, HISTORY, LOG, VALUE
 from kvstore.testing import SimCluster
 from tests.support.node.cold_disks import use_cold_disks
@@ -101,14 +101,14 @@ def test_another_keyspace_is_served_meanwhile(scene):
 @pytest.mark.parametrize("mode", ["leaderless"])
 def test_repetitions_of_a_waiting_fetch_are_not_served(scene, monkeypatch):
     served = Counter()
-    on_fetch = LeaderlessReplica._on_fetch
+    on_fetch = peer_requests.on_fetch
 
     def count(replica, *arguments):
         fetch = next(each for each in arguments if isinstance(each, Fetch))
         served[id(replica), fetch.id] += 1
         on_fetch(replica, *arguments)
 
-    monkeypatch.setattr(LeaderlessReplica, "_on_fetch", count)
+    monkeypatch.setattr(peer_requests, "on_fetch", count)
     for disk in scene.disks:
         disk.delay_us = lambda rows: 930_000 if rows else 50
     with scene.cold(settle_s=2):

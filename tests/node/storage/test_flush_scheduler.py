@@ -286,7 +286,7 @@ def test_a_leaderless_replica_that_lost_its_disk_copies_only_as_fast_as_it_flush
     assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.replicas)) < 4 << 20
     nodes.release()
     nodes.run(20_000)
-    assert not slow.replicas.by_id(partition_id).replica.is_recovering
+    assert not slow.replicas.by_id(partition_id).replica.state.is_recovering
     assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
 
 

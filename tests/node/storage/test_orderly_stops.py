@@ -14,7 +14,7 @@ def actor_of_write(cluster, value):
     with cluster.client(near=1) as db:
         assert db.write("k", value, write=2).receipt.node == "n1"
         host = cluster._cluster.machines["n1"].node.replicas.partition(db.where("k").group)
-    return host.replica.actor
+    return host.replica.state.actor
 
 
 def restart(cluster):

@@ -77,7 +77,7 @@ def test_a_retry_where_a_part_of_the_batch_is_known_completes_it() -> None:
     cluster.drop()
     request(cluster, N1, puts(b"a", b"b"))
     cluster.drop()
-    cluster.replicas[N2].merge([(b"a", cluster.tables[N1].rows[b"a"])])
+    cluster.replicas[N2].state.merge([(b"a", cluster.tables[N1].rows[b"a"])])
     again = request(cluster, N2, puts(b"a", b"b"))
     cluster.settle()
     assert statuses(cluster, again) == [WRITTEN, WRITTEN]
@@ -116,7 +116,12 @@ def test_all_or_nothing(
         Command(number, kind, key, b"new", context=encode_context(table.known(key).context) if has_seen else b"")
         for number, (key, kind, has_seen) in enumerate(batch, 1)
     ]
-    rows, operations, counter, log = dict(table.rows), dict(table.operations), replica.counter, len(cluster.logs[N1])
+    rows, operations, counter, log = (
+        dict(table.rows),
+        dict(table.operations),
+        replica.state.counter,
+        len(cluster.logs[N1]),
+    )
     noted = len(cluster.ledgers[N1])
     request_id = request(cluster, N1, commands)
     if request_id not in cluster.answers:  # it waits for disks
@@ -127,7 +132,12 @@ def test_all_or_nothing(
         return
     reported = statuses(cluster, request_id)
     assert TOO_MANY in reported and set(reported) <= {TOO_MANY, NOT_EXECUTED}
-    assert (table.rows, table.operations, replica.counter, len(cluster.logs[N1])) == (rows, operations, counter, log)
+    assert (table.rows, table.operations, replica.state.counter, len(cluster.logs[N1])) == (
+        rows,
+        operations,
+        counter,
+        log,
+    )
     assert not cluster.in_flight
     refused = [
         each.key for each, status in zip(commands, reported, strict=True) if status == TOO_MANY and each.kind == PUT

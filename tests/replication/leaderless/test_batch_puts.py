@@ -6,9 +6,10 @@ from kvstore.clocks.causality import decode, decode_context, encoded_context_of
 from kvstore.core.ids import Millis, NodeId
 from kvstore.data_model.commands import PutBatch, TimestampRun
 from kvstore.replication.events import Received
-from kvstore.replication.leaderless import replica, writes
+from kvstore.replication.leaderless import peer_requests, writes
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store
+from kvstore.replication.leaderless.state import ReplicaState
 from tests.support.leaderless.cluster import LeaderlessCluster
 from tests.support.seeds import heavy_after
 
@@ -64,14 +65,14 @@ def test_by_columns_and_one_by_one_have_the_same_effect(seed: int, lww: bool, mo
     fast = Writers(seed, lww=lww)
     fast.play(60)
     monkeypatch.setattr(writes, "put_all", lambda *_: None)
-    monkeypatch.setattr(replica, "try_store_unmerged", lambda *_: False)
+    monkeypatch.setattr(peer_requests, "try_store_unmerged", lambda *_: False)
     slow = Writers(seed, lww=lww)
     slow.play(60)
     assert fast.answers == slow.answers
     for name in fast.names:
         assert fast.tables[name].rows == slow.tables[name].rows == fast.tables[N1].rows
         assert fast.tables[name].operations == slow.tables[name].operations
-        assert fast.replicas[name].sibling_counter.keys == slow.replicas[name].sibling_counter.keys
+        assert fast.replicas[name].state.sibling_counter.keys == slow.replicas[name].state.sibling_counter.keys
 
 
 def written_twice(seed, lww):
@@ -96,8 +97,8 @@ def written_twice(seed, lww):
 @pytest.mark.parametrize("seed", range(10))
 def test_repeated_keys_go_by_columns_with_the_same_effect(seed, lww, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(writes, "_execute", None)
-        patch.setattr(replica.LeaderlessReplica, "merge", None)
+        patch.setattr(writes.QuorumWrites, "_execute", None)
+        patch.setattr(ReplicaState, "merge", None)
         fast = written_twice(seed, lww)
     monkeypatch.setattr(writes, "put_all", lambda *_: None)
     slow = written_twice(seed, lww)
@@ -113,7 +114,7 @@ def test_nearly_all_puts_go_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     put_all = writes.put_all
     monkeypatch.setattr(writes, "put_all", lambda *words: taken.append(put_all(*words)) or taken[-1])
     monkeypatch.setattr(
-        replica, "try_store_unmerged", lambda *words: taken.append(writes.try_store_unmerged(*words)) or taken[-1]
+        peer_requests, "try_store_unmerged", lambda *words: taken.append(writes.try_store_unmerged(*words)) or taken[-1]
     )
     cluster = Writers(0)
     for number in range(10):
@@ -144,7 +145,7 @@ def test_a_replica_with_another_record_merges() -> None:
     cluster.put(N1, 1, {b"a": b"ours", b"b": b"2"}, [])
     (store,) = [message for sender, to, message in cluster.in_flight if (sender, to) == (N1, N2)]
     assert isinstance(store, Store) and store.replaced is not None
-    assert not writes.try_store_unmerged(cluster.replicas[N2], store)
+    assert not writes.try_store_unmerged(cluster.replicas[N2].state, store)
     cluster.settle()
     for name in cluster.names:
         assert sorted(decode(cluster.tables[name].rows[b"a"]).values) == [b"ours", b"theirs"]

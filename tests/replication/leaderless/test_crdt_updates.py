@@ -206,7 +206,7 @@ def test_a_whole_value_is_merged_with_what_is_there_unless_it_is_forged() -> Non
     cluster.write(N3, KEY, stored)
     cluster.settle()
     assert cluster.values() == [{"milk"}] * 3
-    forged = encode(State({cluster.replicas[N3].actor: 1 << 40}, {}))
+    forged = encode(State({cluster.replicas[N3].state.actor: 1 << 40}, {}))
     refused = cluster.answers[cluster.write(N3, KEY, forged)]
     assert isinstance(refused, Refused) and isinstance(refused.error, InvalidRequest)
 

@@ -40,7 +40,7 @@ def test_one_more_replica_is_queried_when_a_response_is_late_and_the_first_ones_
     assert cluster.found(read).values == [b"v"]
     answer = cluster.answers[read]
     assert isinstance(answer, ReadDone) and answer.answered == 2
-    counts = cluster.replicas[N1].hedging.counts
+    counts = cluster.replicas[N1].state.hedging.counts
     assert (counts.reads, counts.asked, counts.won, counts.refused) == (1, 1, 1, 0)
     cluster.settle()  # a late response belongs to no read
 
@@ -93,7 +93,7 @@ def test_when_the_budget_is_used_up_a_read_waits_for_its_retry() -> None:
     reads = [cluster.read(N1, KEY) for _ in range(int(RESERVE) + 50)]
     cluster.in_flight.clear()
     wait(cluster, 5)
-    counts = cluster.replicas[N1].hedging.counts
+    counts = cluster.replicas[N1].state.hedging.counts
     assert len(requested(cluster)) == counts.asked == RESERVE and counts.refused == 50
     cluster.run(300)
     assert all(read in cluster.answers for read in reads)
@@ -101,8 +101,8 @@ def test_when_the_budget_is_used_up_a_read_waits_for_its_retry() -> None:
 
 def test_a_lost_request_is_sent_to_another_replica_once_for_each_loss() -> None:
     cluster = written()
-    cluster.replicas[N1].hedging.begin()
-    while cluster.replicas[N1].hedging.acquire():
+    cluster.replicas[N1].state.hedging.begin()
+    while cluster.replicas[N1].state.hedging.acquire():
         pass
     read = cluster.read(N1, KEY)
     cluster.in_flight.clear()

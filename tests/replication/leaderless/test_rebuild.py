@@ -31,7 +31,7 @@ def test_two_replicas_that_have_lost_their_disks_do_not_wait_for_each_other(othe
         cluster.start(name, recovering=True)
     cluster.run(5_000)
     for name in (N1, other):
-        assert not cluster.replicas[name].is_recovering and sorted(cluster.tables[name].rows) == KEYS
+        assert not cluster.replicas[name].state.is_recovering and sorted(cluster.tables[name].rows) == KEYS
 
 
 @pytest.mark.detects("rebuild-takes-complete-pages")
@@ -61,7 +61,7 @@ def test_a_source_that_is_rebuilt_between_two_pages_is_copied_from_the_beginning
     cluster.handle_event(N2, PeerDown(N3))
     cluster.handle_event(N2, PeerUp(N5))
     cluster.run(2_000)
-    assert not cluster.replicas[N2].is_recovering
+    assert not cluster.replicas[N2].state.is_recovering
     cluster.replicas[N3] = paused
     cluster.run(5_000)
-    assert not paused.is_recovering and sorted(cluster.tables[N3].rows) == KEYS
+    assert not paused.state.is_recovering and sorted(cluster.tables[N3].rows) == KEYS

@@ -11,7 +11,6 @@ from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 from kvstore.replication.leaderless.effects import ReadDone, WriteDone
 from kvstore.replication.leaderless.messages import PageFetched, Store
-from kvstore.replication.leaderless.reconfiguration import unfinished_work
 from tests.support.leaderless.changing_cluster import ChangingCluster
 from tests.support.seeds import heavy_after
 
@@ -167,7 +166,10 @@ def test_a_catch_up_waits_for_a_replica_that_is_down_until_it_is_declared_dead()
     cluster.crash("n1")
     cluster.drop()
     cluster.run(2_000)
-    assert unfinished_work(cluster.replicas["n4"]) == "waits for n1 to be up, or to be declared dead"
+    assert (
+        cluster.replicas["n4"].recovery.unfinished_work(cluster.replicas["n4"].state)
+        == "waits for n1 to be up, or to be declared dead"
+    )
     cluster.declare_dead("n1")
     cluster.learn()
     cluster.reach(END)
@@ -209,7 +211,11 @@ def test_a_replica_that_is_being_rebuilt_is_compared_again():
         while cluster.in_flight:
             is_for_rebuild = cluster.in_flight[0][1] == "n3" and isinstance(cluster.in_flight[0][2], PageFetched)
             cluster.in_flight.pop(0) if is_for_rebuild else cluster.deliver()
-    assert unfinished_work(cluster.replicas["n4"]).startswith("compares its records with n3")
+    assert (
+        cluster.replicas["n4"]
+        .recovery.unfinished_work(cluster.replicas["n4"].state)
+        .startswith("compares its records with n3")
+    )
     cluster.reach(END)
 
 
@@ -253,7 +259,7 @@ def test_a_new_replica_remembers_no_operation_whose_record_it_lacks():
     cluster = ChangingCluster("1", "2")
     cluster.write("n1", b"other", b"v", needed=1)
     cluster.reach(ReplicaChangeStep.COPYING)
-    while "outcomes" not in unfinished_work(cluster.replicas["n2"]):
+    while "outcomes" not in cluster.replicas["n2"].recovery.unfinished_work(cluster.replicas["n2"].state):
         cluster.sync("n1")
         cluster.deliver() if cluster.in_flight else cluster.handle_event("n2", TimePassed())
         cluster.now += 10
@@ -316,7 +322,9 @@ def test_reads_find_what_was_acknowledged_or_read_before(seed):
     while cluster.logged.is_changing or cluster.alive != [
         each for each in cluster.alive if each in cluster.logged.nodes
     ]:
-        assert cluster.now < 60_000, {name: unfinished_work(each) for name, each in cluster.replicas.items()}
+        assert cluster.now < 60_000, {
+            name: each.recovery.unfinished_work(each.state) for name, each in cluster.replicas.items()
+        }
         name, draw = rng.choice(cluster.names), rng.random()
         replica = cluster.replicas.get(name)
         if draw < 0.55:
@@ -334,11 +342,11 @@ def test_reads_find_what_was_acknowledged_or_read_before(seed):
             lose_hints(cluster, name)
         elif draw < 0.63 and len(cluster.in_flight) > 10:
             continue
-        elif draw < 0.6 and replica.is_coordinator:
+        elif draw < 0.6 and replica.state.is_coordinator:
             key = b"%d" % (len(writes) // 3)
             request_id = cluster.write(name, key, b"v", needed=MAJORITY)
-            writes[request_id] = (key, Dot(replica.actor, replica.counter))
-        elif draw < 0.63 and replica.is_coordinator and writes:
+            writes[request_id] = (key, Dot(replica.state.actor, replica.state.counter))
+        elif draw < 0.63 and replica.state.is_coordinator and writes:
             key, _ = rng.choice(list(writes.values())[-6:])
             required[cluster.read(name, key, MAJORITY)] = (key, {dot for each, dot in known if each == key})
         elif draw < 0.9:

@@ -163,7 +163,7 @@ def test_the_number_of_siblings_is_limited() -> None:
 
 def test_a_context_with_writes_that_do_not_exist_is_refused() -> None:
     cluster = LeaderlessCluster()
-    answer = cluster.answers[cluster.write(N1, KEY, b"v", {cluster.replicas[N1].actor: 5})]
+    answer = cluster.answers[cluster.write(N1, KEY, b"v", {cluster.replicas[N1].state.actor: 5})]
     assert isinstance(answer, Refused) and "never happened" in str(answer.error) and not cluster.tables[N1].rows
 
 
@@ -290,7 +290,7 @@ def test_a_read_of_all_waits_for_all() -> None:
 
 def test_values_that_are_too_much_for_one_answer_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """This holds although the coordinator has none of them."""
-    monkeypatch.setattr("kvstore.replication.leaderless.reads.REQUEST_BYTES_MAX", 1_000)
+    monkeypatch.setattr("kvstore.replication.leaderless.peer_requests.REQUEST_BYTES_MAX", 1_000)
     cluster = LeaderlessCluster()
     for key in (b"j", b"k"):
         cluster.write(N2, key, b"v" * 600)

@@ -52,7 +52,7 @@ def test_one_message_serves_all_reads_and_each_gets_its_own_records():
     cluster.settle()
     rows = cluster.tables[N1].rows
     assert [cluster.answers[read].records for read in reads] == [[rows[b"a"], b""], [rows[b"c"]], [rows[b"a"]]]
-    assert cluster.replicas[N1].hedging.counts.reads == 3
+    assert cluster.replicas[N1].state.hedging.counts.reads == 3
 
 
 @pytest.mark.detects("shared-reads-keep-their-quorums")

@@ -89,18 +89,18 @@ def test_all_or_nothing(
         Command(number, kind, key, b"new", context=encode_context(table.known(key).context) if has_seen else b"")
         for number, (key, kind, has_seen) in enumerate(batch, 1)
     ]
-    rows, operations, counter = dict(table.rows), dict(table.operations), replica.counter
+    rows, operations, counter = dict(table.rows), dict(table.operations), replica.state.counter
     replica.step(cluster.instant(), TimePassed())
     effects = replica.step(cluster.instant(), requested(cluster, commands))
     if not effects.replies:  # it waits for our disk
         assert {(9, command.sequence) for command in commands} <= table.operations.keys()
-        assert replica.counter == counter + len(commands) and len(effects.append) == 1
+        assert replica.state.counter == counter + len(commands) and len(effects.append) == 1
         return
     ((_, answer),) = effects.replies
     assert isinstance(answer, WriteDone)
     statuses = [status for status, *_ in answer.results]
     assert TOO_MANY in statuses and set(statuses) <= {TOO_MANY, NOT_EXECUTED}
-    assert (table.rows, table.operations, replica.counter, effects.append) == (rows, operations, counter, [])
+    assert (table.rows, table.operations, replica.state.counter, effects.append) == (rows, operations, counter, [])
     refused = [command.key for command, status in zip(commands, statuses, strict=True) if status == TOO_MANY]
     assert [(lost.key, lost.reason) for lost in effects.lost] == [(key, Reason.TOO_MANY_SIBLINGS) for key in refused]
     assert reported(cluster, commands) == statuses

@@ -74,7 +74,7 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     def taken(keys: list[bytes], contexts: list[bytes], sequence: int) -> tuple[TimestampRun, int] | None:
         batch = PutBatch(7, 0, sequence, keys, [b"v"] * len(keys), contexts)
         requested = WriteRequested(1, 7, batch, 1, Millis(0))
-        return writes.put_all(replica, now, requested)
+        return writes.put_all(replica.state, now, requested)
 
     first = taken([b"a", b"b"], [], 1)
     assert first is not None and (len(first[0]), first[1]) == (2, 1)
@@ -85,4 +85,4 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     assert taken([b"a"], [first[0].contexts[0]], 3) is not None
     cluster.tables[n1].damaged.add(b"b")
     assert taken([b"b"], [first[0].contexts[1]], 4) is None
-    assert not writes.are_plain(replica.settings._replace(policy=CRDT))
+    assert not writes.are_plain(replica.state.settings._replace(policy=CRDT))

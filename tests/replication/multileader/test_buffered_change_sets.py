@@ -16,7 +16,7 @@ def test_large_change_sets_leave_the_buffer_over_several_steps():
     for number in range(4):
         cluster.write("n2", b"effect%d" % number, bytes(BYTES_PER_STEP))
         cluster.settle()
-    buffer = cluster.replicas["n3"].causal_buffer
+    buffer = cluster.replicas["n3"].inbox.causal_buffer
     assert len(buffer) == 4
 
     cluster.in_flight = delayed

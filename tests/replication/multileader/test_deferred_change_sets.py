@@ -19,7 +19,7 @@ def test_a_write_to_all_leaders_is_answered_when_the_deferred_change_set_that_it
     cluster = MultileaderCluster(defer_ms=10)
     cluster.run(1_000)
     cluster.write(N2, b"question", b"v")
-    cluster.replicas[N2].deferred_change_sets.expire()
+    cluster.replicas[N2].state.deferred_change_sets.expire()
     cluster.sync(N2)
 
     ((position, late),) = [(nth, message) for nth, (_, to, message) in enumerate(cluster.in_flight) if to == N3]

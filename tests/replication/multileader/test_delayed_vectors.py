@@ -42,7 +42,7 @@ def test_the_deletion_of_an_expired_crdt_does_not_beat_its_renewal():
     cluster.update(N1, b"cart", Update(Type.SET, Verb.ADD, ("tea",)))
     expire(cluster, N1, b"cart", 2_000)
     cluster.run(1_000)
-    delayed = cluster.replicas[N3].applied()
+    delayed = cluster.replicas[N3].state.applied()
 
     expire(cluster, N3, b"cart", 3_600_000)
     run_without_messages_of(cluster, N3, 12_000)
@@ -63,7 +63,7 @@ def test_a_write_that_outlives_the_disk_of_its_leader_does_not_undo_a_later_dele
     cluster.run(1_000)
     cluster.write(N1, b"k", None)
     cluster.run(1_000)
-    delayed = cluster.replicas[N2].applied()
+    delayed = cluster.replicas[N2].state.applied()
 
     # Only n2 gets the old write before n3 loses its disk.
     cluster.cut_off_pair(N1, N2)

@@ -18,7 +18,7 @@ def test_a_leader_catches_up_though_responses_take_longer_than_its_timeout(laten
     cluster.wipe(N3)
     cluster.start(N3)
     cluster.run_far_apart(10_000, latency_ms)
-    assert not cluster.replicas[N3].is_recovering and cluster.tables[N3].rows == cluster.tables[N1].rows
+    assert not cluster.replicas[N3].state.is_recovering and cluster.tables[N3].rows == cluster.tables[N1].rows
 
 
 @pytest.mark.parametrize("latency_ms", [20, 300])

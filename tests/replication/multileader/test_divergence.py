@@ -2,13 +2,13 @@
 
 import pytest
 
-from kvstore.replication.multileader.divergence import count_unsendable_writes
+from kvstore.replication.multileader.offline_leaders import count_unsendable_writes
 from tests.support.multileader.cluster import MultileaderCluster
 
 
 def unsendable(cluster):
     replica = cluster.replicas["laptop"]
-    return count_unsendable_writes(replica, replica.vector)
+    return count_unsendable_writes(replica.state, replica.state.vector)
 
 
 @pytest.mark.parametrize("came_as_state", [True, False])

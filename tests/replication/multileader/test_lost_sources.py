@@ -56,7 +56,7 @@ def merge_ahead(cluster: MultileaderCluster, source: NodeId, changed: dict[NodeI
         for key in keys:
             write(cluster, source, key, b"lost")
         join(cluster, name, source)
-        transfer = cluster.replicas[name].state_transfer
+        transfer = cluster.replicas[name].recovery.transfer
         run_until(cluster, lambda transfer=transfer: transfer.goal, lambda message: not isinstance(message, Commits))
     cluster.in_flight.clear()
 
@@ -68,7 +68,7 @@ def lose_disk(cluster: MultileaderCluster, name: NodeId) -> None:
 
 
 def all_serve(cluster: MultileaderCluster) -> bool:
-    return not any(replica.is_recovering for replica in cluster.replicas.values())
+    return not any(replica.state.is_recovering for replica in cluster.replicas.values())
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -119,7 +119,7 @@ def test_a_node_does_not_wait_for_an_offline_leader_that_cannot_send_the_writes(
     if not is_connected:
         cluster.cut_off(LAPTOP)
     cluster.run(15_000)
-    assert not cluster.replicas[N2].is_recovering
+    assert not cluster.replicas[N2].state.is_recovering
     cluster.heal()
     cluster.run(15_000)
     assert all_serve(cluster) and same_rows(cluster) and sorted(cluster.tables[LAPTOP].rows) == list(KEYS)
@@ -131,7 +131,7 @@ def test_nodes_wait_for_an_offline_leader_only_for_a_while_if_none_of_them_serve
     lose_disk(cluster, N3)
     cluster.cut_off(LAPTOP)
     cluster.run(15_000)
-    assert cluster.replicas[N1].is_recovering
+    assert cluster.replicas[N1].state.is_recovering
     cluster.run(30_000)
     assert all_serve(cluster)
     cluster.heal()
@@ -147,10 +147,10 @@ def test_a_node_that_cannot_roll_back_serves_when_the_offline_leader_with_the_wr
     cluster.wipe(LAPTOP)
     cluster.start(LAPTOP)
     join(cluster, LAPTOP, N1)
-    run_until(cluster, lambda: not cluster.replicas[LAPTOP].is_recovering)
+    run_until(cluster, lambda: not cluster.replicas[LAPTOP].state.is_recovering)
     lose_disk(cluster, N1)
     cluster.run(15_000)
-    assert cluster.replicas[N2].is_recovering
+    assert cluster.replicas[N2].state.is_recovering
     del cluster.replicas[LAPTOP], cluster.tables[LAPTOP]
     for replica in cluster.replicas.values():
         replica.set_offline_leaders({})

@@ -39,7 +39,7 @@ def test_tombstones_are_removed_after_an_offline_leader_with_announced_writes_is
     cluster = MultileaderCluster(1, offline_leaders={LAPTOP: b""}, policy=LAST_WRITER_WINS)
     cluster.run(1_000)
     cluster.cut_off(LAPTOP)
-    actor = cluster.replicas[LAPTOP].actor
+    actor = cluster.replicas[LAPTOP].state.actor
     cluster.handle_event(N1, Received(LAPTOP, Applied(0, encode_context({actor: 1}), wants_reply=True, actor=actor)))
     cluster.replicas[N1].set_offline_leaders({})
     cluster.write(N1, b"k", b"v")
@@ -57,4 +57,4 @@ def test_a_leader_that_is_away_while_a_disk_is_lost_is_named_as_the_reason() -> 
     cluster.wipe(N3)
     cluster.start(N3)
     cluster.run(2_000)
-    assert list(cluster.replicas[N1].tombstone_collector.objections(cluster.replicas[N1], b"k")) == [LAPTOP]
+    assert list(cluster.replicas[N1].tombstone_collector.objections(cluster.replicas[N1].state, b"k")) == [LAPTOP]

@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore.clocks.causality import covers
+from kvstore.node.multileader.replica_change import closing_waits_for, copying_waits_for, joint_waits_for
 from kvstore.partitioning.keyspaces import TOPOLOGIES
 from kvstore.partitioning.replica_change import Kind, ReplicaChange, ReplicaSet
 from kvstore.replication.events import TimePassed
-from kvstore.replication.multileader import membership
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, SIBLINGS
 from kvstore.replication.multileader.effects import Refused, WriteDone
 from kvstore.replication.multileader.membership import ALL_LEADERS, Membership
@@ -64,11 +64,11 @@ class Changing(MultileaderCluster):
         change, replica = self.present.change, self.replicas[name]
         match change.present_step.name:
             case "copying" if name in change.arriving:
-                return membership.copying_waits_for(replica)
+                return copying_waits_for(replica)
             case "joint":
-                return membership.joint_waits_for(replica)
+                return joint_waits_for(replica)
             case "closing" if name in change.leaving:
-                return membership.closing_waits_for(replica)
+                return closing_waits_for(replica)
         return ""
 
     def advance(self):
@@ -157,15 +157,17 @@ def test_no_acknowledged_write_is_missing_on_a_leader_that_serves(seed):
         acknowledged = [each for each in writes if isinstance(cluster.answers.get(each[0]), WriteDone)]
         everywhere = [dot for _, needed, dot in acknowledged if needed == ALL_LEADERS]
         for name, replica in cluster.replicas.items():
-            if replica.is_serving and not replica.is_recovering:
-                assert all(covers(replica.vector, dot) for dot in everywhere), f"{name} is stale in {cluster.step}"
+            if replica.state.is_serving and not replica.state.is_recovering:
+                assert all(covers(replica.state.vector, dot) for dot in everywhere), (
+                    f"{name} is stale in {cluster.step}"
+                )
     for name in sorted(cluster.known.keys() - cluster.replicas.keys()):
         cluster.start(name)
     cluster.run_to(None)
     cluster.run(4_000)
     first, *others = cluster.present.replicas
     assert set(cluster.replicas) == {first, *others}
-    assert all(covers(cluster.replicas[first].vector, dot) for _, _, dot in acknowledged)
+    assert all(covers(cluster.replicas[first].state.vector, dot) for _, _, dot in acknowledged)
     assert all(cluster.tables[name].rows == cluster.tables[first].rows for name in others)
 
 
@@ -178,9 +180,9 @@ def test_each_record_is_sent_once():
     cluster.run_to(None)
     new, rows = cluster.replicas["n4"], cluster.tables["n1"].rows
     assert cluster.tables["n4"].rows == rows
-    assert new.fetched_bytes == sum(len(key) + len(record) for key, record in rows.items())
-    assert new.applied_change_sets == new.repeated_change_sets == len(new.causal_buffer) == 0
-    assert not any(cluster.replicas[name].links["n4"].sent_change_sets for name in ("n1", "n2"))
+    assert new.state.fetched_bytes == sum(len(key) + len(record) for key, record in rows.items())
+    assert new.inbox.applied_change_sets == new.inbox.repeated_change_sets == len(new.inbox.causal_buffer) == 0
+    assert not any(cluster.replicas[name].state.links["n4"].sent_change_sets for name in ("n1", "n2"))
 
 
 @pytest.mark.detects("copy-after-admission")
@@ -233,7 +235,7 @@ def test_a_closed_leader_acknowledges_no_write_of_an_offline_leader():
     cluster.run_to("removing")
     cluster.write("laptop", b"k", b"v")
     cluster.run(500)
-    assert cluster.replicas["laptop"].links["n3"].vector == {} and cluster.values("n1") == [b"v"]
+    assert cluster.replicas["laptop"].state.links["n3"].vector == {} and cluster.values("n1") == [b"v"]
 
 
 @pytest.mark.detects("tombstones-wait-for-changes", "new-vectors-after-changes")
@@ -259,7 +261,10 @@ def test_a_tombstone_outlasts_the_last_write_of_a_dead_leader():
     cluster.run(3_000)
     cluster.heal()
     cluster.run(5_000)
-    assert cluster.replicas["n1"].vector == cluster.replicas["n2"].vector and len(cluster.replicas["n1"].vector) == 2
+    assert (
+        cluster.replicas["n1"].state.vector == cluster.replicas["n2"].state.vector
+        and len(cluster.replicas["n1"].state.vector) == 2
+    )
     assert cluster.tables["n1"].rows == cluster.tables["n2"].rows == {}
 
 

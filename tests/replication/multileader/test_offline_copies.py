@@ -68,7 +68,7 @@ def test_a_copy_sends_no_write_that_the_original_made_later(monkeypatch):
     cluster.cut_off(N3)
     cluster.heal_between(N1, SOME)
     cluster.heal_between(N2, SOME)
-    cluster.write(SOME, b"a1", b"later", cluster.replicas[SOME].vector)
+    cluster.write(SOME, b"a1", b"later", cluster.replicas[SOME].state.vector)
     cluster.settle()
     cluster.crash(SOME)
     cluster.disks[SOME] = backup
@@ -108,11 +108,11 @@ def test_a_copy_sends_unsent_writes_after_a_state_transfer(prefix, monkeypatch):
     for name in cluster.members:
         cluster.flush(name)
     with monkeypatch.context() as lossy:
-        for link in cluster.replicas[SOME].links.values():
+        for link in cluster.replicas[SOME].state.links.values():
             lossy.setattr(link, "send", lambda replica, out: None)
         cluster.heal()
         cluster.run(3_000)
-    assert cluster.replicas[SOME].log.step.whole_from and not cluster.tables[N1].rows.get(b"a1")
+    assert cluster.replicas[SOME].state.log.step.whole_from and not cluster.tables[N1].rows.get(b"a1")
     cluster.flush(SOME)
     restart(cluster, is_copy=False)
     assert all_have(cluster, b"a1", b"unsent")
@@ -141,7 +141,7 @@ def test_sync_does_not_succeed_if_damage_hides_a_former_actor_with_unsent_writes
     with monkeypatch.context() as patch:
         patch.setattr(cluster.disks[SOME], "read", damaged)
         restart(cluster, is_copy=False)
-    cluster.replicas[SOME].log._read = cluster.disks[SOME].read
+    cluster.replicas[SOME].state.log._read = cluster.disks[SOME].read
     barrier = SyncBarrier(cluster.replicas[SOME])
     cluster.heal()
     cluster.settle()

@@ -13,9 +13,9 @@ from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, ChangeSet, decode_change_set, encode_change_set
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
 from kvstore.replication.multileader.effects import HomeRefused, Refused
-from kvstore.replication.multileader.log_shipping import OfflineRelation
 from kvstore.replication.multileader.messages import Applied, Commits, StateFetched
-from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.replication.multileader.offline_leaders import OfflineRelation
+from kvstore.replication.multileader.state import ReplicaState
 from tests.support.multileader.cluster import MultileaderCluster
 from tests.support.multileader.random_run import RandomRun, check_end, check_once
 from tests.support.multileader.steps import ALL, N1, N2, N3, SOME, all_have
@@ -76,7 +76,7 @@ def test_a_lost_disk_is_not_filled_from_a_leader_with_a_prefix() -> None:
     cluster.wipe(N1)
     cluster.start(N1)
     cluster.run(5_000)
-    assert cluster.replicas[N1].is_recovering
+    assert cluster.replicas[N1].state.is_recovering
     cluster.start(N2)
     cluster.start(N3)
     cluster.run(5_000)
@@ -170,7 +170,7 @@ def test_an_interrupted_state_transfer_allows_reads_only_after_a_refusal() -> No
         cluster.settle()
     cluster.flush(N1)
     cluster.heal()
-    while not cluster.replicas[SOME].is_recovering:
+    while not cluster.replicas[SOME].state.is_recovering:
         cluster.deliver()
     cluster.cut_off(SOME)
     cluster.run(500)
@@ -232,11 +232,11 @@ def test_a_leader_with_a_prefix_keeps_its_proof_and_nodes_store_none() -> None:
     cluster = MultileaderCluster(3, 1, {"some": b"a"})
     cluster.write(SOME, b"a", b"1")
     cluster.run(500)
-    actor = cluster.replicas[SOME].actor
+    actor = cluster.replicas[SOME].state.actor
     cluster.crash(SOME)
     cluster.start(SOME)
-    proof = cluster.replicas[SOME].proof
-    assert cluster.replicas[SOME].actor == actor == actor_of(proof)
+    proof = cluster.replicas[SOME].state.proof
+    assert cluster.replicas[SOME].state.actor == actor == actor_of(proof)
     assert not any(proof.to_bytes(8) in entry for entry in cluster.disks[N1].entries.values())
     assert str(proof) not in repr(Commits(1, [], proof))
 
@@ -248,7 +248,7 @@ def test_the_actor_of_a_proof_is_the_same_in_every_version() -> None:
 @pytest.mark.parametrize("has_written", [False, True])
 def test_an_actor_without_a_proof_is_replaced_once_two_nodes_have_its_writes(has_written, monkeypatch) -> None:
     with monkeypatch.context() as older:
-        older.setattr(MultileaderReplica, "is_partial", False)
+        older.setattr(ReplicaState, "is_partial", False)
         cluster = MultileaderCluster(3, 1, {"some": b"a"})
         cluster.write(N1, b"a0", b"0")
         cluster.run(500)
@@ -258,12 +258,12 @@ def test_an_actor_without_a_proof_is_replaced_once_two_nodes_have_its_writes(has
         cluster.run(500)
         cluster.crash(SOME)
     cluster.start(SOME)
-    assert bool(cluster.replicas[SOME].proof) is not has_written
+    assert bool(cluster.replicas[SOME].state.proof) is not has_written
     cluster.run(500)
-    assert bool(cluster.replicas[SOME].proof) is not has_written
+    assert bool(cluster.replicas[SOME].state.proof) is not has_written
     cluster.heal()
     cluster.run(500)
-    assert cluster.replicas[SOME].actor == actor_of(cluster.replicas[SOME].proof)
+    assert cluster.replicas[SOME].state.actor == actor_of(cluster.replicas[SOME].state.proof)
     cluster.write(SOME, b"a2", b"2")
     cluster.run(500)
     assert all_have(cluster, b"a2", b"2") and all_have(cluster, b"a1", b"1") is has_written
@@ -319,4 +319,4 @@ def test_an_offline_leader_keeps_no_log_for_writes_that_are_in_no_log_any_more()
         cluster.write(N1, b"b%d" % number, bytes(100))
         cluster.run(100)
         cluster.flush(SOME)
-    assert cluster.tables[SOME].record(b"b49") and cluster.replicas[SOME].log.bytes_kept <= 500
+    assert cluster.tables[SOME].record(b"b49") and cluster.replicas[SOME].state.log.bytes_kept <= 500

@@ -64,7 +64,7 @@ def cluster(monkeypatch):
     cluster.run(500)
     lose_change_sets(cluster, monkeypatch)
     cluster.write(N3, b"cause", b"1")
-    cluster.write(N3, b"k", b"effect", dict(cluster.replicas[N3].vector))
+    cluster.write(N3, b"k", b"effect", dict(cluster.replicas[N3].state.vector))
     cluster.settle()
     damage(cluster, N1)
     cluster.run(1_500)
@@ -101,7 +101,7 @@ def test_it_is_repaired_again_if_its_causes_are_lost(cluster, monkeypatch):
 
 def test_the_key_is_lost_if_only_such_records_are_left(cluster, monkeypatch):
     leave_only_records_ahead(cluster, monkeypatch)
-    assert cluster.replicas[N1].row_repair.is_lost(cluster.replicas[N1], b"k")
+    assert cluster.replicas[N1].state.row_repair.is_lost(cluster.replicas[N1].state, b"k")
     cluster.write(N1, b"k", None)
     cluster.run(5_000)
     assert [read(cluster, name, b"k") for name in (N1, N2, N3)] == [[]] * 3

@@ -198,11 +198,11 @@ def test_early_change_sets_wait_and_repeated_ones_are_skipped(cluster: Multilead
     change_sets = [each for each in cluster.in_flight if each[1] == N2 and isinstance(each[2], Commits)]
     cluster.in_flight = change_sets[::-1] + change_sets
     cluster.deliver()
-    assert cluster.tables[N2].rows == {} and len(cluster.replicas[N2].causal_buffer) == 1
+    assert cluster.tables[N2].rows == {} and len(cluster.replicas[N2].inbox.causal_buffer) == 1
     while cluster.in_flight and cluster.in_flight[0][1] == N2:
         cluster.deliver()
-    assert sorted(cluster.tables[N2].rows) == [b"1", b"2", b"3"] and len(cluster.replicas[N2].causal_buffer) == 0
-    assert cluster.replicas[N2].applied_change_sets == 3
+    assert sorted(cluster.tables[N2].rows) == [b"1", b"2", b"3"] and len(cluster.replicas[N2].inbox.causal_buffer) == 0
+    assert cluster.replicas[N2].inbox.applied_change_sets == 3
 
 
 def test_a_leader_that_was_down_for_longer_than_the_log_gets_the_state_and_loses_nothing() -> None:
@@ -320,7 +320,7 @@ def test_a_damaged_row_that_a_scrub_finds_is_repaired(cluster: MultileaderCluste
     cluster.tables[N2].damaged.add(b"k")
     assert cluster.handle_event(N2, RowDamaged(b"k")).damaged == [b"k"]
     cluster.run(1_000)
-    assert cluster.found(cluster.read(N2, b"k")).values == [b"v"] and not len(cluster.replicas[N2].row_repair)
+    assert cluster.found(cluster.read(N2, b"k")).values == [b"v"] and not len(cluster.replicas[N2].state.row_repair)
 
 
 def test_equal_leaders_send_nothing(cluster: MultileaderCluster) -> None:
@@ -336,7 +336,7 @@ def test_unknown_nodes_are_ignored(cluster: MultileaderCluster) -> None:
 
 def test_change_sets_have_a_repr(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
-    (logged,) = cluster.replicas[N1].log.step.change_sets
+    (logged,) = cluster.replicas[N1].state.log.step.change_sets
     change_set = decode_change_set(logged.data)
     assert (change_set.first, change_set.last, change_set.needs) == (1, 1, {}) and change_set.changes[0].key == b"k"
     assert decode(cluster.tables[N1].record(b"k")).siblings == (change_set.changes[0].sibling,)
@@ -354,7 +354,7 @@ def test_change_sets_that_waited_for_one_write_are_applied_a_few_at_a_time(clust
     cluster.sync(N1)
     change_sets = [
         change_set.data
-        for _, step in cluster.replicas[N1].log.after(Index(0), 3_001)
+        for _, step in cluster.replicas[N1].state.log.after(Index(0), 3_001)
         for change_set in step.change_sets
     ]
     cluster.in_flight = []
@@ -363,7 +363,7 @@ def test_change_sets_that_waited_for_one_write_are_applied_a_few_at_a_time(clust
     assert 1_000 < len(cluster.tables[N2].rows) < 1_200 and cluster.replicas[N2].wake_at == cluster.now
     for _ in range(3):
         cluster.handle_event(N2, TimePassed())
-    assert len(cluster.tables[N2].rows) == 3_001 and len(cluster.replicas[N2].causal_buffer) == 0
+    assert len(cluster.tables[N2].rows) == 3_001 and len(cluster.replicas[N2].inbox.causal_buffer) == 0
 
 
 def test_of_two_leaders_one_recovers_although_the_other_has_a_damaged_row() -> None:
@@ -375,7 +375,7 @@ def test_of_two_leaders_one_recovers_although_the_other_has_a_damaged_row() -> N
     cluster.tables[N1].damaged.add(b"b")
     cluster.start(N2)
     cluster.run(20_000)
-    assert not cluster.replicas[N2].is_recovering and values(cluster, N2, b"a") == [b"v"]
+    assert not cluster.replicas[N2].state.is_recovering and values(cluster, N2, b"a") == [b"v"]
     assert isinstance(refusal(cluster, cluster.read(N2, b"b")), Corruption), "no leader has it, but it was written"
 
 
@@ -390,7 +390,7 @@ def test_a_row_that_is_damaged_at_the_source_comes_from_another_leader_also_afte
     cluster.cut_off(N3)
     cluster.start(N2)
     cluster.run(5_000)
-    assert cluster.replicas[N2].is_recovering
+    assert cluster.replicas[N2].state.is_recovering
     cluster.crash(N2)
     cluster.start(N2)
     cluster.run(1_000)
@@ -412,7 +412,7 @@ def test_a_leader_that_is_only_behind_takes_a_damaged_page_although_another_one_
     cluster.tables[N1].damaged.add(b"b")
     cluster.heal_between(N1, N2)
     cluster.run(30_000)
-    assert cluster.replicas[N2].fetched_bytes and values(cluster, N2, b"new0") == [b"v"]
+    assert cluster.replicas[N2].state.fetched_bytes and values(cluster, N2, b"new0") == [b"v"]
 
 
 def test_leaders_that_all_may_lack_writes_to_a_key_merge_their_readable_rows() -> None:
@@ -424,7 +424,7 @@ def test_leaders_that_all_may_lack_writes_to_a_key_merge_their_readable_rows() -
     cluster.run(3_000)
     cluster.tables[N1].damaged.add(b"k")
     for name in (N1, N2, N3):
-        cluster.replicas[name].on_missing(b"k")
+        cluster.replicas[name].state.on_missing(b"k")
         cluster.handle_event(name, TimePassed())
     cluster.run(5_000)
     assert [sorted(values(cluster, name, b"k")) for name in (N1, N2, N3)] == [[b"n2", b"n3"]] * 3

@@ -42,7 +42,7 @@ def test_a_leader_catches_up_while_others_write_more_than_their_logs_keep(topolo
     cluster.run_far_apart(3_000, 20, go_on)
     cluster.heal()
     cluster.run_far_apart(10_000, 20, go_on)
-    assert not cluster.replicas[N3].is_recovering
+    assert not cluster.replicas[N3].state.is_recovering
     cluster.run(1_000)
     assert same_rows(cluster)
 
@@ -76,8 +76,8 @@ def test_the_source_keeps_its_log_for_a_transfer_during_a_short_partition(cut_ms
     cluster.wipe(N3)
     cluster.start(N3)
     run_until(cluster, lambda: cluster.tables[N3].rows)
-    source = cluster.replicas[N3].state_transfer._peer
-    log, began_at = cluster.replicas[source].log, cluster.replicas[source].log.last
+    source = cluster.replicas[N3].recovery.transfer._peer
+    log, began_at = cluster.replicas[source].state.log, cluster.replicas[source].state.log.last
     cluster.cut_off(N3)
     for number in range(20):
         cluster.write(source, b"new%d" % number, b"new")
@@ -97,8 +97,8 @@ def test_the_source_keeps_its_log_for_a_connected_leader_only_while_the_transfer
     cluster.wipe(N3)
     cluster.start(N3)
     run_until(cluster, lambda: cluster.tables[N3].rows)
-    source = cluster.replicas[N3].state_transfer._peer
-    log = cluster.replicas[source].log
+    source = cluster.replicas[N3].recovery.transfer._peer
+    log = cluster.replicas[source].state.log
     began_at = log.last
 
     # As on a full disk, n3 drops the pages and requests them again.
@@ -120,7 +120,7 @@ def test_the_source_keeps_its_log_for_a_connected_leader_only_while_the_transfer
                 cluster.sync(name)
 
     cluster.flush(source)
-    assert cluster.replicas[N3].is_recovering
+    assert cluster.replicas[N3].state.is_recovering
     assert (log.start_index > began_at) == is_stalled
     cluster.run(40_000)
     assert same_rows(cluster)
@@ -134,7 +134,7 @@ def test_a_leader_does_not_wait_for_ever_for_writes_that_were_lost_with_a_disk()
     cluster.wipe(N3)
     cluster.cut_off(N2)
     cluster.start(N3)
-    caught_up = cluster.replicas[N3].state_transfer
+    caught_up = cluster.replicas[N3].recovery.transfer
     assert caught_up is not None
 
     def write_more(message: Message) -> bool:
@@ -148,10 +148,10 @@ def test_a_leader_does_not_wait_for_ever_for_writes_that_were_lost_with_a_disk()
     cluster.wipe(N1)
     cluster.heal()
     cluster.run(1_000)
-    assert cluster.replicas[N3].is_recovering, "the disk may come back"
+    assert cluster.replicas[N3].state.is_recovering, "the disk may come back"
     cluster.start(N1)
     cluster.run(10_000)
-    assert not any(replica.is_recovering for replica in cluster.replicas.values()) and same_rows(cluster)
+    assert not any(replica.state.is_recovering for replica in cluster.replicas.values()) and same_rows(cluster)
 
 
 @pytest.mark.parametrize("loses_disk", [False, True])
@@ -164,7 +164,7 @@ def test_a_restarted_transfer_waits_for_the_writes_that_the_first_source_had(los
     cluster.wipe(N3)
     cluster.cut_off(N2)
     cluster.start(N3)
-    first = cluster.replicas[N3].state_transfer
+    first = cluster.replicas[N3].recovery.transfer
 
     def write_more(message: Message) -> bool:
         if isinstance(message, FetchState) and message.start == b"b":
@@ -178,7 +178,7 @@ def test_a_restarted_transfer_waits_for_the_writes_that_the_first_source_had(los
     cluster.heal()
     cluster.start(N3)
     cluster.run(3_000)
-    assert cluster.replicas[N3].is_recovering, "its records have a write that only n1 has applied"
+    assert cluster.replicas[N3].state.is_recovering, "its records have a write that only n1 has applied"
     cluster.start(N1)
     cluster.run(10_000)
     assert cluster.found(cluster.read(N3, b"new")).values == [b"v"] and same_rows(cluster)
@@ -202,14 +202,14 @@ def test_a_transfer_begins_again_if_its_source_loses_its_disk_and_recovers_less(
         cluster.wipe(N3)
         cluster.start(N3)
     join(cluster, N1, N3)
-    run_until(cluster, lambda: (transfer := cluster.replicas[N3].state_transfer) and transfer._base)
+    run_until(cluster, lambda: (transfer := cluster.replicas[N3].recovery.transfer) and transfer._base)
 
     cluster.in_flight.clear()
     cluster.wipe(N1)
     cluster.cut_off_pair(N1, N3)
     cluster.start(N1)
     join(cluster, N1, N2)
-    run_until(cluster, lambda: not cluster.replicas[N1].is_recovering)
+    run_until(cluster, lambda: not cluster.replicas[N1].state.is_recovering)
     join(cluster, N1, N3)
     cluster.run(5_000)
     cluster.heal()
@@ -274,9 +274,9 @@ def merging_cluster() -> MultileaderCluster:
 def test_a_merge_takes_several_steps_in_which_no_client_is_served() -> None:
     cluster = merging_cluster()
     replica, sizes = cluster.replicas[N3], []
-    while replica.is_recovering:
+    while replica.state.is_recovering:
         sizes.append(len(cluster.tables[N3].rows))
-        assert replica.wake_at <= cluster.now and len(replica.vector) == 1
+        assert replica.wake_at <= cluster.now and len(replica.state.vector) == 1
         cluster.handle_event(N3, TimePassed())
     assert sizes == [3, 5, 7, 9, 11][: len(sizes)] and len(sizes) >= 4
     cluster.run(3_000)
@@ -289,11 +289,11 @@ def test_a_merge_ends_after_a_restart_and_without_its_source(fault: str) -> None
     if fault == "restart":
         cluster.crash(N3)
         cluster.start(N3)
-        assert cluster.replicas[N3].is_recovering
+        assert cluster.replicas[N3].state.is_recovering
     else:
         cluster.cut_off(N3)
     cluster.run(3_000)
-    assert len(cluster.tables[N3].rows) == 11 and not cluster.replicas[N3].is_recovering
+    assert len(cluster.tables[N3].rows) == 11 and not cluster.replicas[N3].state.is_recovering
 
 
 @pytest.mark.detects("no-transfer-for-incomplete-leaders")
@@ -308,7 +308,7 @@ def test_no_transfer_begins_for_writes_that_only_a_leader_has_that_is_catching_u
     cluster.cut_off(N4)
     cluster.start(N4)
     join(cluster, N1, N4)
-    transfer = cluster.replicas[N4].state_transfer
+    transfer = cluster.replicas[N4].recovery.transfer
     run_until(cluster, lambda: transfer._base)
     cluster.write(N1, b"c", b"new")
     run_until(cluster, lambda: transfer.goal)
@@ -317,10 +317,12 @@ def test_no_transfer_begins_for_writes_that_only_a_leader_has_that_is_catching_u
         join(cluster, name, N4)
 
     def check() -> None:
-        assert not any(cluster.replicas[name].state_transfer for name in (N2, N3)), "it would be repeated without end"
+        assert not any(cluster.replicas[name].recovery.transfer for name in (N2, N3)), (
+            "it would be repeated without end"
+        )
 
     cluster.run_far_apart(5_000, 20, check)
-    assert cluster.replicas[N4].is_recovering
+    assert cluster.replicas[N4].state.is_recovering
     cluster.heal()
     cluster.run(5_000)
     assert same_rows(cluster) and len(cluster.tables[N2].rows) == 3
@@ -391,7 +393,7 @@ def test_a_page_that_spans_many_deleted_keys_is_compared_in_several_steps() -> N
     cluster.flush(N2)
     cluster.heal()
     replica = cluster.replicas[N3]
-    run_until(cluster, lambda: replica.state_transfer and replica.state_transfer._differing)
-    assert len(replica.state_transfer._differing) < len(keys)
+    run_until(cluster, lambda: replica.recovery.transfer and replica.recovery.transfer._differing)
+    assert len(replica.recovery.transfer._differing) < len(keys)
     cluster.run(3_000)
     assert list(cluster.tables[N3].rows) == [b"z"] and same_rows(cluster)

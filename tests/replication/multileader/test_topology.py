@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 
 from kvstore.core.ids import NodeId
 from kvstore.partitioning.keyspaces import ALL_TO_ALL, RING, STAR, TOPOLOGIES
-from kvstore.replication.multileader.log_shipping import ShippingScope, current_hub, scopes
+from kvstore.replication.multileader.log_shipping import ShippingScope
 from kvstore.replication.multileader.messages import Commits
+from kvstore.replication.multileader.topologies import current_hub, scopes
 from tests.support.multileader.cluster import MultileaderCluster
 
 NEVER = 1_000_000_000

@@ -221,7 +221,9 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     )
     assert set((await anext(pages)).keys) - {b"mine:lost"} == {b"mine:note"}
     stream.cancel()
-    actor = cluster.one.node.replicas.multileader_partition(cluster.partition_id_of(b"k", "multileader")).replica.actor
+    actor = cluster.one.node.replicas.multileader_partition(
+        cluster.partition_id_of(b"k", "multileader")
+    ).replica.state.actor
     for message in (
         change_set(b"theirs:key", 101),
         change_set(b"mine:note", origin=actor),
@@ -234,7 +236,7 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
 
 
 def latest_timestamp(node):
-    return max(each.replica.clock.latest for each in node.replicas.multileader_partitions())
+    return max(each.replica.state.clock.latest for each in node.replicas.multileader_partitions())
 
 
 @pytest.mark.parametrize("prefix", [b"mine:", b""])
@@ -277,7 +279,7 @@ async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user
     )
     stream = await lead(user, b"mine:", forged)
     replica = cluster.one.node.replicas.multileader_partition(partition_id).replica
-    await until(lambda: actor_of(302) in replica.vector, "it is not applied")
+    await until(lambda: actor_of(302) in replica.state.vector, "it is not applied")
     await other.write(partition_id, PutBatch(7, 0, 1, [b"theirs:new"], [b"kept"]))
     assert await cluster.root.keyspace("multileader").get("theirs:new") == b"kept"
     stream.cancel()

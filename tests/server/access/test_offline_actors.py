@@ -10,7 +10,7 @@ from kvstore.clocks.causality import Sibling
 from kvstore.core.errors import MalformedFrame, PermissionDenied
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, ChangeSet, encode_change_set
-from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.replication.multileader.state import ReplicaState
 from kvstore.v1 import peer_pb2
 from tests.support.server.locked_cluster import PASSWORD, add_user, lock, may, shares_the_loop
 from tests.support.server.offline_requests import lead, refusal_of
@@ -57,7 +57,7 @@ async def test_the_unsent_write_of_another_offline_leader_is_not_suppressed(clus
         await db.sync()
         async with db.offline():
             await db.put("ada:2", b"unsent")
-            refusal = await refusal_of_write(cluster, replica_of(db.embedded.transport._runtime).actor, 2)
+            refusal = await refusal_of_write(cluster, replica_of(db.embedded.transport._runtime).state.actor, 2)
         await db.sync()
     assert await cluster.root.keyspace(KEYSPACE).get("ada:2") == b"unsent"
     assert isinstance(refusal, PermissionDenied)
@@ -65,31 +65,34 @@ async def test_the_unsent_write_of_another_offline_leader_is_not_suppressed(clus
 
 async def test_a_context_with_future_writes_does_not_suppress_them(cluster):
     replica, notes = replica_of(cluster.one), cluster.root.keyspace(KEYSPACE)
-    assert await refusal_of_write(cluster, actor_of(PROOF), 1, seen={replica.actor: 1_000}) is None
-    await until(lambda: actor_of(PROOF) in replica.vector, "it is not applied")
+    assert await refusal_of_write(cluster, actor_of(PROOF), 1, seen={replica.state.actor: 1_000}) is None
+    await until(lambda: actor_of(PROOF) in replica.state.vector, "it is not applied")
     await notes.put("root:later", b"kept")
-    assert await notes.get("root:later") == b"kept" and replica.vector[replica.actor] == replica.counter < 1_000
+    assert (
+        await notes.get("root:later") == b"kept"
+        and replica.state.vector[replica.state.actor] == replica.state.counter < 1_000
+    )
 
 
 async def test_the_former_actor_of_a_node_is_refused(cluster):
     await cluster.root.keyspace(KEYSPACE).put("root:1", b"v")
     replica = replica_of(cluster.one)
-    former, count = replica.actor, replica.counter
-    replica.write_as_another()
+    former, count = replica.state.actor, replica.state.counter
+    replica.state.write_as_another()
     assert isinstance(await refusal_of_write(cluster, former, count + 1), PermissionDenied)
-    assert replica.vector[former] == count
+    assert replica.state.vector[former] == count
 
 
 async def test_a_write_has_the_dot_that_its_change_set_names(cluster):
     own = actor_of(PROOF)
-    for dot in ((replica_of(cluster.one).actor, 1), (own, 2)):
+    for dot in ((replica_of(cluster.one).state.actor, 1), (own, 2)):
         assert isinstance(await refusal_of_write(cluster, own, 1, dot), MalformedFrame)
 
 
 async def test_unsent_writes_of_an_older_version_need_one_sync_with_rights_on_all_keys(cluster, tmp_path, monkeypatch):
     bob, notes = await add_user(cluster, *may("rw", KEYSPACE, b"bob:")), cluster.root.keyspace(KEYSPACE)
     with monkeypatch.context() as older:
-        older.setattr(MultileaderReplica, "is_partial", False)  # draws an actor without a proof
+        older.setattr(ReplicaState, "is_partial", False)  # draws an actor without a proof
         async with await open_as(cluster, bob.name, tmp_path, "bob:") as db, db.offline():
             await db.put("bob:1", b"old")
     async with await open_as(cluster, bob.name, tmp_path, "bob:") as db:

@@ -212,7 +212,7 @@ class CausalRun:
         if self.wiped is None:
             return False
         replica = self.cluster.replicas.get(self.wiped)
-        if replica is not None and not replica.is_recovering:
+        if replica is not None and not replica.state.is_recovering:
             self.wiped = None
         return self.wiped is not None
 

@@ -9,7 +9,6 @@ from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 from kvstore.replication.leaderless.effects import Reconfigured
-from kvstore.replication.leaderless.reconfiguration import unfinished_work
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
 from tests.support.leaderless.cluster import LeaderlessCluster
 
@@ -64,7 +63,7 @@ class ChangingCluster(LeaderlessCluster):
 
     def handle_event(self, name, event):
         super().handle_event(name, event)
-        if not self.replicas[name].is_recovering:
+        if not self.replicas[name].state.is_recovering:
             self.lacking.discard(name)
 
     def wipe(self, name):
@@ -91,20 +90,22 @@ class ChangingCluster(LeaderlessCluster):
         return all(
             name in self.replicas
             and self.known[name][:3] == self.logged[:3]
-            and not unfinished_work(self.replicas[name])
+            and not self.replicas[name].recovery.unfinished_work(self.replicas[name].state)
             for name in sets[STEPS[Kind.LEADERLESS][step].confirmers]
             if name not in self.logged.dead
         )
 
     def advance(self):
         """Log the next step, or the end."""
-        assert self.is_confirmed(), {name: unfinished_work(each) for name, each in self.replicas.items()}
+        assert self.is_confirmed(), {
+            name: each.recovery.unfinished_work(each.state) for name, each in self.replicas.items()
+        }
         logged = self.logged
         if logged.step >= ReplicaChangeStep.RETIRING:
             self.logged = Configuration(logged.replicas, dead=logged.dead & set(logged.replicas))
             return
         if logged.step == ReplicaChangeStep.PREPARING:
-            rounds = [each.gc_epochs.collected for name, each in self.replicas.items() if name in self.before]
+            rounds = [each.state.gc_epochs.collected for name, each in self.replicas.items() if name in self.before]
             logged = logged._replace(gc_floor=max(rounds, default=0))
         self.logged = logged._replace(after=self.after, step=ReplicaChangeStep(logged.step + 1))
 

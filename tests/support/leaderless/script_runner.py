@@ -53,7 +53,7 @@ class TranscribedCluster(LeaderlessCluster):
 
     def _start_replica(self, name, recovering):
         super()._start_replica(name, recovering)
-        self.nodes_by_actor[self.replicas[name].actor] = name
+        self.nodes_by_actor[self.replicas[name].state.actor] = name
 
     def _execute_effects(self, name, out):
         before = len(self.in_flight)
@@ -110,7 +110,7 @@ class ScriptRunner:
 
     def do_put(self, node, key, value, w=2, context="", sloppy=False):
         dots = [dot.split(":") for dot in context.split(",") if dot]
-        seen = {self.cluster.replicas[name].actor: int(counter) for name, counter in dots}
+        seen = {self.cluster.replicas[name].state.actor: int(counter) for name, counter in dots}
         self.cluster.write(node, key.encode(), value.encode(), seen or None, int(w), sloppy=bool(sloppy))
 
     def do_delete(self, node, key):

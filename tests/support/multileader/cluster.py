@@ -32,9 +32,9 @@ from kvstore.replication.multileader.effects import (
 )
 from kvstore.replication.multileader.log import EMPTY_STEP, Log, LoggedStep, Numbered, decode_step, replay
 from kvstore.replication.multileader.log_retention import log_needed_from
-from kvstore.replication.multileader.log_shipping import OfflineRelation
 from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import Message
+from kvstore.replication.multileader.offline_leaders import OfflineRelation
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.multileader.step_log import LOG_TERM
@@ -150,11 +150,11 @@ class MultileaderCluster:
 
     def crash(self, name: NodeId) -> None:
         """Unsynced entries are lost; no other leader may have received them."""
-        actor, disk = self.replicas.pop(name).actor, self.disks[name]
+        actor, disk = self.replicas.pop(name).state.actor, self.disks[name]
         kept = decode_step(disk.entries[disk.synced]).vector if disk.synced else {}
         for dot in [dot for dot in self.writes if dot.actor == actor and not covers(kept, dot)]:
             for other, replica in self.replicas.items():
-                assert not covers(replica.vector, dot), f"{other} has {dot}, which {name} has lost"
+                assert not covers(replica.state.vector, dot), f"{other} has {dot}, which {name} has lost"
             del self.writes[dot]
         for index in range(disk.synced + 1, disk.last + 1):
             del disk.entries[index]
@@ -230,7 +230,7 @@ class MultileaderCluster:
         disk = self.disks[name]
         if name in self.replicas and disk.synced < disk.last:
             disk.synced = disk.last
-            disk.is_recovering = self.replicas[name].is_recovering
+            disk.is_recovering = self.replicas[name].state.is_recovering
             self.handle_event(name, Persisted(LogPosition(LOG_TERM, Index(disk.synced))))
             self._send_after_fsync(name)
 
@@ -241,9 +241,9 @@ class MultileaderCluster:
             return
         disk.rows, disk.operations = dict(self.tables[name].rows), dict(self.tables[name].operations)
         disk.flushed = disk.readable = disk.last
-        disk.is_recovering = replica.is_recovering
-        disk.begins = log_needed_from(replica, Index(disk.flushed))
-        replica.log.truncate(Index(disk.begins))
+        disk.is_recovering = replica.state.is_recovering
+        disk.begins = log_needed_from(replica.state, Index(disk.flushed))
+        replica.state.log.truncate(Index(disk.begins))
         for index in [index for index in disk.entries if index < disk.begins]:
             del disk.entries[index]
 
@@ -290,7 +290,7 @@ class MultileaderCluster:
 
     def seen(self, name: NodeId) -> int:
         """Return the writes that this leader reports as applied, as bits."""
-        vector = self.replicas[name].vector
+        vector = self.replicas[name].state.vector
         return sum(write.bit for write in self.writes.values() if covers(vector, write.dot))
 
     def _note_writes(self, name: NodeId, step: LoggedStep) -> None:
@@ -298,7 +298,7 @@ class MultileaderCluster:
         changes = [
             change
             for change_set in step.change_sets
-            if change_set.origin == self.replicas[name].actor
+            if change_set.origin == self.replicas[name].state.actor
             for change in decode_change_set(change_set.data).changes
         ]
         causes = self.seen(name) if changes else 0
@@ -310,7 +310,7 @@ class MultileaderCluster:
     def check(self, name: NodeId) -> None:
         """Check that no write is applied without its causes, and that the records result from the applied writes."""
         replica, table = self.replicas[name], self.tables[name]
-        if replica.is_recovering or table.damaged or len(replica.row_repair):
+        if replica.state.is_recovering or table.damaged or len(replica.state.row_repair):
             return
         seen = self.seen(name)
         missed = ~seen & sum(write.bit for write in self.writes.values() if self.concerns(name, write.key))

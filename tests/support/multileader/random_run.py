@@ -93,7 +93,7 @@ class RandomRun:
             cluster = self.cluster
             request_id = cluster.read(at, key)
             cluster.sync(at)
-            if request_id in cluster.answers and not cluster.replicas[at].is_recovering:
+            if request_id in cluster.answers and not cluster.replicas[at].state.is_recovering:
                 self.contexts[key] = cluster.found(request_id).context
 
     def deliver(self) -> None:
@@ -158,7 +158,7 @@ class RandomRun:
 
 def check_end(cluster: MultileaderCluster) -> None:
     """All leaders are equal; `MultileaderCluster.check` has verified that they have all unreplaced writes."""
-    assert not any(replica.is_recovering or replica.wake_at for replica in cluster.replicas.values()), (
+    assert not any(replica.state.is_recovering or replica.wake_at for replica in cluster.replicas.values()), (
         "they do not come to rest"
     )
     assert all(cluster.seen(name) == sum(write.bit for write in cluster.writes.values()) for name in cluster.names), (

@@ -107,15 +107,15 @@ class ScriptRunner:
         for name, replica in self.cluster.replicas.items():
             rows = {key: self.cluster.tables[name].known(key).values for key in sorted(self.cluster.tables[name].rows)}
             known = " ".join(f"{key.decode()}={'|'.join(map(bytes.decode, values))}" for key, values in rows.items())
-            waiting = f", {len(replica.causal_buffer)} waiting" if len(replica.causal_buffer) else ""
-            output.append(f"{name} applied {self.vector(replica.vector)}{waiting}: {known or 'nothing'}")
+            waiting = f", {len(replica.inbox.causal_buffer)} waiting" if len(replica.inbox.causal_buffer) else ""
+            output.append(f"{name} applied {self.vector(replica.state.vector)}{waiting}: {known or 'nothing'}")
         return output
 
     # ── words ──
 
     def vector(self, vector: Context) -> str:
         for name, replica in self.cluster.replicas.items():
-            self.names.setdefault(replica.actor, name)
+            self.names.setdefault(replica.state.actor, name)
         return "[" + " ".join(sorted(f"{self.names.get(actor, '?')}:{last}" for actor, last in vector.items())) + "]"
 
     def format_message(self, sender: str, to: str, message: Message) -> str:

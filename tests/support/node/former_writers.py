@@ -16,7 +16,7 @@ def add_former_actors(cluster, count):
     with cluster.client(near="n1") as db:
         for _ in range(count):
             db.put("former", b"v")
-            leader_at(cluster, "n1").replica.write_as_another()
+            leader_at(cluster, "n1").replica.state.write_as_another()
         db.put("former", b"v")
     cluster.sleep(1.5)
 

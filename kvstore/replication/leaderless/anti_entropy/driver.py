@@ -18,7 +18,9 @@ from kvstore.replication.leaderless.anti_entropy.scheduler import Counts, Exchan
 from kvstore.replication.leaderless.configuration import ReplicaChangeStep
 from kvstore.replication.leaderless.effects import Compared, Effects, RepairRequested
 from kvstore.replication.leaderless.messages import CompareTrees, Exchange, Record
+from kvstore.replication.leaderless.recovery import Recovery
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
+from kvstore.replication.leaderless.state import ReplicaState
 from kvstore.replication.merkle import Tree
 
 if TYPE_CHECKING:
@@ -60,8 +62,9 @@ class CountedTree(Protocol):
 class ReplicaViewAdapter:
     """Implements `ReplicaView` for a replica."""
 
-    def __init__(self, replica: "LeaderlessReplica", counted: CountedTree) -> None:
-        self._replica = replica
+    def __init__(self, state: ReplicaState, recovery: Recovery, counted: CountedTree) -> None:
+        self._state = state
+        self._recovery = recovery
         self._counted = counted
 
     @property
@@ -74,14 +77,14 @@ class ReplicaViewAdapter:
 
     @property
     def recovering(self) -> bool:
-        return self._replica.is_recovering
+        return self._state.is_recovering
 
     @property
     def gc_epoch(self) -> int:
-        return self._replica.gc_epochs.voted_on_disk
+        return self._state.gc_epochs.voted_on_disk
 
     def accepts(self, gc_epoch: int) -> bool:
-        return self._replica.gc_epochs.accepts(gc_epoch)
+        return self._state.gc_epochs.accepts(gc_epoch)
 
     def is_page_loaded(self, reader: object, start: bytes, limit: int) -> bool:
         return self._counted.is_page_loaded(reader, start, limit)
@@ -91,18 +94,18 @@ class ReplicaViewAdapter:
 
     def record(self, key: bytes) -> bytes:
         try:
-            return self._replica.table.record(key)
+            return self._state.table.record(key)
         except Corruption:
-            self._replica.on_damage(key)
+            self._state.on_damage(key)
             return b""
 
     def merge(self, records: list[Record]) -> None:
         """Merge records. A record that meets a damaged row waits for the next exchange; the row is repaired by then."""
-        self._replica.merge_each(records)
+        self._state.merge_each(records)
 
     def on_peer_lacks(self, record: Record) -> None:
-        if self._replica.catch_up is not None:
-            self._replica.catch_up.on_peer_lacks(self._replica, record)
+        if self._recovery.catch_up is not None:
+            self._recovery.catch_up.on_peer_lacks(self._state, record)
 
 
 class PendingRepair:
@@ -166,7 +169,7 @@ class AntiEntropyDriver:
         self, replica: "LeaderlessReplica", now: Instant, request: RepairRequested, out: Effects
     ) -> None:
         """Compare with the requested peers as soon as possible."""
-        peers = [peer for peer in request.peers if peer in replica.peers and peer in replica.senders]
+        peers = [peer for peer in request.peers if peer in replica.state.peers and peer in replica.state.senders]
         self._repairs[request.request_id] = PendingRepair(peers, request.deadline)
         if not peers:
             self._answer(request.request_id, now.monotonic, out)
@@ -189,7 +192,7 @@ class AntiEntropyDriver:
 
     def reconcile(self, replica: "LeaderlessReplica", now: Instant, out: Effects, ticket: int = GATHER_TICKET) -> None:
         """Exchange differences with one peer after the other, so that all have what any of them has now."""
-        self._reconciling += len(replica.senders)
+        self._reconciling += len(replica.state.senders)
         self._apply_effects(replica, now, self._ensure_scheduler(replica, now).request_exchanges(now, ticket), out)
 
     def _on_reconciled(self, replica: "LeaderlessReplica", now: Instant, outcome: ExchangeResult, out: Effects) -> None:
@@ -204,11 +207,13 @@ class AntiEntropyDriver:
         """Update the peers after a step of a replica change, and cancel a catch-up that is no longer needed."""
         if self._scheduler is not None:
             if (
-                replica.configuration.step != ReplicaChangeStep.COPYING
-                and not replica.configuration.replaces_lost_copies
+                replica.state.configuration.step != ReplicaChangeStep.COPYING
+                and not replica.state.configuration.replaces_lost_copies
             ):
                 self._scheduler.cancel_requests(CATCH_UP_TICKET)
-            done = self._scheduler.set_peers(now, replica.senders, _scheduled_peers(replica), replica.down)
+            done = self._scheduler.set_peers(
+                now, replica.state.senders, _scheduled_peers(replica.state), replica.state.down
+            )
             self._apply_effects(replica, now, done, out)
 
     def _answer(self, request_id: int, now: Millis, out: Effects) -> None:
@@ -224,19 +229,19 @@ class AntiEntropyDriver:
 
     def _ensure_scheduler(self, replica: "LeaderlessReplica", now: Instant) -> ExchangeScheduler:
         if self._scheduler is None:
-            view = ReplicaViewAdapter(replica, self._counted)
+            view = ReplicaViewAdapter(replica.state, replica.recovery, self._counted)
             scheduler = ExchangeScheduler(
-                replica.me,
-                replica.senders,
+                replica.state.me,
+                replica.state.senders,
                 view,
                 self._settings,
                 self._throttle,
                 self._rng,
                 now,
-                _scheduled_peers(replica),
-                transit=replica.settings.transit,
+                _scheduled_peers(replica.state),
+                transit=replica.state.settings.transit,
             )
-            for peer in replica.down:
+            for peer in replica.state.down:
                 scheduler.on_peer_down(now, peer)
             self._scheduler = scheduler
         return self._scheduler
@@ -262,8 +267,8 @@ class AntiEntropyDriver:
         out.send += done.send
         for outcome in done.finished:
             if outcome.ticket == CATCH_UP_TICKET:
-                if replica.catch_up is not None:
-                    replica.catch_up.on_compared(replica, outcome)
+                if replica.recovery.catch_up is not None:
+                    replica.recovery.catch_up.on_compared(replica.state, outcome)
                 continue
             if outcome.ticket in (GATHER_TICKET, SPREAD_TICKET):
                 self._on_reconciled(replica, now, outcome, out)
@@ -277,6 +282,6 @@ class AntiEntropyDriver:
                     self._answer(outcome.ticket, outcome.began, out)
 
 
-def _scheduled_peers(replica: "LeaderlessReplica") -> list[NodeId]:
+def _scheduled_peers(state: ReplicaState) -> list[NodeId]:
     """Return the peers of regular exchanges. A replica that is arriving or leaving has none."""
-    return [peer for peer in replica.peers if replica.is_coordinator and peer in replica.senders]
+    return [peer for peer in state.peers if state.is_coordinator and peer in state.senders]

@@ -1,17 +1,11 @@
-"""Passive side of anti-entropy: responds to the requests of an exchange, and repairs damaged rows from other replicas.
+"""Passive side of anti-entropy: answers the requests of `merkle_exchange.py`, and keeps no state between them."""
 
-`respond_to` answers the requests of `merkle_exchange.py`, and keeps no state between them. `RowRepair` tracks the keys
-whose rows this replica cannot read, and fetches their records with `QuorumReads.repair_row`.
-"""
+from typing import Final, assert_never
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, assert_never
-
-from kvstore.core.errors import Corruption, InvalidRequest
-from kvstore.core.ids import Instant, Millis
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.ids import Millis
 from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ReplicaView, is_young
-from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import (
     Answer,
     CompareTrees,
@@ -29,11 +23,8 @@ from kvstore.replication.leaderless.messages import (
 from kvstore.replication.leaderless.settings import ExchangeSettings
 from kvstore.replication.merkle import BITS_MAX, FIRST_BITS, children
 
-if TYPE_CHECKING:
-    from kvstore.replication.leaderless.replica import LeaderlessReplica
 _HASHES_MAX: Final = 1 << BITS_MAX
 """Maximum number of hashes in a response, whatever was requested."""
-_REQUESTS_PER_TICK: Final = 100
 
 
 def respond_to(request: Question, ours: ReplicaView, settings: ExchangeSettings, wall: Millis) -> Answer:
@@ -103,71 +94,3 @@ def _repair(request: Repair, ours: ReplicaView) -> Repaired:
     ours.merge(request.records)
     changed = sum(ours.record(key) != was for (key, _), was in zip(request.records, before, strict=True))
     return Repaired(request.id, changed)
-
-
-# ── damaged rows ──────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-class RowRepair:
-    """The damaged rows of one replica."""
-
-    def __init__(self) -> None:
-        self._keys: set[bytes] = set()
-        """Rows that are not repaired yet."""
-        self._due: list[bytes] = []
-        """Those among them to be requested at the end of this step."""
-        self._ever_damaged: set[bytes] = set()
-        """All rows that were damaged since the start, including repaired ones."""
-        self.found = 0
-        """Number of damaged rows since the start."""
-
-    def __bool__(self) -> bool:
-        return bool(self._keys)
-
-    def add(self, key: bytes) -> bool:
-        """Record a damaged row. Return False if it is recorded already."""
-        if key in self._keys:
-            return False
-        self._keys.add(key)
-        self._ever_damaged.add(key)
-        self._due.append(key)
-        self.found += 1
-        return True
-
-    def has_damaged(self, keys: Iterable[bytes]) -> bool:
-        """Return whether the row of one of these keys is damaged."""
-        return not self._keys.isdisjoint(keys)
-
-    def is_lost(self, replica: "LeaderlessReplica", key: bytes) -> bool:
-        """Return whether the row is damaged, and there is no other replica to repair it from."""
-        return key in self._keys and len(replica.configuration.nodes) == 1
-
-    def check_not_lost(self, replica: "LeaderlessReplica", keys: Iterable[bytes]) -> None:
-        """Raise Corruption if one of these keys is lost."""
-        for key in keys:
-            if self.is_lost(replica, key):
-                raise Corruption.of_lost_key(key)
-
-    def was_damaged(self, key: bytes) -> bool:
-        """Return whether the row was damaged at any time since the start."""
-        return key in self._ever_damaged
-
-    def on_repaired(self, key: bytes) -> bool:
-        """Record that the row is repaired. Return False if it was not damaged."""
-        if key not in self._keys:
-            return False
-        self._keys.discard(key)
-        return True
-
-    def tick(self, replica: "LeaderlessReplica") -> None:
-        """Request the rows again for which no request is in progress."""
-        self._due = [key for key in sorted(self._keys) if not replica.reads.is_repairing(key)][:_REQUESTS_PER_TICK]
-
-    def end_step(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
-        """Request the rows from the other replicas."""
-        if self._due:
-            out.damaged = self._due
-            self._due = []
-            needed = replica.others_needed(replica.replicas)
-            for key in out.damaged:
-                replica.reads.repair_row(replica, now, key, needed, out)

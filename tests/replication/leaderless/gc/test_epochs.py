@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.ids import Index
-from kvstore.replication.leaderless.tombstone_gc import GcEpochs
+from kvstore.replication.leaderless.gc_epochs import GcEpochs
 
 
 def test_a_vote_is_cast_once_and_in_no_round_below() -> None:

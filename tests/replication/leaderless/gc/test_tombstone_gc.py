@@ -63,7 +63,9 @@ def test_a_tombstone_stays_collected_after_a_restart() -> None:
     for name in cluster.names:
         cluster.start(name)
     assert who_has_it(cluster) == []
-    assert {(replica.gc_epochs.voted, replica.gc_epochs.collected) for replica in cluster.replicas.values()} == {(1, 1)}
+    assert {
+        (replica.state.gc_epochs.voted, replica.state.gc_epochs.collected) for replica in cluster.replicas.values()
+    } == {(1, 1)}
 
 
 def test_the_collector_finds_tombstones_from_before_its_start() -> None:
@@ -210,9 +212,9 @@ def test_a_vote_that_was_lost_in_a_crash_does_not_make_records_new() -> None:
     cluster = deleted()
     replica = cluster.replicas[N2]
     cluster.handle_event(N2, Received(N1, Propose(5, 9, [], [])))
-    assert (replica.gc_epochs.voted, replica.gc_epochs.voted_on_disk) == (9, 0)
+    assert (replica.state.gc_epochs.voted, replica.state.gc_epochs.voted_on_disk) == (9, 0)
     cluster.sync(N2)
-    assert replica.gc_epochs.voted_on_disk == 9
+    assert replica.state.gc_epochs.voted_on_disk == 9
 
 
 def test_a_replica_that_lost_its_disk_accepts_nothing_before_it_has_a_floor() -> None:
@@ -220,10 +222,10 @@ def test_a_replica_that_lost_its_disk_accepts_nothing_before_it_has_a_floor() ->
     cluster.run(AFTER_MS + 500)
     cluster.wipe(N3)
     cluster.start(N3, recovering=True)
-    assert cluster.replicas[N3].gc_epochs.needs_floor
+    assert cluster.replicas[N3].state.gc_epochs.needs_floor
     cluster.run(2_000)
-    assert not cluster.replicas[N3].is_recovering
-    assert cluster.replicas[N3].gc_epochs.collected == 1
+    assert not cluster.replicas[N3].state.is_recovering
+    assert cluster.replicas[N3].state.gc_epochs.collected == 1
 
 
 def test_the_collector_itself_learns_its_floor_from_another() -> None:
@@ -232,8 +234,8 @@ def test_the_collector_itself_learns_its_floor_from_another() -> None:
     cluster.wipe(N1)
     cluster.start(N1, recovering=True)
     cluster.run(2_000)
-    assert not cluster.replicas[N1].is_recovering
-    assert cluster.replicas[N1].gc_epochs.collected == 1
+    assert not cluster.replicas[N1].state.is_recovering
+    assert cluster.replicas[N1].state.gc_epochs.collected == 1
 
 
 def test_a_round_in_which_a_lost_disk_has_voted_is_not_decided() -> None:
@@ -289,9 +291,9 @@ def test_a_waiting_write_is_resent_with_the_current_record() -> None:
     cluster.drop(to=N3)
     cluster.write(N2, KEY, b"x", needed=1)
     cluster.settle()
-    cluster.replicas[N1].gc_epochs.voted_on_disk = 7  # as if we had voted since
-    cluster.replicas[N1].table.remove(KEY)
-    storing.renew(cluster.replicas[N1])
+    cluster.replicas[N1].state.gc_epochs.voted_on_disk = 7  # as if we had voted since
+    cluster.replicas[N1].state.table.remove(KEY)
+    storing.renew(cluster.replicas[N1].state)
     assert (storing.gc_epoch, storing.records) == (7, [])
 
 
@@ -300,9 +302,9 @@ def test_a_record_that_cannot_be_read_again_is_resent_with_its_old_tag() -> None
     cluster.write(N1, KEY, b"old", needed=3)
     storing = next(iter(cluster.replicas[N1].write_replicator._open.values()))
     before = storing.records
-    cluster.replicas[N1].gc_epochs.voted_on_disk = 7
+    cluster.replicas[N1].state.gc_epochs.voted_on_disk = 7
     cluster.tables[N1].damaged.add(KEY)
-    storing.renew(cluster.replicas[N1])
+    storing.renew(cluster.replicas[N1].state)
     assert (storing.gc_epoch, storing.records) == (0, before)
 
 
@@ -347,7 +349,7 @@ def test_a_read_drops_responses_from_before_a_round() -> None:
     cluster = LeaderlessCluster(3, collect_after_ms=0)
     cluster.write(N1, KEY, b"old")
     cluster.settle()
-    cluster.replicas[N1].table.remove(KEY)  # so that the reader differs, and asks for everything
+    cluster.replicas[N1].state.table.remove(KEY)  # so that the reader differs, and asks for everything
     read = cluster.read(N1, KEY, 3)
     while not any(
         isinstance(message, Fetched) and message.answers[0][:1] == b"\x92" for _, _, message in cluster.in_flight

@@ -1,0 +1,113 @@
+"""A replica gets the records that it lacks, because it is new (`catch_up.py`) or lost its disk (`rebuild.py`).
+
+It counts for no read until they are on its disk.
+"""
+
+from kvstore.core.ids import Instant, NodeId
+from kvstore.replication.leaderless.catch_up import CatchUp
+from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
+from kvstore.replication.leaderless.effects import Effects
+from kvstore.replication.leaderless.gc_epochs import CHANGE_ROUND_BITS
+from kvstore.replication.leaderless.messages import PageFetched
+from kvstore.replication.leaderless.rebuild import ReplicaRebuild
+from kvstore.replication.leaderless.state import ReplicaState
+
+
+class Recovery:
+    """The catch-up and the rebuild of one replica, while they run."""
+
+    def __init__(self, copy_from: bytes) -> None:
+        self._copy_from = copy_from
+        self.catch_up: CatchUp | None = None
+        self.rebuild: ReplicaRebuild | None = None
+
+    def plan(self, state: ReplicaState, old: Configuration | None) -> None:
+        """Decide from which replicas this one gets the records that it lacks. `old` is None at a start."""
+        new = state.configuration
+        if not new.is_current:
+            return
+        if new.has_gc_floor:
+            # Records from before the last completed round of tombstone collection are refused from now on. The vote
+            # skips all round numbers that were used before this change (`tombstone_gc.py`).
+            state.gc_epochs.set_floor(new.gc_floor)
+            state.gc_epochs.vote(new.number << CHANGE_ROUND_BITS)
+
+        if new.replaces_lost_copies:
+            if state.me in new.after and (old is None or not old.replaces_lost_copies):
+                self.catch_up = CatchUp([node for node in new.before if node not in new.after], None)
+        elif new.step != ReplicaChangeStep.COPYING:
+            self.catch_up = None
+        elif old is None or old.step != ReplicaChangeStep.COPYING:
+            self.catch_up = _catch_up_of(state, self._copy_from)
+            state.copied_bytes = 0
+
+        if not state.lacks_records:
+            return
+        if not state.is_coordinator:
+            self.rebuild = None
+        elif old is None or self.rebuild is None or (old.replicas, old.dead) != (new.replicas, new.dead):
+            self.rebuild = _rebuild_from(state)
+
+    def unfinished_work(self, state: ReplicaState) -> str:
+        """Return why the replica cannot confirm the present step of a replica change yet; "" if it can."""
+        configuration = state.configuration
+        if not configuration.is_current:
+            return "has lost its disk, and waits for the metadata"
+        if configuration.step == ReplicaChangeStep.CANCELLING:
+            return ""
+        if self.rebuild is not None:
+            return "has lost its disk and is being rebuilt"
+        if self.catch_up is not None:
+            return self.catch_up.waits_for(state)
+        return ""
+
+    def would_store(self, page: PageFetched) -> bool:
+        """Return whether a page is awaited by the catch-up or the rebuild, and not by a scan."""
+        return any(copy is not None and copy.awaits(page) for copy in (self.catch_up, self.rebuild))
+
+    def on_page_fetched(
+        self, state: ReplicaState, now: Instant, sender: NodeId, page: PageFetched, out: Effects
+    ) -> bool:
+        """Store a page. Return False if it was not requested for the recovery."""
+        if self.catch_up is not None and self.catch_up.on_page_fetched(state, now, page):
+            return True
+        return self.rebuild is not None and self.rebuild.on_page_fetched(state, now, sender, page, out)
+
+    def end_if_complete(self, state: ReplicaState) -> None:
+        if self.rebuild is not None and self.rebuild.is_complete(state.persisted):
+            self.rebuild = None
+            state.lacks_records = False
+        if self.catch_up is not None and self.catch_up.is_complete(state):
+            self.catch_up = None
+            state.lacks_records = self.rebuild is not None
+
+
+def _catch_up_of(state: ReplicaState, copy_from: bytes) -> CatchUp | None:
+    """Return the catch-up that this replica needs in the copying step; None if it needs none."""
+    configuration = state.configuration
+    me = state.me
+    is_new = me not in configuration.before
+    if not (state.lacks_records if is_new else _must_compare(configuration) and me in configuration.after):
+        return None
+    # The first one is the source of the copy: a replica that leaves, if there is one.
+    sources = sorted(set(configuration.before) - {me}, key=lambda node: (node in configuration.after, node))
+    return CatchUp(sources, copy_from if is_new else None)
+
+
+def _must_compare(configuration: Configuration) -> bool:
+    """Return whether the replicas that stay need the records of the others, because fewer arrive than leave."""
+    return len(configuration.after) < len(configuration.before)
+
+
+def _rebuild_from(state: ReplicaState) -> ReplicaRebuild | None:
+    """Return the rebuild of a lost disk. Without another living replica there is none, and the records stay lost."""
+    configuration = state.configuration
+    lost = configuration.dead | {state.me}
+    replicas = configuration.replicas
+    if lost.issuperset(replicas) and configuration.is_switched:
+        replicas = configuration.before
+    sources = tuple(node for node in replicas if node not in lost)
+    if sources:
+        return ReplicaRebuild(sources, state.others_needed(replicas))
+    state.lacks_records = state.gc_epochs.needs_floor = False
+    return None

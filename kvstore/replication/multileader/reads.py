@@ -1,0 +1,49 @@
+"""Client reads: a leader answers from its own records, as soon as these are on its disk.
+
+A client may use what it has read for writes elsewhere. So a read never returns what a crash could still undo: it waits
+for the log entries that changed its keys (`local_reads.py`). Mostly there are none.
+"""
+
+from kvstore.clocks.causality import most_siblings
+from kvstore.core.errors import Corruption, KvError
+from kvstore.core.request_failures import before_any_change
+from kvstore.replication.multileader.effects import Effects, PageDone, PageRequested, ReadDone, ReadRequested, Refused
+from kvstore.replication.multileader.state import ReplicaState
+
+
+def on_read_requested(state: ReplicaState, request: ReadRequested, out: Effects) -> None:
+    try:
+        _check_readable(state)
+        with before_any_change:
+            records = list(map(state.record_for_client, request.keys))
+    except KvError as error:
+        out.replies.append((request.request_id, Refused(error)))
+        return
+    state.reads.answer(
+        request.request_id, ReadDone(records, most_siblings(records), request.digests), request.keys, out
+    )
+
+
+def on_page_requested(state: ReplicaState, request: PageRequested, out: Effects) -> None:
+    try:
+        _check_readable(state)
+        with before_any_change:
+            records, upto = state.table.page(request.start, request.end, request.limit, request.bytes_max)
+        state.row_repair.check_range(state, request.start, upto or request.end)
+    except KvError as error:
+        _note_damage(state, error)
+        out.replies.append((request.request_id, Refused(error)))
+        return
+    state.reads.answer_after(state.log.last, request.request_id, PageDone(records, upto), out)
+
+
+def _check_readable(state: ReplicaState) -> None:
+    """Like `check_serving`, but a refused offline leader always serves reads, so that its data can be copied."""
+    if not state.is_refused:
+        state.check_serving()
+
+
+def _note_damage(state: ReplicaState, error: KvError) -> None:
+    key = error.facts.get("key")
+    if isinstance(error, Corruption) and isinstance(key, bytes):
+        state.on_damage(key)
