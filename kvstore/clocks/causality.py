@@ -162,6 +162,26 @@ def covers(context: Context, dot: Dot) -> bool:
     return context.get(dot.actor, 0) >= dot.counter or context.get(-dot.actor) == dot.counter
 
 
+def with_single_write(context: Context, dot: Dot) -> Context:
+    """Return a dotted context that also covers this write, but not the ones before it."""
+    return {**context, -dot.actor: dot.counter}
+
+
+def single_writes(context: Context) -> list[Dot]:
+    """Return the writes that a dotted context names singly."""
+    return [Dot(-actor, counter) for actor, counter in context.items() if actor < 0]
+
+
+def vector_part(context: Context) -> Context:
+    """Return a context without its single writes."""
+    return {actor: counter for actor, counter in context.items() if actor > 0}
+
+
+def as_single_writes(context: Context) -> Context:
+    """Return the dotted context that names only the last write of each actor."""
+    return {-abs(actor): counter for actor, counter in context.items()}
+
+
 def descends(later: Context, earlier: Context) -> bool:
     """Return whether `later` covers everything that `earlier` does. Both are vectors without dots.
 
@@ -205,7 +225,7 @@ def lacks_named_write(known: Versions, context: Context) -> bool:
     >>> lacks_named_write(Versions({1: 5}), {1: 3, -1: 7}), lacks_named_write(Versions({1: 5}), {1: 7})
     (True, False)
     """
-    return any(actor < 0 and known.context.get(-actor, 0) < counter for actor, counter in context.items())
+    return any(known.context.get(dot.actor, 0) < dot.counter for dot in single_writes(context))
 
 
 def context_before(versions: Versions, timestamp: int) -> Context:
@@ -264,7 +284,7 @@ def context_for_writer(after: Versions, dot: Dot) -> Context:
     # Beyond such a sibling, the client's own write can only be named singly.
     for sibling in mine:
         if sibling.counter > seen[sibling.actor]:
-            seen[-sibling.actor] = sibling.counter
+            seen = with_single_write(seen, sibling.dot)
     return {actor: counter for actor, counter in seen.items() if counter > 0}
 
 

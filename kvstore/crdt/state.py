@@ -18,8 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from kvstore.clocks.causality import Context, Sibling, Versions, joined
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, PreconditionFailed, ValueTooLarge, WrongType
-from kvstore.core.text_format import quoted
+from kvstore.core.errors import Corruption
 from kvstore.core.write_status import Status
 from kvstore.crdt import updates
 from kvstore.crdt.branches import ordered
@@ -240,31 +239,6 @@ def apply_and_encode(
     """Apply an update that was checked, and encode the new state within the limit."""
     after = apply_update(state, update, dot, timestamp, seen)
     return after if isinstance(after, Refusal) else encode_within_limit(after, bytes_before, bytes_max)
-
-
-def error_of(refusal: Refusal, key: bytes) -> KvError | None:
-    """Return the error for the client; None if the status is none of these."""
-    match refusal.status:
-        case Status.FAILED_CONDITION if refusal == INSEPARABLE:
-            return PreconditionFailed(
-                f"a counter of {quoted(key)} has grown since this context was read, and its later additions cannot be "
-                "separated; nothing was deleted: subtract what you have read with add(-amount), or delete without a "
-                "context",
-                key=key,
-            )
-        case Status.WRONG_TYPE:
-            there = f"a {updates.Type(refusal.detail).word}" if refusal.detail else "a plain value, not a CRDT"
-            return WrongType(f"{quoted(key)} holds {there}", key=key)
-        case Status.TOO_LARGE:
-            return ValueTooLarge(
-                f"{quoted(key)} would have {refusal.detail} bytes, which is more than this keyspace allows "
-                "(value_bytes_max): remove something, or spread it over several keys",
-                key=key,
-                size=refusal.detail,
-            )
-        case Status.OUT_OF_RANGE:
-            return InvalidRequest(f"the counter {quoted(key)} would leave 64 bits; nothing was written", key=key)
-    return None
 
 
 # ── siblings of a leaderless keyspace ────────────────────────────────────────────────────────────────────────────────

@@ -3,6 +3,7 @@
 Clients and nodes share these definitions. Logs and backups store their bytes, so each encoding must stay readable.
 
     commands.py       puts, deletes and their results; read this first
+    refusals.py       why a write was refused, and the error for that
     edits.py          atomic changes of one key: increments, expiry, hashes and sets
     typed_values.py   the stored form of hashes and sets
     vectors.py        vectors of floats, and their sums

@@ -49,6 +49,7 @@ Fingerprint = Annotated[int, msgspec.Meta(ge=0, le=FINGERPRINT_MAX)]
 """A hash of the content of an operation whose id a caller of gRPC has chosen; 0: none."""
 EDIT_OVERHEAD_BYTES: Final = 64
 """An encoded edit may exceed the size limit of values by this much."""
+_PUBLISHED: Final = b"published"
 
 
 class Kind(IntEnum):
@@ -92,7 +93,17 @@ class Command(msgspec.Struct, array_like=True, frozen=True, gc=False):
     nothing.
     """
     ttl_ms: int = 0
-    """For puts: how long after its timestamp the value expires, in milliseconds; 0: never."""
+    """The encoding of `duration_ms` or `expires_at`, whichever its kind has; 0: the value never expires."""
+
+    @property
+    def duration_ms(self) -> int:
+        """How long after its timestamp the value expires; 0: it has no such ttl."""
+        return 0 if self.kind == _PUT_UNTIL else self.ttl_ms
+
+    @property
+    def expires_at(self) -> int:
+        """When the value of a PUT_UNTIL expires, in milliseconds since 1970; 0: it has no such time."""
+        return self.ttl_ms if self.kind == _PUT_UNTIL else 0
 
     @property
     def is_put(self) -> bool:
@@ -100,9 +111,11 @@ class Command(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     def expiry(self, now: int) -> int:
         """Return when the value of a put at this time expires; 0: never. It is always in the future."""
-        if self.kind == _PUT_UNTIL and self.ttl_ms:
-            return min(max(self.ttl_ms, now + 1), now + TTL_MS_MAX)
-        return self.ttl_ms and now + self.ttl_ms
+        if not self.ttl_ms:
+            return 0
+        if self.expires_at:
+            return min(max(self.expires_at, now + 1), now + TTL_MS_MAX)
+        return now + self.duration_ms
 
 
 class CommandBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0):
@@ -242,13 +255,29 @@ class EntryPayload(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class Result(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The response to one command: its status, and the write's timestamp (the current version's, if refused)."""
+    """The response to one command: its status, and the write's timestamp. `refusals.py` decodes a refusal."""
 
     status: int
     timestamp: int
     decided: int = 0  # the timestamp of the command itself, where `timestamp` is that of another write
     context: bytes = b""
-    """Leaderless: the version's context, with which the client can replace it. For an edit: its encoded reply."""
+    """Leaderless: the version's context, with which the client can replace it.
+
+    Leader mode has no contexts, and keeps the two properties below in these bytes.
+    """
+
+    @property
+    def edit_reply(self) -> bytes:
+        """The encoded reply to an edit (`edits.py`)."""
+        return self.context
+
+    @property
+    def is_published(self) -> bool:
+        """Whether the intents of a commit were published before it was answered (`transactions/intents.py`)."""
+        return self.context == _PUBLISHED
+
+    def as_published(self) -> "Result":
+        return msgspec.structs.replace(self, context=_PUBLISHED)
 
 
 class StoredResult(Result, frozen=True):
@@ -430,8 +459,7 @@ def check_command(command: Command, value_bytes_max: int) -> None:
     if command.kind == _UPDATE:
         updates.check_encoded(command.value)
 
-    # In PUT_UNTIL the field holds a time and not a duration.
-    is_too_long = command.ttl_ms > TTL_MS_MAX and command.kind != _PUT_UNTIL
+    is_too_long = command.duration_ms > TTL_MS_MAX
     if command.ttl_ms < 0 or is_too_long or (command.ttl_ms and command.kind in (_DELETE, _UPDATE)):
         raise InvalidRequest(
             f"a ttl of {command.ttl_ms} ms: only puts and edits have one, of 1 to {TTL_MS_MAX} ms (ten years)"

@@ -16,7 +16,15 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from kvstore.clocks.causality import Context, Sibling, Versions, context_for_writer, decode_context, encode_context
+from kvstore.clocks.causality import (
+    Context,
+    Sibling,
+    Versions,
+    context_for_writer,
+    decode_context,
+    encode_context,
+    with_single_write,
+)
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp, wall_of
 from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
 from kvstore.core.ids import Instant, Millis
@@ -156,7 +164,7 @@ def resolve_renewal(proposal: Proposal, sibling: Sibling, wall: Millis) -> Resol
         return Refusal(Status.NOT_FOUND, 0)
 
     after = Versions(known.context, with_renewals(known.siblings, renewed))
-    seen = {**context, -sibling.actor: sibling.counter}
+    seen = with_single_write(context, sibling.dot)
     return Resolution(replace(sibling, value=None, expires=0), {}, after, seen, sibling.counter, (), renewed)
 
 

@@ -22,22 +22,20 @@ from typing import NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict
+from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.core.ids import PartitionId
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Result
+from kvstore.data_model.refusals import with_key
 from kvstore.transactions.locks import TransactionId
 from kvstore.transactions.messages import (
     CommitRequest,
     Decision,
     DecisionQuery,
     PrepareRequest,
-    check_size,
-    decode_any,
 )
 
 _WRITTEN = Status.WRITTEN.value
-_ABORTED = Status.ABORTED.value
 
 
 class Phase(Enum):
@@ -81,31 +79,7 @@ class Coordinator:
     @classmethod
     def of(cls, primary: PartitionId, commit: CommitRequest) -> "Coordinator":
         """Return the coordinator for a client's commit request. Raises MalformedFrame or InvalidRequest."""
-        transaction = TransactionId(commit.client, commit.sequence)
-        check_size(len(commit.branches))
-
-        branches: dict[PartitionId, PrepareRequest] = {}
-        for partition_id, data in commit.branches:
-            branch = decode_any(data)
-            if (
-                not isinstance(branch, PrepareRequest)
-                or branch.primary
-                or branch.participants
-                or partition_id in branches
-            ):
-                raise InvalidRequest(
-                    "a transaction has one branch for each partition, and none of them names the primary"
-                )
-            branches[partition_id] = replace(
-                branch, client=commit.client, sequence=commit.sequence, answered_below=commit.answered_below
-            )
-
-        check_size(sum(branch.operations for branch in branches.values()))
-        if len(branches) < 2 or primary not in branches:
-            raise InvalidRequest("a transaction over several partitions has branches of them, the primary's first")
-        if len({branch.fingerprint for branch in branches.values()}) > 1:
-            raise InvalidRequest("the branches of a transaction have the same fingerprint")
-        return cls(transaction, primary, branches)
+        return cls(TransactionId(commit.client, commit.sequence), primary, commit.decode_branches(primary))
 
     @classmethod
     def resume(
@@ -121,6 +95,7 @@ class Coordinator:
         self.fingerprint = fingerprint
         self._participants = list(participants)
         self.committed = committed
+        self.result = Result(_WRITTEN, committed) if committed else None
         self.phase = Phase.DECIDING
         return self
 
@@ -151,24 +126,15 @@ class Coordinator:
 
         if self.phase is Phase.PREPARING:
             return self._on_prepared(partition_id, result)
-
-        # The primary's log decides. It may have committed the transaction although an abort was requested.
         if self.phase in (Phase.DECIDING, Phase.ABORTING) and partition_id == self.primary:
-            if result.status == _WRITTEN:
-                return self.notify(result.timestamp)
-            self.result = self.result or self._refusal_with_key(partition_id, result)
-            return self.notify(0)
-
+            return self._on_decided(result)
         if self.phase is Phase.NOTIFYING:
-            self._waiting_for.discard(partition_id)
-            if not self._waiting_for:
-                self.phase = Phase.DONE
+            self._on_notified(partition_id)
         return []
 
     def _on_prepared(self, partition_id: PartitionId, result: Result) -> list[LogRequest]:
         if result.status != _WRITTEN:
-            self.result = self._refusal_with_key(partition_id, result)
-            return self.notify(0)
+            return self._abort(partition_id, result)
 
         self._waiting_for.discard(partition_id)
         self._prepared_at = max(self._prepared_at, result.timestamp)
@@ -180,13 +146,16 @@ class Coordinator:
         branch = replace(self._branches[self.primary], participants=self._participants, prepared_at=self._prepared_at)
         return [LogRequest(self.primary, encode(branch))]
 
-    def _refusal_with_key(self, partition_id: PartitionId, result: Result) -> Result:
-        """Return a refusal with the key that caused it."""
-        branch = self._branches.get(partition_id)
-        if branch is None or result.status == _ABORTED:
-            return Result(_ABORTED, 0, result.decided)
-        # In a refusal, `timestamp` is the index of the read or write that failed.
-        return replace(result, context=branch.key_at(result.timestamp))
+    def _on_decided(self, result: Result) -> list[LogRequest]:
+        """Follow the primary's log. It may have committed the transaction although an abort was requested."""
+        if result.status == _WRITTEN:
+            return self._commit(result.timestamp)
+        return self._abort(self.primary, result)
+
+    def _on_notified(self, partition_id: PartitionId) -> None:
+        self._waiting_for.discard(partition_id)
+        if not self._waiting_for:
+            self.phase = Phase.DONE
 
     def give_up(self, error: KvError) -> list[LogRequest]:
         """Abort because a branch cannot be validated or the deadline has passed. Only the primary can confirm that."""
@@ -198,15 +167,22 @@ class Coordinator:
         self.phase = Phase.ABORTING
         return [LogRequest(self.primary, encode(DecisionQuery(*self.id, self.fingerprint)))]
 
-    def notify(self, committed: int) -> list[LogRequest]:
-        """Record the commit's timestamp, or 0 for an abort. Return the requests that notify all participants."""
-        self.phase = Phase.NOTIFYING
-        self.committed = committed
-        if committed:
-            self.result = Result(_WRITTEN, committed)
+    def _commit(self, timestamp: int) -> list[LogRequest]:
+        self.committed = timestamp
+        self.result = Result(_WRITTEN, timestamp)
+        return self.notify()
 
+    def _abort(self, refused_by: PartitionId, refusal: Result) -> list[LogRequest]:
+        """Abort after a log has recorded a refusal. If the coordinator had given up, the client gets that reason."""
+        if self.result is None:
+            self.result = with_key(refusal, self._branches[refused_by].key_at)
+        return self.notify()
+
+    def notify(self) -> list[LogRequest]:
+        """Return the requests that bring the decision to all participants."""
+        self.phase = Phase.NOTIFYING
         self._waiting_for = set(self._participants)
-        decision = encode(Decision(*self.id, committed, fingerprint=self.fingerprint))
+        decision = encode(Decision(*self.id, self.committed, fingerprint=self.fingerprint))
         return [LogRequest(partition_id, decision) for partition_id in self._participants]
 
     def __repr__(self) -> str:

@@ -20,9 +20,6 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import TTL_MS_MAX, VALUE_BYTES_MAX
 from kvstore.data_model.commands import Command, Kind
 
-PUBLISHED: Final = b"published"
-"""The `context` in the result of a commit whose intents were published before it was answered."""
-
 SETTLING_MS: Final = 70_000
 """Longer than a transaction lasts and than a publication is valid, with a margin for the rates of clocks."""
 

@@ -34,6 +34,7 @@ from hashlib import blake2b
 from typing import Annotated, Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from kvstore.clocks import causality
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
@@ -72,12 +73,21 @@ LOCK_BATCH_BYTES_MAX: Final = 512 << 10
 class Check(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Checks that the key still has the version that was read: its timestamp, 0 if the key was absent.
 
-    A negative `timestamp` checks that the key was neither written nor deleted after that timestamp. It is for intents
-    only.
+    An intent that was absent has a stricter check, `untouched`, which is encoded as a negative timestamp.
     """
 
     key: bytes
     timestamp: int
+
+    @classmethod
+    def untouched(cls, key: bytes, since: int) -> "Check":
+        """Return the check that the key was neither written nor deleted after a timestamp."""
+        return cls(key, -since)
+
+    @property
+    def untouched_since(self) -> int:
+        """The timestamp of an `untouched` check; 0 for any other."""
+        return -self.timestamp if self.timestamp < 0 else 0
 
 
 class RangeCheck(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -259,6 +269,33 @@ class CommitRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
     sequence: int
     branches: list[tuple[PartitionId, bytes]]
     """Encoded PrepareRequests by partition; the first is the primary. They have no `primary` and `participants`."""
+
+    def decode_branches(self, primary: PartitionId) -> "Branches":
+        """Return the branches, with the operation id of this request. Raises MalformedFrame or InvalidRequest."""
+        check_size(len(self.branches))
+
+        branches: dict[PartitionId, PrepareRequest] = {}
+        for partition_id, data in self.branches:
+            branch = decode_any(data)
+            if (
+                not isinstance(branch, PrepareRequest)
+                or branch.primary
+                or branch.participants
+                or partition_id in branches
+            ):
+                raise InvalidRequest(
+                    "a transaction has one branch for each partition, and none of them names the primary"
+                )
+            branches[partition_id] = replace(
+                branch, client=self.client, sequence=self.sequence, answered_below=self.answered_below
+            )
+
+        check_size(sum(branch.operations for branch in branches.values()))
+        if len(branches) < 2 or primary not in branches:
+            raise InvalidRequest("a transaction over several partitions has branches of them, the primary's first")
+        if len({branch.fingerprint for branch in branches.values()}) > 1:
+            raise InvalidRequest("the branches of a transaction have the same fingerprint")
+        return branches
 
 
 class Release(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):

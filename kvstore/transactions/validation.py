@@ -96,8 +96,8 @@ def has_expired(branch: PrepareRequest, timestamp: int) -> bool:
 
 
 def _is_untouched(check: Check, rows: Rows) -> bool:
-    """Return whether the key was not written since a negative timestamp, which `Check` uses for a missing key."""
-    return check.timestamp < 0 and not rows.changed_after(check.key, -check.timestamp)
+    """Return whether the key passes a `Check.untouched`."""
+    return check.untouched_since > 0 and not rows.changed_after(check.key, check.untouched_since)
 
 
 def writes_of(

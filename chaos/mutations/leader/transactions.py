@@ -54,7 +54,7 @@ def _lock_only_writes(add: Callable[..., None]) -> Callable[..., None]:
 def _decide_before_primary(on_branch: Callable[..., list[LogRequest]]) -> Callable[..., list[LogRequest]]:
     def broken(self: Coordinator, partition_id: PartitionId, result: Result) -> list[LogRequest]:
         requests = on_branch(self, partition_id, result)
-        return requests + self.notify(self._prepared_at + 1) if self.phase is Phase.DECIDING else requests
+        return requests + self._commit(self._prepared_at + 1) if self.phase is Phase.DECIDING else requests
 
     return broken
 

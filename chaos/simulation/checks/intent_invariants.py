@@ -20,7 +20,7 @@ from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest, Wri
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.partitioning.ring import Ring
 from kvstore.replication.quorum import majority
-from kvstore.transactions.intents import PUBLISHED, last_commit_of
+from kvstore.transactions.intents import last_commit_of
 from kvstore.transactions.messages import CommitRequest, PrepareRequest, decode_any
 
 CHECK: Final = "published intents are on disk"
@@ -69,7 +69,7 @@ class IntentInvariants:
         (result,) = decode_results(answer.results)
         for partition_id, branch in branches.items():
             assert isinstance(branch, PrepareRequest), "the node has accepted the commit"
-            if result.context == PUBLISHED and partition_id in self.owners:
+            if result.is_published and partition_id in self.owners:
                 for command in branch.commands:
                     self._check_published(partition_id, command.key, result.timestamp)
 

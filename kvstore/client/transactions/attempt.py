@@ -24,13 +24,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.leaderless import LeaderlessRead, complete_commit
 from kvstore.client.transactions.nesting import Scope
-from kvstore.client.transactions.read_write_set import (
-    ReadWriteSet,
-    RoutedKey,
-    TransactionScan,
-    apply_own_write,
-    conflict_error,
-)
+from kvstore.client.transactions.read_write_set import ReadWriteSet, RoutedKey, TransactionScan, apply_own_write
 from kvstore.client.transactions.requests import (
     Commits,
     LockBatch,
@@ -54,9 +48,7 @@ from kvstore.core.errors import (
     PreconditionFailed,
     TransactionConflict,
     TransactionExpired,
-    ValueTooLarge,
     WrongMode,
-    WrongType,
 )
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import OperationId, PartitionId
@@ -64,8 +56,8 @@ from kvstore.core.mode_names import transaction_advice
 from kvstore.core.ranges import KeyRange
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Command, Kind, Result, StoredValue
-from kvstore.transactions.intents import PUBLISHED
-from kvstore.transactions.messages import DURATION_MS_MAX, Branches, LockRequest, PrepareRequest
+from kvstore.data_model.refusals import CommitRefusal, commit_error, conflict_error
+from kvstore.transactions.messages import DURATION_MS_MAX, Branches, LockRequest
 from kvstore.v1 import kv_pb2 as pb
 
 DURATION_S_MAX: Final = DURATION_MS_MAX / 1000
@@ -659,9 +651,11 @@ class Attempt:
             result = await self._commit
 
         if result.status != _WRITTEN:
-            raise error_of_result(result, list(branches.values()))
+            first, *others = branches.values()
+            refusal = CommitRefusal.of(result, None if others else first.key_at)
+            raise commit_error(refusal, has_read_expiring=first.valid_until > 0)
         self.committed = result.timestamp
-        self.is_published = result.context == PUBLISHED
+        self.is_published = result.is_published
 
     def _commit_directly(self, route: Route, branches: Branches, size: int, deadline: float) -> Awaitable[Result]:
         """Send the commit from the calling thread, in the form that `_send_commit` would choose."""
@@ -804,30 +798,3 @@ def snapshot_gone(key: bytes) -> TransactionConflict:
         "written: run it again, or raise history_versions or history_seconds of the keyspace",
         key=key,
     )
-
-
-def error_of_result(result: Result, branches: list[PrepareRequest]) -> KvError:
-    """Return the error for a transaction that was refused."""
-    key = result.context
-    if not key and len(branches) == 1 and result.status != Status.ABORTED:
-        key = branches[0].key_at(result.timestamp)
-
-    match result.status:
-        case Status.WRONG_TYPE:
-            return WrongType(f"{key!r} is not a counter; nothing was written", key=key)
-        case Status.OUT_OF_RANGE:
-            return InvalidRequest(f"the counter {key!r} would leave 64 bits; nothing was written", key=key)
-        case Status.TOO_LARGE:
-            return ValueTooLarge(f"{key!r} would exceed the size limit of its keyspace; nothing was written", key=key)
-        case Status.ABORTED if not key:
-            return TransactionConflict(
-                "the commit was aborted, by the locks of another transaction or by a fault; nothing was written"
-            )
-
-    if not key and branches[0].valid_until:
-        return TransactionConflict("a value that the transaction has read has expired or changed; nothing was written")
-    if not key:
-        return TransactionConflict(
-            "another client changed keys that the transaction reads or writes; nothing was written"
-        )
-    return conflict_error(key)

@@ -24,7 +24,7 @@ from kvstore.client.rpc.connection_pool import find_route
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.transactions.read_write_set import RoutedKey, conflict_error
+from kvstore.client.transactions.read_write_set import RoutedKey
 from kvstore.clocks import causality
 from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
@@ -33,6 +33,7 @@ from kvstore.core.format_levels import Feature
 from kvstore.core.ids import PartitionId
 from kvstore.core.staged_names import intents_name
 from kvstore.data_model.commands import Command, StoredValue
+from kvstore.data_model.refusals import conflict_error
 from kvstore.partitioning.keyspaces import majority_of
 from kvstore.transactions.intents import Intent, decode_intent, last_commit_of
 from kvstore.v1 import kv_pb2 as pb

@@ -22,6 +22,7 @@ from kvstore.core.ranges import KeyRange
 from kvstore.crdt import updates
 from kvstore.crdt.updates import Type, Update, Verb
 from kvstore.data_model.commands import Command, Condition, Kind, StoredValue
+from kvstore.data_model.refusals import conflict_error
 from kvstore.transactions.messages import (
     OPERATIONS_MAX,
     Check,
@@ -190,8 +191,7 @@ class ReadWriteSet:
 
     def absence_of(self, route: Route, key: bytes) -> int:
         """Return the timestamp with which a `Check` confirms that a key is still missing."""
-        # A negative timestamp demands that the key was neither written nor deleted since.
-        return -self.absent_since.get((route, key), 0)
+        return Check.untouched(key, self.absent_since.get((route, key), 0)).timestamp
 
     def single_write(self) -> tuple[Route, Command, int, int] | None:
         """Return route, command, condition and timestamp if it only puts or deletes one key, and has read no other."""
@@ -238,11 +238,6 @@ def _encode_addition(amount: int, format_level: int) -> bytes:
     update = Update(Type.COUNTER, Verb.ADD, (amount,))
     updates.check(update)
     return updates.encode_keeping_expiry(update, format_level)
-
-
-def conflict_error(key: bytes) -> TransactionConflict:
-    """Return the error for a key that was changed by another client."""
-    return TransactionConflict(f"{key!r} changed since it was read; nothing was written", key=key)
 
 
 # --- own writes -------------------------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from kvstore.clocks.causality import Versions
 from kvstore.data_model.commands import Command, Result
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_record
-from kvstore.transactions.intents import PUBLISHED, Intent
+from kvstore.transactions.intents import Intent
 from kvstore.transactions.messages import Check
 from kvstore.v1 import kv_pb2 as pb
 
@@ -108,7 +108,7 @@ class LeaderlessKeys:
         runtime = view_of(self._call.client).runtime
         deadline = runtime.clock() + self._call.client_timeout_s
         intents = [(found.intents, key) for (_, key), found in self.reads.items()]
-        is_published = result.context == PUBLISHED or await leaderless.wait_until_published(runtime, intents, deadline)
+        is_published = result.is_published or await leaderless.wait_until_published(runtime, intents, deadline)
 
         if level is not None and is_above_majority(level):
             keys = [(found.owner, key) for (_, key), found in self.reads.items()]

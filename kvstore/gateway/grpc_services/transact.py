@@ -23,6 +23,7 @@ from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import quoted
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Command, Kind, Result, encode
+from kvstore.data_model.refusals import CommitRefusal
 from kvstore.data_model.typed_values import escape_marked
 from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
@@ -196,7 +197,7 @@ class _Transaction:
 
         Raises TransactionConflict if it matches now: another client was writing it.
         """
-        key = result.context or (first.key_at(result.timestamp) if result.status == Status.CONFLICT else b"")
+        key = CommitRefusal.of(result, first.key_at if result.status == Status.CONFLICT else None).key
         try:
             leaderless = await self._read_leaderless()
             if leaderless.mismatch is not None:

@@ -5,12 +5,11 @@ from dataclasses import dataclass
 from kvstore.client.keys import WriteCondition
 from kvstore.clocks.hybrid_clock import Timestamp, last_timestamp_at
 from kvstore.clocks.versions import NOTHING_SEEN, CausalVersion, Version
-from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
+from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, WrongMode
 from kvstore.core.ids import Millis, PartitionId, TimelineId
-from kvstore.core.text_format import quoted
 from kvstore.core.write_status import Status
-from kvstore.crdt.state import Refusal, error_of
 from kvstore.data_model.commands import Condition, Result
+from kvstore.data_model.refusals import ConditionFailed, grpc_write_error, refusal_of
 from kvstore.partitioning.hashing import key_hash
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.v1 import kv_pb2 as pb
@@ -69,18 +68,11 @@ class KeyspaceVersions:
                 return self.version(key, result.timestamp, result.context or NOTHING_SEEN)
             case Status.NOT_FOUND:
                 return ""
-            case Status.TOO_MANY_SIBLINGS:
-                raise SiblingsExceeded(
-                    f"{quoted(key)} has {result.timestamp} unresolved siblings, too many or too large for one more; "
-                    "nothing was written",
-                    key=key,
-                )
-            case Status.NOT_EXECUTED:
-                raise InvalidRequest("not executed, because another operation of its batch was refused", key=key)
-        refused = error_of(Refusal(result.status, result.timestamp), key)
-        if refused is not None:
-            raise refused
-        raise precondition_failed(key, self.version(key, result.timestamp) if result.timestamp else None)
+
+        refusal = refusal_of(result)
+        if isinstance(refusal, ConditionFailed):
+            raise precondition_failed(key, self.version(key, refusal.timestamp) if refusal.timestamp else None)
+        raise grpc_write_error(refusal, key)
 
     def write_condition(
         self, key: bytes, *, if_absent: bool = False, if_version: str | None = None, context: str = ""

@@ -47,7 +47,7 @@ from kvstore.node.requests.messages import (
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.transactions.coordinator import Coordinator
-from kvstore.transactions.intents import PUBLISHED, decode_intent, is_delete
+from kvstore.transactions.intents import decode_intent, is_delete
 from kvstore.transactions.messages import (
     CommitBatch,
     CommitRequest,
@@ -116,7 +116,7 @@ class Publisher:
             answer: Written, results: list[Result | None], out: StepOutput, reads: Sequence[Answer]
         ) -> None:
             if _first_failure(reads) is None:
-                marked = [replace(each, context=PUBLISHED) if _is_committed(each) else each for each in results]
+                marked = [each.as_published() if _is_committed(each) else each for each in results]
                 answer = Written(encode(marked), _with_latest_timestamp(answer.receipt, reads))
             out.reply(request_id, answer)
 

@@ -66,8 +66,9 @@ class Growth:
     def grows(self, writes: AtomicWrites) -> bool:
         """Return whether these writes add more than they remove. Raises InvalidRequest or Corruption."""
         # The loser of a race finds nothing to replace. It must get its conflict, and not a refusal by the quota.
-        # A negative timestamp checks that the key was not changed after the snapshot.
-        unchanged = [Check(command.key, -writes.snapshot) for command in writes.commands if self._settings.has_intents]
+        unchanged = [
+            Check.untouched(command.key, writes.snapshot) for command in writes.commands if self._settings.has_intents
+        ]
         if any(map(self._has_failed, [*writes.checks, *unchanged])):
             return False
         return sum(self._added_bytes(command, writes) for command in writes.commands) > 0
@@ -78,7 +79,7 @@ class Growth:
             return False
         row = self._rows[check.key]
         if isinstance(row, Versions):
-            return last_commit_of(row) > abs(check.timestamp)
+            return last_commit_of(row) > (check.untouched_since or check.timestamp)
         return row is None or row.stamp > check.timestamp
 
     def _added_bytes(self, command: Command, writes: AtomicWrites) -> int:

@@ -12,7 +12,7 @@ A put carries a whole CRDT, which is merged into the present one.
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from kvstore.clocks.causality import Context, Versions, includes, joined
+from kvstore.clocks.causality import Context, Versions, includes, joined, vector_part
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis
 from kvstore.crdt.data_types import Dot
@@ -70,7 +70,7 @@ def replacement_for(
     """
     write = CrdtWrite(merge_states(known), command, context if command.context else None, origin)
     dot = origin.dot
-    context = {actor: counter for actor, counter in context.items() if actor > 0}  # the vector part of a dotted context
+    context = vector_part(context)
     everything = joined(known.context, context)
 
     after: State | Refusal

@@ -69,9 +69,9 @@ def _is_unconditional_write(batch: LogBatch) -> bool:
 
 def _aged(command: Command, age_ms: int) -> Command:
     """Shorten the ttl of a put that is written later than it was committed: the ttl counts from the commit."""
-    if command.kind != Kind.PUT or not command.ttl_ms or age_ms <= 0:
+    if command.kind != Kind.PUT or not command.duration_ms or age_ms <= 0:
         return command
-    return replace(command, ttl_ms=max(1, command.ttl_ms - age_ms))
+    return replace(command, ttl_ms=max(1, command.duration_ms - age_ms))
 
 
 def _with_writes(write: QueuedWrite, state: PartitionState, wall: Millis) -> QueuedWrite:

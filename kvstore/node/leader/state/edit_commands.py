@@ -119,7 +119,7 @@ def _execute(state: PartitionState, command: Command, timestamp: int) -> edits.E
     state.edited_bytes(edits.cost_of(edit, len(value or b"")))
     try:
         after = edits.apply_edit(
-            value, expires, now, edit, bytes_max=state.rows.value_bytes_max, default_ttl_ms=command.ttl_ms
+            value, expires, now, edit, bytes_max=state.rows.value_bytes_max, default_ttl_ms=command.duration_ms
         )
     except InvalidRequest as error:
         return edits.encode_reply(error)

@@ -433,7 +433,7 @@ class TransactionCoordinators:
                     decided.id, partition.id, decided.committed, decided.participants, decided.fingerprint
                 )
                 self._running[decided.id] = RunningTransaction(coordinator, 0, until, partition.receipt())
-                self._send_requests(out, coordinator, coordinator.notify(decided.committed))
+                self._send_requests(out, coordinator, coordinator.notify())
 
     def _query_primary(self, out: StepOutput, partition: PartitionId, prepared: Prepared) -> None:
         """Query the primary for the decision, and write it to this partition's log.

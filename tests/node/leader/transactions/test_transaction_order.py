@@ -241,7 +241,7 @@ class TransactionMachine(RuleBasedStateMachine):
             self.partitions[group].put(Decision(*prepared.id, committed))
         for decided in list(open_here.decided.values()):
             coordinator = Coordinator.resume(decided.id, group, decided.committed, decided.participants)
-            self._send(coordinator, coordinator.notify(decided.committed))
+            self._send(coordinator, coordinator.notify())
             self._look_at(coordinator)
 
     # ── what must hold ──
