@@ -18,6 +18,7 @@ from kvstore.node.requests.messages import (
     DropKeyspaceRequest,
     Failure,
     Found,
+    HandOverRequest,
     OutcomeFound,
     OutcomeRequest,
     PageFound,
@@ -47,8 +48,12 @@ SNAPSHOT = int(ReadLevel.SNAPSHOT)
 
 @pytest.fixture
 def cluster() -> SteppedCluster:
-    cluster = SteppedCluster(single_groups=True)
+    cluster = SteppedCluster()
     cluster.run(3_000)
+    # Partitions in one group would commit in one phase.
+    other = next(name for name in cluster.names if name != cluster.leader_of(b"k0"))
+    cluster.request("n1", HandOverRequest(cluster.partition_id_of(b"k0"), other))
+    cluster.run(4_000)
     return cluster
 
 
