@@ -18,7 +18,8 @@ import click
 
 from bench.harness.report import OUTPUTS, facts_line, machine_facts, print_table
 from bench.load import store_folder
-from kvstore.clocks.causality import Sibling, Versions, after_write, decode, encode, merged
+from kvstore.clocks.causality import Sibling, Versions, after_write, merged
+from kvstore.clocks.encoding import decode, encode
 from kvstore.core.ids import Index, Instant, Millis, NodeId, PartitionId, Term
 from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.causal.merkle_tree import StateTree

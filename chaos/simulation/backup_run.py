@@ -29,7 +29,7 @@ from kvstore.client.backup.results import BackupInfo
 from kvstore.client.backup.targets import open_target
 from kvstore.client.deadlines import clocks
 from kvstore.client.options import ReplicationMode
-from kvstore.clocks.causality import decode
+from kvstore.clocks.encoding import decode
 from kvstore.clocks.hybrid_clock import last_timestamp_at
 from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.ids import Millis, NodeId

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.siblings import found
-from kvstore.clocks import causality
+from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
 from kvstore.clocks.vector_clocks import ActorNames, VectorClock
 from kvstore.crdt.state import merge_siblings
@@ -222,6 +222,6 @@ class CopyComparison(Generic[V]):
 
 def _versions_of(reply: ReadReplicaReply) -> Versions:
     """Return the siblings with their context. In multileader mode that is the vector of the whole partition."""
-    versions = causality.decode(reply.versions) if reply.versions else EMPTY_VERSIONS
-    applied = causality.decode_context(reply.position) if reply.position else {}
+    versions = encoding.decode(reply.versions) if reply.versions else EMPTY_VERSIONS
+    applied = encoding.decode_context(reply.position) if reply.position else {}
     return Versions(causality.joined(versions.context, applied), versions.siblings)

@@ -8,16 +8,8 @@ from kvstore.client.options import LAST_WRITER_WINS
 from kvstore.client.records import Receipt, Record
 from kvstore.client.resolvers import Resolver
 from kvstore.client.rpc.routing import Route
-from kvstore.clocks.causality import (
-    Context,
-    Dot,
-    Sibling,
-    Versions,
-    context_for_writer,
-    encode_context,
-    fully_expired_at,
-    newest_only,
-)
+from kvstore.clocks.causality import Context, Dot, Sibling, Versions, context_for_writer, fully_expired_at, newest_only
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.clocks.versions import CausalVersion
 from kvstore.partitioning.hashing import key_hash

@@ -5,6 +5,7 @@ replicas accept writes, so each key also has a vector clock, which tells replace
 
     hybrid_clock.py    timestamps that follow the wall clock, and never go back
     causality.py       the vector clock of a key: dots, contexts and siblings, and how they merge
+    encoding.py        their bytes
     vector_clocks.py   vector clocks as people read them, with the names of nodes
     short_vectors.py   the vector clocks of multi-leader partitions, without former writers
     versions.py        the versions that clients get, for compare-and-set and as context

@@ -30,14 +30,10 @@ at expiry, so that they agree whatever their clocks show. Later, a replica may s
 keeps the dot, too (`replication/renewals.py`).
 """
 
-from collections import deque
-from collections.abc import Iterable
-from math import inf
 from typing import NamedTuple
 
 import msgspec
 
-from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis
 
 Context = dict[int, int]
@@ -117,130 +113,11 @@ class Versions(msgspec.Struct, frozen=True):
         return len(self.siblings) if len(self.siblings) <= 1 else len(self.values) or 1
 
 
-class PartlyExpiring(Versions, frozen=True):
-    """What a reader gets of a CRDT or a merged value whose parts expire at different times. It is never stored."""
-
-    first_expiry: int = 0
-    last_expiry: int = 0
-    """0: a part never expires."""
-
-
 EMPTY_VERSIONS = Versions({})
 """The state of a key that was never written."""
 
 
-def fully_expired_at(versions: Versions) -> Millis | None:
-    """Return the wall clock time from which on a reader finds no value.
-
-    It is 0 if only tombstones are left, and None if a value stays.
-
-    >>> fully_expired_at(Versions({1: 2}, (Sibling(1, 1, 0, None), Sibling(1, 2, 0, b"v", expires=9))))
-    9
-    """
-    last = 0
-    for sibling in versions.siblings:
-        if sibling.value is not None:
-            if not sibling.expires:
-                return None
-            last = max(last, sibling.expires)
-    return Millis(last)
-
-
-def without_expired(versions: Versions, wall: Millis) -> Versions:
-    """Return the versions that a write at that instant is added to: expired siblings count as replaced by it."""
-    if not any(0 < each.expires <= wall for each in versions.siblings):
-        return versions
-    return Versions(versions.context, tuple(each for each in versions.siblings if not 0 < each.expires <= wall))
-
-
-def covers(context: Context, dot: Dot) -> bool:
-    """Return whether the context covers that write.
-
-    >>> [counter for counter in range(1, 9) if covers({1: 3, -1: 7}, Dot(1, counter))]
-    [1, 2, 3, 7]
-    """
-    return context.get(dot.actor, 0) >= dot.counter or context.get(-dot.actor) == dot.counter
-
-
-def with_single_write(context: Context, dot: Dot) -> Context:
-    """Return a dotted context that also covers this write, but not the ones before it."""
-    return {**context, -dot.actor: dot.counter}
-
-
-def single_writes(context: Context) -> list[Dot]:
-    """Return the writes that a dotted context names singly."""
-    return [Dot(-actor, counter) for actor, counter in context.items() if actor < 0]
-
-
-def vector_part(context: Context) -> Context:
-    """Return a context without its single writes."""
-    return {actor: counter for actor, counter in context.items() if actor > 0}
-
-
-def as_single_writes(context: Context) -> Context:
-    """Return the dotted context that names only the last write of each actor."""
-    return {-abs(actor): counter for actor, counter in context.items()}
-
-
-def descends(later: Context, earlier: Context) -> bool:
-    """Return whether `later` covers everything that `earlier` does. Both are vectors without dots.
-
-    >>> descends({1: 3, 2: 1}, {1: 2}), descends({1: 2}, {1: 3})
-    (True, False)
-    """
-    for actor, counter in earlier.items():  # noqa: SIM110 -- a generator costs more than the few actors of a key
-        if later.get(actor, 0) < counter:
-            return False
-    return True
-
-
-def includes(later: Context, earlier: Context) -> bool:
-    """Return whether `later` covers everything that `earlier` does. Both may be dotted contexts of clients.
-
-    >>> includes({1: 3, -1: 7}, {1: 3}), includes({1: 7}, {1: 3, -1: 7}), includes({1: 3, -1: 7}, {1: 7})
-    (True, True, False)
-    """
-    return all(
-        later.get(actor, 0) >= counter if actor > 0 else covers(later, Dot(-actor, counter))
-        for actor, counter in earlier.items()
-    )
-
-
-def joined(one: Context, other: Context) -> Context:
-    """Return the vector that covers both contexts; the single writes of a dotted `other` are left out.
-
-    >>> joined({1: 3, 2: 1}, {1: 2, 3: 5, -3: 9})
-    {1: 3, 2: 1, 3: 5}
-    """
-    both = dict(one)
-    for actor, counter in other.items():
-        if counter > both.get(actor, 0) and actor > 0:
-            both[actor] = counter
-    return both
-
-
-def lacks_named_write(known: Versions, context: Context) -> bool:
-    """Return whether a dotted context names a single write that the replica has not received.
-
-    >>> lacks_named_write(Versions({1: 5}), {1: 3, -1: 7}), lacks_named_write(Versions({1: 5}), {1: 7})
-    (True, False)
-    """
-    return any(known.context.get(dot.actor, 0) < dot.counter for dot in single_writes(context))
-
-
-def context_before(versions: Versions, timestamp: int) -> Context:
-    """Return the context of a key without its siblings from this timestamp on.
-
-    >>> context_before(Versions({1: 7, 2: 4}, (Sibling(1, 7, 10, b"old"), Sibling(2, 4, 30, b"new"))), 20)
-    {1: 7, 2: 3}
-    """
-    seen = dict(versions.context)
-    for each in versions.siblings:
-        if each.timestamp >= timestamp:
-            seen[each.actor] = min(seen[each.actor], each.counter - 1)
-    return {actor: counter for actor, counter in seen.items() if counter > 0}
-
-
+# ── writing and merging ───────────────────────────────────────────────────────────────────────────────────────────────
 def after_write(known: Versions, sibling: Sibling, context: Context) -> Versions:
     """Return the state of a replica after a write by its own actor, whose client had seen `context`.
 
@@ -336,6 +213,98 @@ def _sorted_by_dot(siblings: list[Sibling]) -> tuple[Sibling, ...]:
     return tuple(sorted(siblings, key=lambda each: (each.actor, each.counter)))
 
 
+# ── contexts ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def covers(context: Context, dot: Dot) -> bool:
+    """Return whether the context covers that write.
+
+    >>> [counter for counter in range(1, 9) if covers({1: 3, -1: 7}, Dot(1, counter))]
+    [1, 2, 3, 7]
+    """
+    return context.get(dot.actor, 0) >= dot.counter or context.get(-dot.actor) == dot.counter
+
+
+def with_single_write(context: Context, dot: Dot) -> Context:
+    """Return a dotted context that also covers this write, but not the ones before it."""
+    return {**context, -dot.actor: dot.counter}
+
+
+def single_writes(context: Context) -> list[Dot]:
+    """Return the writes that a dotted context names singly."""
+    return [Dot(-actor, counter) for actor, counter in context.items() if actor < 0]
+
+
+def vector_part(context: Context) -> Context:
+    """Return a context without its single writes."""
+    return {actor: counter for actor, counter in context.items() if actor > 0}
+
+
+def as_single_writes(context: Context) -> Context:
+    """Return the dotted context that names only the last write of each actor."""
+    return {-abs(actor): counter for actor, counter in context.items()}
+
+
+def descends(later: Context, earlier: Context) -> bool:
+    """Return whether `later` covers everything that `earlier` does. Both are vectors without dots.
+
+    >>> descends({1: 3, 2: 1}, {1: 2}), descends({1: 2}, {1: 3})
+    (True, False)
+    """
+    for actor, counter in earlier.items():  # noqa: SIM110 -- a generator costs more than the few actors of a key
+        if later.get(actor, 0) < counter:
+            return False
+    return True
+
+
+def includes(later: Context, earlier: Context) -> bool:
+    """Return whether `later` covers everything that `earlier` does. Both may be dotted contexts of clients.
+
+    >>> includes({1: 3, -1: 7}, {1: 3}), includes({1: 7}, {1: 3, -1: 7}), includes({1: 3, -1: 7}, {1: 7})
+    (True, True, False)
+    """
+    return all(
+        later.get(actor, 0) >= counter if actor > 0 else covers(later, Dot(-actor, counter))
+        for actor, counter in earlier.items()
+    )
+
+
+def joined(one: Context, other: Context) -> Context:
+    """Return the vector that covers both contexts; the single writes of a dotted `other` are left out.
+
+    >>> joined({1: 3, 2: 1}, {1: 2, 3: 5, -3: 9})
+    {1: 3, 2: 1, 3: 5}
+    """
+    both = dict(one)
+    for actor, counter in other.items():
+        if counter > both.get(actor, 0) and actor > 0:
+            both[actor] = counter
+    return both
+
+
+def lacks_named_write(known: Versions, context: Context) -> bool:
+    """Return whether a dotted context names a single write that the replica has not received.
+
+    >>> lacks_named_write(Versions({1: 5}), {1: 3, -1: 7}), lacks_named_write(Versions({1: 5}), {1: 7})
+    (True, False)
+    """
+    return any(known.context.get(dot.actor, 0) < dot.counter for dot in single_writes(context))
+
+
+def context_before(versions: Versions, timestamp: int) -> Context:
+    """Return the context of a key without its siblings from this timestamp on.
+
+    >>> context_before(Versions({1: 7, 2: 4}, (Sibling(1, 7, 10, b"old"), Sibling(2, 4, 30, b"new"))), 20)
+    {1: 7, 2: 3}
+    """
+    seen = dict(versions.context)
+    for each in versions.siblings:
+        if each.timestamp >= timestamp:
+            seen[each.actor] = min(seen[each.actor], each.counter - 1)
+    return {actor: counter for actor, counter in seen.items() if counter > 0}
+
+
+# ── last writer wins ──────────────────────────────────────────────────────────────────────────────────────────────────
 def write_order(sibling: Sibling) -> tuple[int, int, int]:
     """Sort key of last-writer-wins: the largest is the newest."""
     return (sibling.timestamp, sibling.actor, sibling.counter)
@@ -353,213 +322,36 @@ def newest_only(versions: Versions) -> Versions:
     return Versions(versions.context, (max(versions.siblings, key=write_order),))
 
 
-# ── bytes ────────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-_ENCODER = msgspec.msgpack.Encoder()
-_VERSIONS = msgspec.msgpack.Decoder(tuple[list[tuple[int, int]], tuple[Sibling, ...]])
-_SINGLE = msgspec.msgpack.Decoder(tuple[msgspec.Raw, tuple[Sibling]])
-_RAW_SINGLE = msgspec.msgpack.Decoder(tuple[msgspec.Raw, tuple[msgspec.Raw]])
-_EXPIRING = msgspec.msgpack.Decoder(tuple[list[tuple[int, int]], tuple[Sibling, ...], int])
-_ARRAY_OF_3 = b"\x93"
-"""The first byte of a MessagePack array of three elements."""
-_RAW_VERSIONS = msgspec.msgpack.Decoder(tuple[msgspec.Raw, list[msgspec.Raw]])
-_CONTEXT = msgspec.msgpack.Decoder(list[tuple[int, int]])
+# ── expiry ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def encode(versions: Versions) -> bytes:
-    """Encode as MessagePack [[[actor, counter] …], [sibling …]]; equal states give equal bytes.
+class PartlyExpiring(Versions, frozen=True):
+    """What a reader gets of a CRDT or a merged value whose parts expire at different times. It is never stored."""
 
-    If any sibling expires, there is a third element, the earliest expiry time, so that one byte shows whether any does.
-    Only then do all siblings have `expires`. Each has the later fields only up to the last one that is set.
+    first_expiry: int = 0
+    last_expiry: int = 0
+    """0: a part never expires."""
+
+
+def fully_expired_at(versions: Versions) -> Millis | None:
+    """Return the wall clock time from which on a reader finds no value.
+
+    It is 0 if only tombstones are left, and None if a value stays.
+
+    >>> fully_expired_at(Versions({1: 2}, (Sibling(1, 1, 0, None), Sibling(1, 2, 0, b"v", expires=9))))
+    9
     """
-    context = sorted(versions.context.items())
-    siblings = versions.siblings
-    if len(siblings) == 1 and not (siblings[0].expires or siblings[0].fingerprint or siblings[0].renewed):
-        one = siblings[0]  # the usual case
-        return _ENCODER.encode(
-            (context, ((one.actor, one.counter, one.timestamp, one.value, one.client, one.sequence),))
-        )
-
-    expiries = [each.expires for each in siblings if each.expires]
-    fields = 7 if expiries else 6  # the seventh is `expires`
-    rows = [_row_of(each, fields) for each in siblings]
-    if expiries:
-        return _ENCODER.encode((context, rows, min(expiries)))
-    return _ENCODER.encode((context, rows))
+    last = 0
+    for sibling in versions.siblings:
+        if sibling.value is not None:
+            if not sibling.expires:
+                return None
+            last = max(last, sibling.expires)
+    return Millis(last)
 
 
-def encode_merged(context: Context, one: Sibling, first_expiry: int, last_expiry: int) -> bytes:
-    """Encode a value for readers, with the times at which its first and its last part expire; 0: never.
-
-    The sibling has one of these times. The other is the third element of the record, which older clients ignore.
-    """
-    if first_expiry == last_expiry:
-        return encode(Versions(context, (one,)))
-    other = last_expiry if one.expires == first_expiry else first_expiry
-    return _ENCODER.encode((sorted(context.items()), [_row_of(one, 7)], other))
-
-
-def _row_of(sibling: Sibling, fields_min: int) -> tuple[object, ...]:
-    """Leave out unused fields, so that releases which do not know them compute the same bytes and digests."""
-    row = msgspec.structs.astuple(sibling)
-    if sibling.renewed:
-        return row
-    # The eighth field is `fingerprint`.
-    return row[:8] if sibling.fingerprint else row[:fields_min]
-
-
-def encode_single(one: Sibling) -> bytes:
-    """Encode a key that has only this value and no other history, and does not expire: the same bytes as `encode`.
-
-    >>> one = Sibling(2, 4, 0, b"mine")
-    >>> encode_single(one) == encode(Versions({2: 4}, (one,)))
-    True
-    """
-    actor = one.actor
-    counter = one.counter
-    if one.fingerprint or one.renewed:
-        return encode(Versions({actor: counter}, (one,)))
-    row = (actor, counter, one.timestamp, one.value, one.client, one.sequence)
-    return _ENCODER.encode((((actor, counter),), (row,)))
-
-
-def decode(data: bytes) -> Versions:
-    """Decode the result of `encode` or `encode_merged`. Raises Corruption."""
-    try:
-        if may_expire(data):
-            context, siblings, expiry = _EXPIRING.decode(data)
-            if len(siblings) == 1 and siblings[0].expires != expiry:
-                first, last = sorted((siblings[0].expires, expiry), key=lambda time: time or inf)
-                return PartlyExpiring(dict(context), siblings, first, last)
-        else:
-            context, siblings = _VERSIONS.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise Corruption(f"these are no versions of a key: {error}") from error
-    return Versions(dict(context), siblings)
-
-
-def may_expire(data: bytes) -> bool:
-    """Return whether the encoded versions contain a sibling with an expiry time."""
-    return data[:1] == _ARRAY_OF_3
-
-
-def visible_at(data: bytes, wall: Millis, *, keeps_expiries: bool = False) -> bytes:
-    """Return encoded versions as readers see them at that instant: expired siblings become tombstones.
-
-    With `keeps_expiries` these still say when they have expired. Raises Corruption.
-    """
-    if not may_expire(data):
-        return data  # the usual case
-    versions = decode(data)
-    if all(not each.expires or each.expires > wall for each in versions.siblings):
-        return data
-
-    siblings = (
-        msgspec.structs.replace(each, value=None, expires=each.expires if keeps_expiries else 0)
-        if 0 < each.expires <= wall
-        else each
-        for each in versions.siblings
-    )
-    return encode(Versions(versions.context, tuple(siblings)))
-
-
-def single_sibling(data: bytes) -> Sibling | None:
-    """Return the sibling if there is exactly one and it does not expire, else None. Does not decode the context."""
-    try:
-        return _SINGLE.decode(data)[1][0]
-    except (msgspec.DecodeError, msgspec.ValidationError):
-        return None
-
-
-def have_single_sibling(many: Iterable[bytes]) -> bool:
-    """Return whether each of the encoded versions has exactly one sibling, which does not expire."""
-    try:
-        deque(map(_RAW_SINGLE.decode, many), maxlen=0)
-    except (msgspec.DecodeError, msgspec.ValidationError):
-        return False
-    return True
-
-
-def most_siblings(records: Iterable[bytes]) -> int:
-    """Return the largest number of siblings that a client sees in one of these encoded versions; some may be b"".
-
-    Raises Corruption.
-    """
-    known = list(filter(None, records))
-    if have_single_sibling(known):  # the usual case
-        return 1 if known else 0
-    return max(decode(record).sibling_count for record in known)
-
-
-def encoded_context_of(data: bytes) -> bytes:
-    """Return the encoded context of encoded versions, without decoding the siblings. Raises Corruption."""
-    if may_expire(data):
-        return encode_context(decode(data).context)
-    try:
-        return bytes(_RAW_VERSIONS.decode(data)[0])
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise Corruption(f"these are no versions of a key: {error}") from error
-
-
-def has_context(data: bytes, context: bytes) -> bool:
-    """Return whether encoded versions (b"": none) have exactly this encoded context (b"": nothing was seen).
-
-    >>> versions = Versions({1: 7, 2: 4}, (Sibling(1, 7, 0, b"mine"),))
-    >>> has_context(encode(versions), encode_context({1: 7, 2: 4})), has_context(encode(versions), b"")
-    (True, False)
-    """
-    # The context follows the first byte, which is the header of the record's array.
-    return data.startswith(context, 1) if context else not data
-
-
-def encode_replacing_all(contexts: Iterable[bytes], writes: Iterable[Sibling]) -> tuple[list[bytes], list[bytes]]:
-    """Encode the versions and contexts of many keys after writes that replace everything there.
-
-    None of the writes expires.
-
-    `contexts` are the encoded contexts of the keys before; b"": the key was never written. Raises Corruption, also if
-    one of them covers its write already.
-
-    >>> mine = Sibling(2, 4, 0, b"mine")
-    >>> encode_replacing_all([encode_context({1: 7})], [mine]) == (
-    ...     [encode(after_write(Versions({1: 7}), mine, {1: 7}))], [encode_context({1: 7, 2: 4})])
-    True
-    """
-    to_bytes = _ENCODER.encode
-    read = _CONTEXT.decode
-    records = []
-    after = []
-    try:
-        for context, write in zip(contexts, writes, strict=True):
-            actor = write.actor
-            counter = write.counter
-
-            seen = read(context) if context else []
-            if not seen or (len(seen) == 1 and seen[0][0] == actor and seen[0][1] < counter):
-                seen = [(actor, counter)]  # the usual case: clients return to the same node
-            else:
-                vector = dict(seen)
-                if vector.get(actor, 0) >= counter:
-                    raise Corruption(f"{write.dot} is used already")
-                vector[actor] = counter
-                seen = sorted(vector.items())
-
-            row = (actor, counter, write.timestamp, write.value, write.client, write.sequence)
-            records.append(to_bytes((seen, (row,))))
-            after.append(to_bytes(seen))
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise Corruption(f"not an encoded context: {error}") from error
-    return records, after
-
-
-def encode_context(context: Context) -> bytes:
-    """Encode as MessagePack [[actor, counter] …], sorted by actor; a single write has a negative actor."""
-    return _ENCODER.encode(sorted(context.items()))
-
-
-def decode_context(data: bytes) -> Context:
-    """Decode the result of `encode_context`. Raises Corruption."""
-    try:
-        return dict(_CONTEXT.decode(data))
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise Corruption(f"not an encoded context: {error}") from error
+def without_expired(versions: Versions, wall: Millis) -> Versions:
+    """Return the versions that a write at that instant is added to: expired siblings count as replaced by it."""
+    if not any(0 < each.expires <= wall for each in versions.siblings):
+        return versions
+    return Versions(versions.context, tuple(each for each in versions.siblings if not 0 < each.expires <= wall))

@@ -21,7 +21,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.clocks.causality import Context, decode_context, includes
+from kvstore.clocks.causality import Context, includes
+from kvstore.clocks.encoding import decode_context
 from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
 from kvstore.core.format_levels import Feature, add_level_prefix
 from kvstore.core.ids import TimelineId

@@ -18,7 +18,8 @@ from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from kvstore.clocks.causality import Context, descends, encode_context
+from kvstore.clocks.causality import Context, descends
+from kvstore.clocks.encoding import encode_context
 
 TOTAL_KEY: Final = 2
 """The entry with the sum. Clients combine it like a counter, by the maximum. All actors are larger."""

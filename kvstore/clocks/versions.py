@@ -20,7 +20,8 @@ from zlib import crc32
 
 import msgspec
 
-from kvstore.clocks.causality import Context, Dot, Versions, covers, decode_context, encode_context, includes
+from kvstore.clocks.causality import Context, Dot, Versions, covers, includes
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.clocks.vector_clocks import NO_NAMES, ActorNames, VectorClock, clock_of_dot
 from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
@@ -111,7 +112,7 @@ class CausalVersion(Version, frozen=True, gc=False):
     key_hash: int
     """`partitioning.hashing.key_hash` of the stored key."""
     context: bytes = NOTHING_SEEN
-    """The context, encoded by `clocks.causality.encode_context`."""
+    """The context, encoded by `clocks.encoding.encode_context`."""
     names: ActorNames = NO_NAMES
     """Only for `clock`. They are not in the token, and do not count in comparisons."""
     value_count: int = 1

@@ -5,7 +5,7 @@ leader        [key, timestamp, value, expires?]   `LoggedWrite`                 
 multileader   [key, versions]                     an encoded change set               the vector of a leader
 leaderless    [key, versions]                     [key, versions]                     an index in one replica's log
 
-Both are MessagePack arrays. `versions` are those of `clocks.causality.encode`, with all siblings and tombstones.
+Both are MessagePack arrays. `versions` are those of `clocks.encoding.encode`, with all siblings and tombstones.
 """
 
 from typing import Final

@@ -3,7 +3,7 @@
     Feed        := [ChangeBatch ...]
     ChangeBatch := [position, [row ...]]            delivered as a whole: one write, or all writes of a transaction
     row         := [key, timestamp, value | nil, expires, client, sequence]     leader mode; nil: deleted, or expired
-                 | [key, versions]                                          the other modes: `clocks.causality.encode`
+                 | [key, versions]                                          the other modes: `clocks.encoding.encode`
 
 A *position* says how far a watch has read; a request with a position returns the changes after it. It is a context, as
 in session tokens (`clocks.session_token`): in leader mode {0: index of a log entry, 1: number of commands of the next
@@ -47,7 +47,8 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from kvstore.clocks.causality import Context, decode_context, encode_context, includes
+from kvstore.clocks.causality import Context, includes
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, MalformedFrame, WrongTimeline
 from kvstore.core.ids import PartitionId, TimelineId

@@ -89,7 +89,7 @@ class Command(msgspec.Struct, array_like=True, frozen=True, gc=False):
     condition: int = 0
     timestamp: int = 0
     context: bytes = b""
-    """Leaderless: the context that the client has seen and replaces (`clocks.causality.encode_context`); empty:
+    """Leaderless: the context that the client has seen and replaces (`clocks.encoding.encode_context`); empty:
     nothing.
     """
     ttl_ms: int = 0

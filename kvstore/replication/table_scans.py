@@ -10,7 +10,8 @@ from heapq import heappop, heappush
 from operator import itemgetter
 from typing import Final, Protocol
 
-from kvstore.clocks.causality import Versions, decode, fully_expired_at
+from kvstore.clocks.causality import Versions, fully_expired_at
+from kvstore.clocks.encoding import decode
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NEVER, Millis

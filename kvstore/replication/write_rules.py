@@ -16,15 +16,8 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from kvstore.clocks.causality import (
-    Context,
-    Sibling,
-    Versions,
-    context_for_writer,
-    decode_context,
-    encode_context,
-    with_single_write,
-)
+from kvstore.clocks.causality import Context, Sibling, Versions, context_for_writer, with_single_write
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp, wall_of
 from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
 from kvstore.core.ids import Instant, Millis

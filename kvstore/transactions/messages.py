@@ -36,7 +36,7 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.clocks import causality
+from kvstore.clocks import encoding
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.errors import InvalidRequest, KeyTooLarge, MalformedFrame, VersionSkew
 from kvstore.core.ids import PartitionId
@@ -355,7 +355,7 @@ class Publication(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=20
     @property
     def frees_space(self) -> bool:
         """Whether it has only tombstones. Raises Corruption."""
-        return all(causality.decode(record).is_deleted for _, record in self.records)
+        return all(encoding.decode(record).is_deleted for _, record in self.records)
 
 
 PLAIN_BATCHES: Final = (PutBatch, CommandBatch)

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.vector_clocks import ActorNames, VectorClock, draw_node_actor
 from kvstore.clocks.versions import CausalVersion, Version
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at
 from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import InvalidRequest, WrongTimeline

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import decode_context, encode_context
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader
 from kvstore.core.ids import PartitionId

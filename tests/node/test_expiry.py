@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import decode, encode_context, fully_expired_at
+from kvstore.clocks.causality import fully_expired_at
+from kvstore.clocks.encoding import decode, encode_context
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.write_status import Status

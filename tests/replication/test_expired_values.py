@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from kvstore.clocks.causality import Sibling, Versions, encode, merged
+from kvstore.clocks.causality import Sibling, Versions, merged
+from kvstore.clocks.encoding import encode
 from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.ids import Instant
 from kvstore.replication.expired_values import ExpiredValues

@@ -7,7 +7,8 @@ from random import Random
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, after_write, decode, encode, merged
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, after_write, merged
+from kvstore.clocks.encoding import decode, encode
 from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.errors import RequestTooLarge
 from kvstore.data_model import edits

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import InvalidRequest
 from kvstore.data_model.commands import Command, Kind
 from kvstore.replication.attempts import Attempt

@@ -6,7 +6,7 @@ from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.transactions import causal
 from kvstore.client.transactions.causal import CausalAttempt
 from kvstore.client.transactions.causal_requests import CommitsCall
-from kvstore.clocks.causality import decode, encode_context
+from kvstore.clocks.encoding import decode, encode_context
 from kvstore.node.causal import reader_view
 from kvstore.node.requests import validation
 from kvstore.node.requests.redirects import Redirects

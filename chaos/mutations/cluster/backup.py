@@ -12,7 +12,7 @@ from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.in_place import InPlaceDestination
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
-from kvstore.clocks import causality
+from kvstore.clocks import encoding
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.clocks.session_token import LOG
 from kvstore.node.backup.causal_sources import LeaderlessSource
@@ -126,7 +126,7 @@ RULES = (
     Rule(
         "backup-pages-drop-twins",
         "The merged pages of leaderless replicas have no other attempt of a replaced write.",
-        replace_with(LeaderlessSource, "_merged", lambda self, key, theirs: causality.encode(theirs)),
+        replace_with(LeaderlessSource, "_merged", lambda self, key, theirs: encoding.encode(theirs)),
     ),
     Rule(
         "backup-logs-drop-twins",

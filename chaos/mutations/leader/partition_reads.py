@@ -5,7 +5,7 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, wrap_with
 from kvstore.client.arrow import partitions
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG
 
 Function = Callable[..., Any]

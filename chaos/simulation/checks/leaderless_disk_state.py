@@ -1,6 +1,7 @@
 """Reads a leaderless partition from a machine's disk: rows and log merged, as its node would load them at a start."""
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, covers, decode, joined, merged
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, covers, joined, merged
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, NodeId, PartitionId
 from kvstore.node.leaderless.log import read_step

@@ -17,7 +17,8 @@ from chaos.simulation.checks.oracle import Violation
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import MergedValues
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.clocks.causality import Versions, decode, encode, may_expire
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.encoding import decode, encode, may_expire
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.faults.units import MILLI, SECOND

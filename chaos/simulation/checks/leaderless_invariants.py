@@ -15,7 +15,8 @@ from chaos.simulation.checks.invariants import Invariants
 from chaos.simulation.checks.leaderless_disk_state import DiskView, is_leaderless
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.tombstone_invariants import TombstoneInvariants, logged_steps
-from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, covers, decode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, covers
+from kvstore.clocks.encoding import decode
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import ClientId, NodeId, OperationId, PartitionId

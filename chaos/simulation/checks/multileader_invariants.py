@@ -22,7 +22,8 @@ from chaos.simulation.checks.multileader_disk_state import applied_on_disk
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.spanning import batch_of
 from chaos.simulation.checks.split_invariants import Child
-from kvstore.clocks.causality import Context, Dot, Sibling, Versions, covers, decode, includes, joined, write_order
+from kvstore.clocks.causality import Context, Dot, Sibling, Versions, covers, includes, joined, write_order
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import ClientId, Index, NodeId, OperationId, PartitionId
 from kvstore.core.write_status import Status

@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterator
 from chaos.simulation.checks.leaderless_disk_state import DiskView
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.split_invariants import SplitHistory
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, covers, decode, descends, merged
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, covers, descends, merged
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.leaderless.log import LoggedStep, read_step

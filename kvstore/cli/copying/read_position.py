@@ -7,7 +7,7 @@ the copy. So reads use a session with the positions of the watch.
 from collections import defaultdict
 
 from kvstore.client.results import Event
-from kvstore.clocks.causality import decode_context
+from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.session_token import SessionState
 from kvstore.core.ids import PartitionId
 from kvstore.data_model.change_feed import COMMANDS_OF_NEXT, Cursor, session_position

@@ -16,7 +16,7 @@ from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.crdt_rows import context_to_delete
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, WriteColumns
 from kvstore.client.rpc.routing import Route
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import KvError, NotYetAvailable
 from kvstore.core.format_levels import Feature
 from kvstore.data_model import edits

@@ -8,7 +8,8 @@ from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.crdt_rows import state_of
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_requests import SingleWrites, UnretriableWrites
-from kvstore.clocks.causality import Context, Versions, encode_context
+from kvstore.clocks.causality import Context, Versions
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import KvError, OutcomeUnknown, reason_of
 from kvstore.core.format_levels import Feature, require_level

@@ -12,7 +12,7 @@ from kvstore.client.records import Written
 from kvstore.client.siblings import written_version
 from kvstore.client.transactions import leaderless
 from kvstore.client.transactions.nesting import as_plain_call
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import OperationId
 from kvstore.data_model.commands import Command

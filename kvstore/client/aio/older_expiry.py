@@ -15,7 +15,8 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.siblings import is_present
 from kvstore.client.transactions import leaderless
 from kvstore.client.transactions.nesting import as_plain_call
-from kvstore.clocks.causality import Versions, encode_context
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import ConflictError, KvError
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.data_model.commands import Kind

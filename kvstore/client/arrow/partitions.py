@@ -22,7 +22,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.sync.space import Space
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace

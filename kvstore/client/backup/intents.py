@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from kvstore.client.backup.pages import Row
 from kvstore.client.rpc.routing import Route
-from kvstore.clocks import causality
+from kvstore.clocks import causality, encoding
 from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core.ids import PartitionId
 from kvstore.transactions.intents import decode_intent
@@ -20,7 +20,7 @@ def records_by_partition(intents: list[Row], owner: Route) -> dict[PartitionId, 
     """Convert rows of intents to those of their owner."""
     records: defaultdict[PartitionId, list[Row]] = defaultdict(list)
     for key, timestamp, value, *_ in intents:
-        records[owner.partition_id_of(key)].append((key, causality.encode(decode_intent(value).record(timestamp))))
+        records[owner.partition_id_of(key)].append((key, encoding.encode(decode_intent(value).record(timestamp))))
     return records
 
 
@@ -33,7 +33,7 @@ def with_actor(rows: list[Row], actor: int, timestamp_max: int) -> list[Row]:
 
 
 def _with_actor(record: bytes, actor: int, timestamp_max: int) -> bytes:
-    versions = causality.decode(record)
+    versions = encoding.decode(record)
     if TRANSACTION_ACTOR not in versions.context:
         return record
     context = {actor if each == TRANSACTION_ACTOR else each: counter for each, counter in versions.context.items()}
@@ -43,4 +43,4 @@ def _with_actor(record: bytes, actor: int, timestamp_max: int) -> bytes:
         else each
         for each in versions.siblings
     ]
-    return causality.encode(causality.Versions(context, tuple(sorted(siblings, key=lambda each: each.dot))))
+    return encoding.encode(causality.Versions(context, tuple(sorted(siblings, key=lambda each: each.dot))))

@@ -23,8 +23,9 @@ from kvstore.client.backup.catalog import Layer
 from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.pages import Page, Row, read_pages
 from kvstore.client.backup.targets import Target
-from kvstore.clocks import causality
-from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Dot, Sibling, Versions, covers, decode_context
+from kvstore.clocks import causality, encoding
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Dot, Sibling, Versions, covers
+from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import BackupError
@@ -130,7 +131,7 @@ class MultileaderReplay(Replay):
 
     def apply(self, key: bytes, row: Row | None, position: Context, writes: Iterator[bytes]) -> Row | None:
         policy = policy_of(self._conflicts)
-        versions = causality.decode(row[1]) if row else EMPTY_VERSIONS
+        versions = encoding.decode(row[1]) if row else EMPTY_VERSIONS
         for change in map(self._CHANGE.decode, writes):
             if not covers(position, change.sibling.dot):
                 versions = policy.after(versions, change)
@@ -150,10 +151,10 @@ class LeaderlessReplay(Replay):
         return (record for records in self._BLOCK.decode(block) for record in records)
 
     def apply(self, key: bytes, row: Row | None, position: Context, writes: Iterator[bytes]) -> Row | None:
-        versions = causality.decode(row[1]) if row else EMPTY_VERSIONS
+        versions = encoding.decode(row[1]) if row else EMPTY_VERSIONS
         beside_later: set[Sibling] = set()
         operations = {each.dot: each.operation for each in versions.siblings}
-        for logged in map(causality.decode, writes):
+        for logged in map(encoding.decode, writes):
             earlier = [each for each in logged.siblings if max(each.timestamp, each.renewed) <= self._instant]
             operations.update((each.dot, each.operation) for each in earlier)
             if len(earlier) == len(logged.siblings):
@@ -168,7 +169,7 @@ class LeaderlessReplay(Replay):
             versions = Versions(context, tuple(sorted((*versions.siblings, *missing), key=lambda each: each.dot)))
 
         versions = self._without_replaced_twins(versions, operations)
-        return (key, causality.encode(versions)) if versions.context else None
+        return (key, encoding.encode(versions)) if versions.context else None
 
     def _without_replaced_twins(self, versions: Versions, operations: dict[Dot, tuple[int, int]]) -> Versions:
         """Drop a write if another attempt of it was replaced, as replicas do (`leaderless/record_store.py`)."""

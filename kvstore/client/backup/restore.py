@@ -38,7 +38,7 @@ from kvstore.client.options import AsOf, snapshot_time_of
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.clocks import causality
+from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import Versions
 from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX, Timestamp, timestamp_at, wall_of
 from kvstore.clocks.vector_clocks import draw_node_actor
@@ -556,13 +556,13 @@ def _fitted_to_clock(rows: list[Row], route: Route, instant: int, timestamp_max:
     is_crdt = route.info.conflicts.startswith("crdt")
     fitted: list[Row] = []
     for key, record in rows:
-        versions = causality.decode(record)
+        versions = encoding.decode(record)
         if not is_crdt:  # an empty CRDT counts as expired, but its state records what was removed
             versions = _without_expired_values(versions, wall)
         timestamps = sorted({each.timestamp for each in versions.siblings}, reverse=True)
         lowered = {timestamp: min(timestamp, timestamp_max - rank) for rank, timestamp in enumerate(timestamps)}
         if siblings := tuple(replace(each, timestamp=lowered[each.timestamp]) for each in versions.siblings):
-            fitted.append((key, causality.encode(Versions(versions.context, siblings))))
+            fitted.append((key, encoding.encode(Versions(versions.context, siblings))))
     return fitted
 
 
@@ -596,11 +596,11 @@ def _in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[li
 
 
 def _newest_that_fit(record: bytes) -> bytes:
-    versions = causality.decode(record)
+    versions = encoding.decode(record)
     newest = sorted(versions.siblings, key=lambda each: each.timestamp, reverse=True)
     sizes = accumulate(len(each.value or b"") for each in newest)
     kept = newest[: max(1, sum(size <= VALUE_BYTES_MAX for size in sizes))]
-    return causality.encode(Versions(versions.context, tuple(each for each in versions.siblings if each in kept)))
+    return encoding.encode(Versions(versions.context, tuple(each for each in versions.siblings if each in kept)))
 
 
 def _size_of(layers: Sequence[Layer]) -> int:

@@ -25,7 +25,7 @@ from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.read_write_set import RoutedKey
-from kvstore.clocks import causality
+from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import KvError, OutcomeUnknown, TransactionConflict
@@ -205,7 +205,7 @@ def _with_intent(versions: Versions, row: StoredValue) -> Versions:
 
 
 def _as_of(versions: Versions, snapshot: int) -> Versions:
-    return causality.decode(causality.visible_at(causality.encode(versions), wall_of(Timestamp(snapshot))))
+    return encoding.decode(encoding.visible_at(encoding.encode(versions), wall_of(Timestamp(snapshot))))
 
 
 async def complete_commit(attempt: "Attempt", deadline: float) -> None:

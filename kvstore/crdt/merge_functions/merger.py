@@ -21,16 +21,8 @@ from typing import Any, Final
 
 import msgspec
 
-from kvstore.clocks.causality import (
-    Context,
-    Dot,
-    Sibling,
-    Versions,
-    after_write,
-    decode,
-    encode_merged,
-    have_single_sibling,
-)
+from kvstore.clocks.causality import Context, Dot, Sibling, Versions, after_write
+from kvstore.clocks.encoding import decode, encode_merged, have_single_sibling
 from kvstore.core.errors import KvError, MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import Millis
 from kvstore.crdt.merge_functions.functions import BUILT_IN, Merge, MergeFunction

@@ -14,7 +14,8 @@ from typing import Final
 
 from kvstore.client.aio.leaderless_conditions import check_one_condition
 from kvstore.client.options import Level, Quorum
-from kvstore.clocks.causality import EMPTY_VERSIONS, encode_context
+from kvstore.clocks.causality import EMPTY_VERSIONS
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
 from kvstore.clocks.versions import CausalVersion, Version

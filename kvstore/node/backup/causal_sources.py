@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 
 from msgspec.msgpack import encode
 
-from kvstore.clocks import causality
-from kvstore.clocks.causality import Versions, encode_context
+from kvstore.clocks import encoding
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.core.ids import NodeId
@@ -151,13 +152,13 @@ class LeaderlessSource(Source):
         if not self._partition.replica.state.row_repair.was_damaged(key):
             known = self._partition.state.known(key)
             theirs = merge_versions(self._partition.state, known, theirs, new_writes_in(theirs, known))
-        return causality.encode(theirs)
+        return encoding.encode(theirs)
 
     def _with_concurrent(self, key: bytes, logged: bytes) -> bytes:
         """Return the present record if it still has these siblings. A restore keeps the first copy of each."""
         present = self._partition.state.known(key)
-        if set(causality.decode(logged).siblings) < set(present.siblings):
-            return causality.encode(present)
+        if set(encoding.decode(logged).siblings) < set(present.siblings):
+            return encoding.encode(present)
         return logged
 
     def _digest(self, rows: bytes) -> bytes:

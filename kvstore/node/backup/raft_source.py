@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import FeedCompacted, NotReady

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
-from kvstore.clocks.causality import Context, descends, encode_context
+from kvstore.clocks.causality import Context, descends
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import decode_position
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import NodeId

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from kvstore.clocks import causality
+from kvstore.clocks import encoding
 from kvstore.clocks.causality import Sibling, Versions
 from kvstore.clocks.hybrid_clock import COUNTER_BITS, TIMESTAMP_MAX
 from kvstore.core.errors import Corruption, InvalidRequest
@@ -46,7 +46,7 @@ def keys_of_rows(rows: bytes) -> list[bytes]:
 def checked_record(key: bytes, record: bytes, *, merges: bool) -> Versions:
     """Decode and check the record of a key. Raises Corruption or InvalidRequest."""
     check_key(key)
-    versions = causality.decode(record)
+    versions = encoding.decode(record)
     _check_context(versions)
     for sibling in versions.siblings:
         _check_sibling(sibling)

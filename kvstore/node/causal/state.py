@@ -23,7 +23,8 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.data_model.log_entries import LogPosition

@@ -16,7 +16,8 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG
 from kvstore.core.ids import Millis, NodeId
 from kvstore.data_model.change_feed import ACTOR_KEY, ChangeBatch, encode_row, feed_gap

@@ -11,7 +11,8 @@ from typing import Final
 
 from msgspec import Raw
 
-from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.clocks.session_token import decode_position
 from kvstore.core.errors import FeedCompacted

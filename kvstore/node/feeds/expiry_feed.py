@@ -16,7 +16,8 @@ from typing import Final
 
 import msgspec
 
-from kvstore.clocks.causality import Context, decode_context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable
 from kvstore.core.ids import Millis

@@ -9,7 +9,8 @@ key, seven bytes in each, after a byte 1 that preserves leading zeros.
 
 from typing import Final, NamedTuple
 
-from kvstore.clocks.causality import Context, decode_context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.data_model.change_feed import EXPIRY_WATERMARK

@@ -12,7 +12,8 @@ cursors with FeedCompacted.
 from itertools import chain
 from typing import Final
 
-from kvstore.clocks.causality import Context, decode_context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.data_model.change_feed import ACTOR_KEY, FEED_BYTES_MAX, ChangeBatch, encode_feed

@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final
 
-from kvstore.clocks.causality import Context, decode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.session_token import LOG
 from kvstore.core.ids import Millis, NodeId
 from kvstore.data_model.change_feed import decode_records

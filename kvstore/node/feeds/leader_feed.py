@@ -19,7 +19,8 @@ from collections.abc import Iterator
 
 from msgspec import Raw
 
-from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.clocks.session_token import LOG, UNKNOWN_WRITES
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader

@@ -15,7 +15,8 @@ replica has compared its records with those of the source, so its own log is nee
 from collections.abc import Iterator
 from typing import Final
 
-from kvstore.clocks.causality import Context, decode_context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, NodeId

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from kvstore.clocks.causality import decode_context
+from kvstore.clocks.encoding import decode_context
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.data_model.change_feed import ACTOR_KEY, ChangeBatch, encode_feed

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import KvError, NotReady, WrongMode
 from kvstore.core.ids import METADATA_GROUP, Millis, NodeId, PartitionId, ReplicaSetId

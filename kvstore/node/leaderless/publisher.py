@@ -23,7 +23,7 @@ from typing import Final, TypeGuard
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.clocks import causality
+from kvstore.clocks import encoding
 from kvstore.core.errors import Corruption, NotReady
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import Instant, Millis, PartitionId
@@ -303,9 +303,7 @@ def _in_batches(keyspace: Keyspace, rows: list[StoredRow]) -> list[tuple[Partiti
 
 
 def _publication_of(rows: list[StoredRow]) -> bytes:
-    return encode(
-        Publication([(row.key, causality.encode(decode_intent(row.value).record(row.stamp))) for row in rows])
-    )
+    return encode(Publication([(row.key, encoding.encode(decode_intent(row.value).record(row.stamp))) for row in rows]))
 
 
 def _delete_of(sequence: int, row: StoredRow) -> Command:

@@ -12,7 +12,8 @@ flush, after which the log is deleted.
 from collections.abc import Sequence
 from struct import Struct
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode, encode, merged, newest_only
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, merged, newest_only
+from kvstore.clocks.encoding import decode, encode
 from kvstore.core.errors import Corruption
 from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.causal.state import CausalState

@@ -3,7 +3,8 @@
 from typing import Final
 
 from kvstore.clocks import short_vectors
-from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.short_vectors import find_common_writes
 from kvstore.core.ids import NEVER, Millis
 from kvstore.replication.multileader.replica import MultileaderReplica

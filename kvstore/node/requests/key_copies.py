@@ -6,7 +6,7 @@ for other replicas (`leaderless/hint_stores.py`).
 
 import msgspec
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.node.causal.reader_view import check_response_size

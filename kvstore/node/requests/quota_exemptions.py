@@ -12,7 +12,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, decode
+from kvstore.clocks.causality import EMPTY_VERSIONS
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import KvError, NotReady, StorageFull, reason_of
 from kvstore.core.ids import PartitionId
 from kvstore.core.request_failures import before_any_change

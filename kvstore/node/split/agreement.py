@@ -7,7 +7,7 @@ pause. So they compare their records before the fence, and only the writes in fl
 
 from typing import Final
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.step_output import StepOutput

@@ -7,7 +7,8 @@ did not know of the switch. The keys go into a file, and the node reports it (`s
 
 from collections.abc import Iterator
 
-from kvstore.clocks.causality import decode, descends
+from kvstore.clocks.causality import descends
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, PartitionId
 from kvstore.node.causal.state import CausalState

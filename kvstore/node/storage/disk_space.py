@@ -15,7 +15,7 @@ or has a slow disk, gets data only as fast as it flushes it.
 
 from typing import Final
 
-from kvstore.clocks.causality import decode
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import ReplicaSetId
 from kvstore.data_model.log_entries import Entry, batches_of

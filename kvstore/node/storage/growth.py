@@ -6,7 +6,8 @@ The result is an estimate, like the quota with which it is compared: other write
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kvstore.clocks.causality import Context, Versions, covers, decode_context
+from kvstore.clocks.causality import Context, Versions, covers
+from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import Millis

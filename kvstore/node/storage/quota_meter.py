@@ -19,7 +19,8 @@ from contextlib import suppress
 from heapq import heappop, heappush
 from typing import Final, NamedTuple
 
-from kvstore.clocks.causality import decode, fully_expired_at
+from kvstore.clocks.causality import fully_expired_at
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, KeyspaceId, Millis, NodeId, PartitionId
 from kvstore.data_model.watch_groups import quota_of

@@ -1,13 +1,13 @@
 """The record of a CRDT in the modes leaderless and multileader: what readers get of it, and when it can be removed.
 
 A sibling whose state has metadata always has an `expires`, if only `NEVER`. So one byte of the record shows whether
-readers can get it unchanged (`causality.may_expire`).
+readers can get it unchanged (`encoding.may_expire`).
 """
 
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.clocks import causality
+from kvstore.clocks import encoding
 from kvstore.clocks.causality import Versions, fully_expired_at, write_order
 from kvstore.core.format_levels import FIRST_LEVEL, Feature
 from kvstore.core.ids import Millis
@@ -24,15 +24,15 @@ _RUNS = msgspec.msgpack.Decoder(list[tuple[int, int, Run]])
 
 
 def visible_at(record: bytes, wall: Millis) -> bytes:
-    """Like `causality.visible_at`, for a CRDT. Raises Corruption.
+    """Like `encoding.visible_at`, for a CRDT. Raises Corruption.
 
     Readers get the expiry as that of a plain value, and never the metadata.
     """
-    if not causality.may_expire(record):
+    if not encoding.may_expire(record):
         return record
-    known = causality.decode(record)
+    known = encoding.decode(record)
     if (value := _without_runs(known)) is not None:
-        return causality.encode(Versions(known.context, (replace(known.siblings[0], value=value, expires=0),)))
+        return encoding.encode(Versions(known.context, (replace(known.siblings[0], value=value, expires=0),)))
 
     state = merge_states(known)
     times = Deadlines(state)
@@ -41,7 +41,7 @@ def visible_at(record: bytes, wall: Millis) -> bytes:
 
     value = encode(State(state.seen, content)) if content else None
     sibling = replace(max(known.siblings, key=write_order), value=value, expires=expires)
-    return causality.encode_merged(known.context, sibling, expires, last)
+    return encoding.encode_merged(known.context, sibling, expires, last)
 
 
 def _without_runs(known: Versions) -> bytes | None:

@@ -10,7 +10,8 @@ leaderless key can keep all but those of leader mode, where every value has the 
 
 from hashlib import blake2s
 
-from kvstore.clocks.causality import Context, descends, encode_context, joined
+from kvstore.clocks.causality import Context, descends, joined
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.text_format import quoted
 from kvstore.crdt.data_types import Dot

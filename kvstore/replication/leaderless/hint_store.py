@@ -25,7 +25,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.clocks.causality import decode, encode, merged
+from kvstore.clocks.causality import merged
+from kvstore.clocks.encoding import decode, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId, Term
 from kvstore.data_model.log_entries import Entry, LogPosition

@@ -1,6 +1,6 @@
 """Messages between the replicas of a partition, and the conditions for sending them.
 
-Records travel as (key, versions). `versions` are the bytes of `kvstore.clocks.causality.encode`, encoded once by the
+Records travel as (key, versions). `versions` are the bytes of `kvstore.clocks.encoding.encode`, encoded once by the
 replica that merged them; empty if the sender has no record of the key. Every request has an `id` that its sender never
 uses twice in one incarnation; the response repeats it. Messages with records carry a `gc_epoch`, the last round of
 tombstone collection in which their sender had voted. By it the receiver recognises records that may be older than a

@@ -11,7 +11,8 @@ A read repairs only the replicas that it has queried. Hints and anti-entropy rep
 
 from functools import reduce
 
-from kvstore.clocks.causality import Versions, decode, encode, merged
+from kvstore.clocks.causality import Versions, merged
+from kvstore.clocks.encoding import decode, encode
 from kvstore.core.ids import Instant, NodeId
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import Record

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import TypeVar
 
-from kvstore.clocks.causality import most_siblings
+from kvstore.clocks.encoding import most_siblings
 from kvstore.core.errors import KvError, QuorumNotMet
 from kvstore.core.ids import NEVER, Instant, Millis, NodeId
 from kvstore.replication.leaderless.effects import Effects, ReadDone, ReadRequested, Refused

@@ -1,6 +1,7 @@
 """The two variants of `read_repair.py`: for a damaged row, and while the replicas of the partition change."""
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.core.ids import NodeId
 from kvstore.replication.leaderless.configuration import copies_in_both, count_among
 from kvstore.replication.leaderless.effects import Effects

@@ -12,7 +12,8 @@ from typing import Final
 
 import msgspec
 
-from kvstore.clocks.causality import Versions, covers, decode
+from kvstore.clocks.causality import Versions, covers
+from kvstore.clocks.encoding import decode
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Instant, Millis
 from kvstore.replication.leaderless.settings import SIBLINGS_WARNED

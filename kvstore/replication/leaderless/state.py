@@ -9,7 +9,8 @@ The replica writes as a new actor (its id in vector clocks) whenever it may have
 from collections.abc import Callable, Container
 from random import Random
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, decode, encode, merged
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, merged
+from kvstore.clocks.encoding import decode, encode
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
 from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR, draw_node_actor
 from kvstore.core.errors import Corruption, QuorumUnreachable

@@ -1,7 +1,7 @@
 """Messages between the leaders of a partition, and the conditions for sending them.
 
 A change set has the writes of one leader in one step, and a vector counts the applied writes of each actor
-(`change_sets.py`). Vectors are encoded by `clocks.causality.encode_context`. The peer may be an offline leader, which
+(`change_sets.py`). Vectors are encoded by `clocks.encoding.encode_context`. The peer may be an offline leader, which
 is an embedded database that synchronizes a keyspace (`log_shipping.py`).
 """
 

@@ -4,7 +4,7 @@ Backups, restores and the streams to offline leaders need it, because their othe
 records of leaderless mode have the same form. `merges` says that the values are CRDTs. Both functions raise Corruption.
 """
 
-from kvstore.clocks import causality
+from kvstore.clocks import encoding
 from kvstore.core.format_levels import FIRST_LEVEL, Feature
 from kvstore.crdt import deltas, state
 from kvstore.replication.crdt.causal_records import level_of
@@ -12,10 +12,10 @@ from kvstore.replication.multileader.change_sets import decode_change_set
 
 
 def level_of_record(record: bytes, *, merges: bool) -> int:
-    if not record or (merges and not causality.may_expire(record)):
+    if not record or (merges and not encoding.may_expire(record)):
         return FIRST_LEVEL
 
-    siblings = causality.decode(record).siblings
+    siblings = encoding.decode(record).siblings
     if not merges:
         return Feature.RENEWALS.level if any(each.renewed for each in siblings) else FIRST_LEVEL
     return max((level_of(state.decode(each.value).fields) for each in siblings if each.value), default=FIRST_LEVEL)

@@ -17,7 +17,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.ranges import range_after

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvstore.clocks import causality
+from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import Context, Versions, covers
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core import format_levels
@@ -96,7 +96,7 @@ def _record_for(level: int, record: bytes, wall: int, *, merges: bool) -> bytes:
     if _can_read(level, level_of_record(record, merges=merges)):
         return record
 
-    known = causality.decode(record)
+    known = encoding.decode(record)
     if merges:
         # The metadata of one sibling applies to the others, too. So each gets the merged value.
         state = _older_state(level, merge_states(known), wall)
@@ -105,7 +105,7 @@ def _record_for(level: int, record: bytes, wall: int, *, merges: bool) -> bytes:
         siblings = (replace(each, value=value, expires=expires) for each in known.siblings)
     else:
         siblings = (replace(each, renewed=0) for each in known.siblings)
-    return causality.encode(Versions(known.context, tuple(siblings)))
+    return encoding.encode(Versions(known.context, tuple(siblings)))
 
 
 def _older_state(level: int, state: State, wall: int) -> State:

@@ -4,7 +4,7 @@ A client may use what it has read for writes elsewhere. So a read never returns 
 for the log entries that changed its keys (`local_reads.py`). Mostly there are none.
 """
 
-from kvstore.clocks.causality import most_siblings
+from kvstore.clocks.encoding import most_siblings
 from kvstore.core.errors import Corruption, KvError
 from kvstore.core.request_failures import before_any_change
 from kvstore.replication.multileader.effects import Effects, PageDone, PageRequested, ReadDone, ReadRequested, Refused

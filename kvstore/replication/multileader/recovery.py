@@ -1,6 +1,7 @@
 """Begins and ends the state transfers of a leader (`state_transfer.py`). It has at most one at a time."""
 
-from kvstore.clocks.causality import Context, decode_context, descends
+from kvstore.clocks.causality import Context, descends
+from kvstore.clocks.encoding import decode_context
 from kvstore.core.ids import Index, Instant, NodeId
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.messages import StateFetched, TreeFetched, Truncated

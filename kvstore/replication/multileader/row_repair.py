@@ -18,7 +18,8 @@ from functools import reduce
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Versions, decode, decode_context, descends, joined
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Versions, descends, joined
+from kvstore.clocks.encoding import decode, decode_context
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.core.ranges import is_within

@@ -8,7 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from kvstore.clocks.causality import Context, Versions, encode_context, joined
+from kvstore.clocks.causality import Context, Versions, joined
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.clocks.short_vectors import NO_COMMON_WRITES
 from kvstore.core.errors import Corruption, NotReady, QuorumUnreachable

@@ -1,6 +1,7 @@
 """The source of a state transfer (`state_transfer.py`): it answers with its hashes and with pages of its records."""
 
-from kvstore.clocks.causality import encode_context, joined
+from kvstore.clocks.causality import joined
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.ids import Instant, NodeId
 from kvstore.partitioning.hashing import key_hash
 from kvstore.replication.merkle import Tree

@@ -8,7 +8,8 @@ one change set, so all leaders show them together.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Context, visible_at
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context
+from kvstore.clocks.encoding import visible_at
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Instant
 from kvstore.core.request_failures import before_any_change

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc
 import msgspec
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core import format_levels
 from kvstore.core.errors import (

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.mutations.rules import RULES
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import FeedCompacted, InvalidRequest, LockLost
 from kvstore.data_model.change_feed import log_position
 from kvstore.data_model.commands import Command

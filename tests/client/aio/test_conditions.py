@@ -4,7 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore import codecs, errors
-from kvstore.clocks.causality import Sibling, Versions, decode_context, encode_context
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.token_text import token_bytes
 from kvstore.testing import SimCluster

@@ -6,7 +6,7 @@ from itertools import takewhile
 import pytest
 
 from kvstore import EventKind
-from kvstore.clocks.causality import decode_context, encode_context
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.core.limits import VALUE_BYTES_MAX

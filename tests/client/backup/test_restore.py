@@ -9,7 +9,8 @@ from kvstore.client.backup import destination, restore
 from kvstore.client.backup.destination import Destination
 from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.restore import RestoreRun, _in_requests, fitted_settings
-from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.core import format_levels
 from kvstore.crdt.merge_functions.functions import BUILT_IN, merge_function
 from kvstore.faults import ClockJump

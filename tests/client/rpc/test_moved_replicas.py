@@ -7,7 +7,8 @@ import pytest
 
 from kvstore import EventKind
 from kvstore.client.rpc import long_polls
-from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.core.errors import FeedCompacted
 from kvstore.data_model import change_feed
 from kvstore.data_model.change_feed import Cursor

@@ -14,7 +14,8 @@ from kvstore.client.records import KeyspaceInfo
 from kvstore.client.rpc.read_requests import SingleReads
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.session_state import SessionTracker
-from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.clocks.session_token import KEYS_MAX
 from kvstore.core.errors import InvalidRequest, NotReady, QuorumUnreachable, WrongTimeline
 from kvstore.testing import SimCluster

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
 from kvstore.client.rpc.routing import Route
-from kvstore.clocks.causality import decode_context, encode_context
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.versions import CausalVersion
 from kvstore.core.errors import (
     DeadlineExceeded,

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from kvstore import errors
 from kvstore.client.transactions import attempt
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core import format_levels
 from kvstore.faults import MoveReplicas

@@ -13,10 +13,9 @@ from kvstore.clocks.causality import (
     after_write,
     context_for_writer,
     covers,
-    decode,
-    encode,
     merged,
 )
+from kvstore.clocks.encoding import decode, encode
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import Millis
 from kvstore.crdt.merge_functions.functions import lines, merge_function

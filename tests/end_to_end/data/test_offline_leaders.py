@@ -12,7 +12,7 @@ import kvstore
 from kvstore.client.cluster_view import combine_reports
 from kvstore.client.config import parse_url
 from kvstore.client.sync.client import Client
-from kvstore.clocks.causality import decode_context
+from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.short_vectors import OMITTED_MIN, TOTAL_KEY
 from kvstore.core.errors import (
     ClonedLeader,

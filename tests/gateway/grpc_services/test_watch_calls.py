@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient, errors
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.data_model.change_feed import Cursor
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb

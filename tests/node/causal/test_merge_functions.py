@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks.causality import covers, decode_context
+from kvstore.clocks.causality import covers
+from kvstore.clocks.encoding import decode_context
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import NodeId
 from kvstore.crdt.merge_functions.functions import BUILT_IN, lines, merge_function

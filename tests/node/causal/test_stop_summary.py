@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import decode
+from kvstore.clocks.encoding import decode
 from kvstore.node.causal.state import CausalState
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Stopping

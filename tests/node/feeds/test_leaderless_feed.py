@@ -5,7 +5,8 @@ from random import Random
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import Versions, decode, includes
+from kvstore.clocks.causality import Versions, includes
+from kvstore.clocks.encoding import decode
 from kvstore.core.ids import NodeId
 from kvstore.data_model.change_feed import decode_records
 from kvstore.data_model.commands import Command, Kind, batch_of, encode

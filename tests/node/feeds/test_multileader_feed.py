@@ -5,7 +5,8 @@ from random import Random
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode, encode_context
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
+from kvstore.clocks.encoding import decode, encode_context
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import NodeId
 from kvstore.data_model.change_feed import decode_records

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived

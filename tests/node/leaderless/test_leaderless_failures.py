@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, encode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.core.ids import Instant, Millis, NodeId, PartitionId
 from kvstore.node.effects import Event, FrameArrived
 from kvstore.node.requests.messages import (

@@ -4,7 +4,8 @@ import pytest
 from msgspec import msgpack, structs
 
 from chaos.mutations.rules import RULES
-from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.core.errors import InvalidRequest
 from kvstore.faults import CopyDisk, Restart, RestoreDisk
 from kvstore.node.requests.cluster_requests import RestorePageRequest

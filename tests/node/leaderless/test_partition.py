@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, decode_context, encode_context
+from kvstore.clocks.causality import EMPTY_VERSIONS
+from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import Millis, NodeId, PartitionId

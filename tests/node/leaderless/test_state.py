@@ -7,17 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from kvstore.clocks.causality import (
-    EMPTY_VERSIONS,
-    Context,
-    Sibling,
-    Versions,
-    after_write,
-    decode,
-    encode,
-    merged,
-    newest_only,
-)
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Sibling, Versions, after_write, merged, newest_only
+from kvstore.clocks.encoding import decode, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.data_model.log_entries import Entry, LogPosition

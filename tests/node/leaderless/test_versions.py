@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import decode_context
+from kvstore.clocks.encoding import decode_context
 from kvstore.data_model.commands import decode_results
 from tests.support.node.carts import N1, N2, N3, Carts
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.core.errors import Corruption
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix

@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks.causality import decode_context, descends
+from kvstore.clocks.causality import descends
+from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.short_vectors import TOTAL_KEY, completed, cursor_covers, find_common_writes, has_applied
 from kvstore.core import format_levels
 from kvstore.core.errors import KvError

@@ -8,7 +8,8 @@ import pytest
 from msgspec.msgpack import encode
 from msgspec.structs import asdict
 
-from kvstore.clocks.causality import Sibling, encode_single
+from kvstore.clocks.causality import Sibling
+from kvstore.clocks.encoding import encode_single
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest, KvError, RequestFailed
 from kvstore.core.format_levels import CLIENT_LEVEL, NEWEST_LEVEL

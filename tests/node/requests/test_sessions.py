@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG, UNKNOWN_WRITES
 from kvstore.core.ids import Millis, NodeId
 from kvstore.data_model.commands import StoredValue

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.core.errors import Corruption
 from kvstore.faults import Crash, FullDisk, Heal
 from kvstore.node.effects import FrameArrived

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvstore.clocks.causality import Sibling, encode_single
+from kvstore.clocks.causality import Sibling
+from kvstore.clocks.encoding import encode_single
 from kvstore.core.ids import Index, Millis, Term
 from kvstore.data_model.commands import Command, EntryPayload, Kind, batch_of, encode
 from kvstore.data_model.log_entries import Entry, LogPosition

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks import causality
+from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.crdt import counter_resets, updates
@@ -35,11 +35,11 @@ class Replica:
 
     def write(self, command, wall, seen=None):
         if seen is not None:
-            command = Command(0, command.kind, b"k", command.value, context=causality.encode_context(seen))
+            command = Command(0, command.kind, b"k", command.value, context=encoding.encode_context(seen))
         self.execute(command, (self.actor, next(self.counters)), wall, seen or self.known.context)
 
     def value(self, wall=END):
-        return value_of(merge_states(causality.decode(causal_records.visible_at(causality.encode(self.known), wall))))
+        return value_of(merge_states(encoding.decode(causal_records.visible_at(encoding.encode(self.known), wall))))
 
 
 class Leaderless(Replica):
@@ -140,7 +140,7 @@ def test_replicas_converge_and_lose_exactly_what_was_deleted_or_could_expire(rep
             states.append(state._replace(seen=dict(list(one.log)) or state.seen))
 
         exchange(*replicas)
-        assert len({causality.encode(each.known) for each in replicas}) == 1
+        assert len({encoding.encode(each.known) for each in replicas}) == 1
         left = additions_in(replicas[0].value())
         assert {each for each in added - deleted if each >= last_expiry} <= left <= added - deleted
         assert ttls != (2, 6) or left.isdisjoint(expiring)
@@ -198,7 +198,7 @@ def test_a_rate_limit_hides_a_bounded_number_of_windows_and_keeps_the_first(repl
         one.write(add(1), wall)
         one.write(expire(5), wall + 1)
         assert one.value(wall + 2) == 1
-        sizes.append(len(causality.encode(one.known)))
+        sizes.append(len(encoding.encode(one.known)))
     assert sizes[-1] == sizes[20]
 
     away.write(expire(0), 1400)

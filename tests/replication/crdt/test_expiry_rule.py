@@ -5,8 +5,9 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks import causality
-from kvstore.clocks.causality import Sibling, encode_context
+from kvstore.clocks import encoding
+from kvstore.clocks.causality import Sibling
+from kvstore.clocks.encoding import encode_context
 from kvstore.crdt import updates
 from kvstore.crdt.merge_functions.functions import lines
 from kvstore.crdt.merge_functions.merger import Merger
@@ -88,7 +89,7 @@ class Values(Calls):
         return deadlines
 
     def read(self, record, time):
-        found = [each for each in causality.decode(causality.visible_at(record, time)).siblings if each.value]
+        found = [each for each in encoding.decode(encoding.visible_at(record, time)).siblings if each.value]
         return {each.value[0] for each in found}, min((each.expires or inf for each in found), default=inf)
 
 
@@ -179,7 +180,7 @@ class Crdts(Calls):
             assert after == {number: before[number] for number in before.keys() - deleted}, (operation.past, operation)
 
     def read(self, record, time):
-        visible = causality.decode(causal_records.visible_at(record, time))
+        visible = encoding.decode(causal_records.visible_at(record, time))
         value = value_of(merge_states(visible))
         return (set(), inf) if value is None else (self.numbers_in(value), visible.siblings[0].expires or inf)
 

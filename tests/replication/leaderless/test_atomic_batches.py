@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.write_status import Status

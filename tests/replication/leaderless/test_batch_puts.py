@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import decode, decode_context, encoded_context_of
+from kvstore.clocks.encoding import decode, decode_context, encoded_context_of
 from kvstore.core.ids import Millis, NodeId
 from kvstore.data_model.commands import PutBatch, TimestampRun
 from kvstore.replication.events import Received

@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from chaos.workloads.crdt import value_in
-from kvstore.clocks.causality import Context, encode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.write_status import Status

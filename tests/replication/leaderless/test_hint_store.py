@@ -4,7 +4,8 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks.causality import Sibling, Versions, decode, encode, merged
+from kvstore.clocks.causality import Sibling, Versions, merged
+from kvstore.clocks.encoding import decode, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.data_model.log_entries import Entry, LogPosition

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import decode
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import QuorumNotMet
 from kvstore.faults import FullDisk
 from kvstore.replication.leaderless.range_reads import Pages

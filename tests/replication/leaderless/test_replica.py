@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import decode_context
+from kvstore.clocks.encoding import decode_context
 from kvstore.core.errors import QuorumNotMet, QuorumUnreachable, RequestTooLarge
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.write_status import Status

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Command, Kind

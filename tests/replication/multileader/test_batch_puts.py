@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.ids import Millis, NodeId
 from kvstore.data_model.commands import PutBatch, TimestampRun
 from kvstore.replication.multileader import writes

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import Received
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS

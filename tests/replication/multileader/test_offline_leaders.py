@@ -4,7 +4,8 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks.causality import Sibling, decode, encode_context
+from kvstore.clocks.causality import Sibling
+from kvstore.clocks.encoding import decode, encode_context
 from kvstore.core.errors import QuorumUnreachable
 from kvstore.core.ids import NodeId
 from kvstore.partitioning.keyspaces import RING, STAR

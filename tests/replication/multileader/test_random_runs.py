@@ -9,7 +9,8 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks.causality import covers, decode
+from kvstore.clocks.causality import covers
+from kvstore.clocks.encoding import decode
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
 from tests.support.multileader.cluster import MultileaderCluster
 from tests.support.multileader.random_run import KEYS, RandomRun, check_end, check_once

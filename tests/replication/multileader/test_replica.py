@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import decode, encode_context
+from kvstore.clocks.encoding import decode, encode_context
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet, QuorumUnreachable
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.write_status import Status

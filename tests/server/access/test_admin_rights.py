@@ -11,7 +11,8 @@ from google.protobuf.message_factory import GetMessageClass
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from kvstore.access.actions import AlterRole, DeleteUser
-from kvstore.clocks.causality import Sibling, encode_single
+from kvstore.clocks.causality import Sibling
+from kvstore.clocks.encoding import encode_single
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX, timestamp_at, wall_of
 from kvstore.core.errors import (
     ClockTooFarAhead,

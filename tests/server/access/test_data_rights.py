@@ -8,7 +8,7 @@ import grpc
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import decode_context
+from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import NotReady, PermissionDenied, TransactionConflict, TransactionExpired, UnknownKeyspace
 from kvstore.core.ranges import KeyRange

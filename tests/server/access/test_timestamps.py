@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from kvstore.clocks.causality import Sibling, encode_single
+from kvstore.clocks.causality import Sibling
+from kvstore.clocks.encoding import encode_single
 from kvstore.clocks.hybrid_clock import timestamp_at, wall_of
 from kvstore.core.errors import ClockTooFarAhead, NotReady
 from kvstore.data_model.commands import Command, Kind, encode

@@ -1,6 +1,7 @@
 """A fake cluster whose partitions keep a log, and whose nodes serve it to watches."""
 
-from kvstore.clocks.causality import Versions, decode_context, encode, encode_context
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.encoding import decode_context, encode, encode_context
 from kvstore.core.errors import FeedCompacted, NotLeader
 from kvstore.data_model.change_feed import FeedChange, encode_feed, encode_row
 from kvstore.v1 import kv_pb2 as pb

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from math import inf
 from types import SimpleNamespace
 
-from kvstore.clocks import causality
+from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling
 from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.data_model.commands import Kind
@@ -63,7 +63,7 @@ def vector_of(view):
 
 
 def _arguments(known, operation, command):
-    context = causality.decode_context(command.context) if command.context else {}
+    context = encoding.decode_context(command.context) if command.context else {}
     value = None if command.kind == Kind.DELETE else command.value
     sibling = Sibling(operation.actor, operation.number, operation.time, value, expires=command.expiry(operation.time))
     return Proposal(command, context, known), sibling, operation.time
@@ -168,7 +168,7 @@ class Histories:
 
             # A smaller view is a shorter history, which an exhaustive search checks anyway.
             if self._rng or len(view) == len(history):
-                self._check_reads(history, view, causality.encode(results[0]))
+                self._check_reads(history, view, encoding.encode(results[0]))
         return records
 
     def _check_reads(self, history, view, record):

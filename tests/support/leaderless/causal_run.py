@@ -4,7 +4,8 @@ from random import Random
 
 from chaos.history import HistoryRecorder
 from chaos.models.causal_register import Version
-from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Versions, decode_context, merged, newest_only
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Versions, merged, newest_only
+from kvstore.clocks.encoding import decode_context
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import ReadDone, WriteDone

@@ -8,7 +8,8 @@ from random import Random
 
 import msgspec
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode, encode, encode_context, merged, newest_only
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, merged, newest_only
+from kvstore.clocks.encoding import decode, encode, encode_context
 from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId

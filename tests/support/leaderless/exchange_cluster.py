@@ -3,7 +3,8 @@
 from collections.abc import Collection, Iterable
 from random import Random
 
-from kvstore.clocks.causality import Sibling, Versions, decode, encode, merged
+from kvstore.clocks.causality import Sibling, Versions, merged
+from kvstore.clocks.encoding import decode, encode
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.partitioning.hashing import key_hash, record_digest

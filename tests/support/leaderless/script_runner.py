@@ -17,7 +17,7 @@
 A message appears when it is sent. `cart=eggs|milk [n1:1 n2:1]` is a record with two siblings, and its vector clock.
 """
 
-from kvstore.clocks.causality import decode
+from kvstore.clocks.encoding import decode
 from kvstore.replication.leaderless.effects import ReadDone, WriteDone
 from kvstore.replication.leaderless.messages import Collect, Fetch, Fetched, Propose, Store, Voted
 from tests.support.golden import parse

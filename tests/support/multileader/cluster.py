@@ -9,7 +9,8 @@ from collections.abc import Callable, Mapping
 from random import Random
 
 from chaos.simulation.checks.multileader_invariants import merge_changes
-from kvstore.clocks.causality import EMPTY_VERSIONS, Dot, Versions, covers, decode, encode_context
+from kvstore.clocks.causality import EMPTY_VERSIONS, Dot, Versions, covers
+from kvstore.clocks.encoding import decode, encode_context
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId

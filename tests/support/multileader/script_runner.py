@@ -15,7 +15,8 @@
 Actors, which are random numbers, are shown by the name of their leader.
 """
 
-from kvstore.clocks.causality import Context, decode_context
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import decode_context
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.change_sets import decode_change_set

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import msgspec
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode, encode_context
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
+from kvstore.clocks.encoding import decode, encode_context
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.data_model.commands import Command, CommandBatch, Kind, encode
 from kvstore.node.config import LeaderlessConfig, StorageConfig

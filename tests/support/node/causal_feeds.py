@@ -1,6 +1,7 @@
 """Reads the change feed of a leaderless or multi-leader partition."""
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, decode
+from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
+from kvstore.clocks.encoding import decode
 from kvstore.core.ids import NodeId
 from kvstore.data_model.change_feed import decode_records
 from kvstore.node.requests.messages import FeedFound

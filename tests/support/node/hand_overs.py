@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvstore.clocks.causality import encode_context
+from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG
 from kvstore.data_model.change_feed import decode_changes
 from kvstore.node.config import RaftConfig, StorageConfig

@@ -1,6 +1,6 @@
 """A simulated cluster with one leaderless or multileader partition, whose replicas the test moves."""
 
-from kvstore.clocks.causality import decode
+from kvstore.clocks.encoding import decode
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest
 from kvstore.node.requests.messages import Failure
 from kvstore.testing.sim_cluster import SimCluster

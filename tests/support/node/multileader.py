@@ -4,7 +4,8 @@ from typing import Any
 
 import msgspec
 
-from kvstore.clocks.causality import Versions, decode
+from kvstore.clocks.causality import Versions
+from kvstore.clocks.encoding import decode
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.node.multileader.partition import MultileaderPartition

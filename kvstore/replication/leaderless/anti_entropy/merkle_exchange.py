@@ -21,7 +21,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from kvstore.clocks.causality import decode
+from kvstore.clocks.encoding import decode
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.ranges import is_within

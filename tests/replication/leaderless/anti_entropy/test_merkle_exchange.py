@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvstore.clocks.causality import Versions, encode, merged
+from kvstore.clocks.causality import Versions, merged
+from kvstore.clocks.encoding import encode
 from kvstore.core.ids import NodeId
 from kvstore.partitioning.hashing import key_hash
 from kvstore.replication.leaderless.anti_entropy import merkle_exchange

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, encode, merged
+from kvstore.clocks.causality import EMPTY_VERSIONS, merged
+from kvstore.clocks.encoding import encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import is_young

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.clocks.causality import encode
+from kvstore.clocks.encoding import encode
 from kvstore.core.ids import Millis
 from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.responder import respond_to

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvstore.clocks.causality import encode
+from kvstore.clocks.encoding import encode
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.scheduler import ExchangeScheduler, size_of
 from kvstore.replication.leaderless.messages import (

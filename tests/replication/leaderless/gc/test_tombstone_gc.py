@@ -4,7 +4,8 @@ from random import Random
 
 import pytest
 
-from kvstore.clocks.causality import Sibling, Versions, encode
+from kvstore.clocks.causality import Sibling, Versions
+from kvstore.clocks.encoding import encode
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import Millis, NodeId
