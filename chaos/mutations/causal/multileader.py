@@ -162,8 +162,8 @@ def _take_sender_for_source(on_truncated: Callable[..., None]) -> Callable[..., 
 
 
 def _take_any_vector(on_applied: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: Link, leader: ReplicaState, message: Applied, out: Effects) -> None:
-        on_applied(self, leader, message, out)
+    def broken(self: Link, leader: ReplicaState, message: Applied, vector: Context, out: Effects) -> None:
+        on_applied(self, leader, message, vector, out)
         self._probe_id = 0
 
     return broken

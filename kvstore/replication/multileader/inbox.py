@@ -24,6 +24,9 @@ class Inbox:
         self.applied_change_sets = self.repeated_change_sets = 0
         """Change sets that were applied, and those that arrived again."""
 
+    def begin_step(self) -> None:
+        self.step_bytes_left = BYTES_PER_STEP
+
     def on_commits(self, state: ReplicaState, now: Instant, sender: NodeId, message: Commits, out: Effects) -> None:
         if message.is_deferred and not self._has_blocked_change_sets:
             self._on_deferred_change_sets(state, now, message)

@@ -1,4 +1,4 @@
-"""Begins and ends the state transfers of a leader (`state_transfer.py`). It has at most one at a time."""
+"""Recovery: a leader copies the records of another, all (`state_transfer.py`) or a damaged one (`row_repair.py`)."""
 
 from kvstore.clocks.causality import Context, descends
 from kvstore.clocks.encoding import decode_context
@@ -10,6 +10,8 @@ from kvstore.replication.multileader.state_transfer import StateTransfer
 
 
 class Recovery:
+    """Begins and ends the transfers of one leader, which has at most one at a time."""
+
     def __init__(self) -> None:
         self.transfer: StateTransfer | None = None
 
@@ -72,3 +74,13 @@ class Recovery:
             state.is_recovering = False
             state.merged_vector = {}
             state.reads.delay_until(Index(state.log.last + 1))
+
+    def begin_step(self, state: ReplicaState, now: Instant) -> None:
+        if self.transfer is not None or len(state.row_repair):
+            state.garbage.on_copying_records(now.wall, state.clock.latest)
+
+    def end_step(self, state: ReplicaState, out: Effects) -> None:
+        out.damaged = state.newly_damaged
+        state.newly_damaged = []
+        if self.transfer is not None:
+            self.transfer.keep_tree(state)
