@@ -1,6 +1,6 @@
 """Versions of a key: what a write replaces, what a merge keeps, and the laws of merging."""
 
-from itertools import count, permutations
+from itertools import combinations, count, permutations, product, starmap
 from random import Random
 
 import pytest
@@ -14,13 +14,20 @@ from kvstore.clocks.causality import (
     Sibling,
     Versions,
     after_write,
+    as_single_writes,
+    context_before,
     context_for_writer,
     covers,
     fully_expired_at,
     includes,
     joined,
+    lacks_named_write,
     merged,
     newest_only,
+    single_writes,
+    vector_part,
+    with_single_write,
+    without_expired,
 )
 from kvstore.clocks.encoding import (
     decode,
@@ -326,3 +333,57 @@ def test_last_writer_wins_cannot_be_combined_with_contexts() -> None:
     results = [outcomes(lww_replicas(Random(seed), with_contexts=True)[0]) for seed in range(3_000)]
     assert any(len(result) > 1 for result in results)
     assert any(() in result for result in results)
+
+
+def test_of_two_copies_of_a_write_the_later_renewal_stays_and_then_its_tombstone():
+    oldest_first = [
+        Sibling(1, 1, 5, b"v", expires=90),
+        Sibling(1, 1, 5, None, expires=90),
+        Sibling(1, 1, 5, b"v", expires=50, renewed=7),
+    ]
+    for earlier, later in combinations([Versions({1: 1}, (each,)) for each in oldest_first], 2):
+        assert merged(earlier, later) == merged(later, earlier) == later
+
+
+def test_a_merge_drops_a_replaced_sibling_beside_one_that_the_other_side_lacks():
+    unseen, replaced = Sibling(1, 1, 0, b"unseen"), Sibling(2, 1, 0, b"replaced")
+    assert merged(Versions({1: 1, 2: 1}, (unseen, replaced)), Versions({2: 1})).siblings == (unseen,)
+
+
+@pytest.mark.parametrize("wall, left", [(0, [0, 1, 9]), (1, [0, 9]), (8, [0, 9]), (9, [0])])
+def test_a_write_replaces_the_siblings_that_have_expired(wall, left):
+    siblings = tuple(Sibling(1, 1 + expires, 0, b"v", expires=expires) for expires in (0, 1, 9))
+    assert [each.expires for each in without_expired(Versions({1: 10}, siblings), wall).siblings] == left
+
+
+@pytest.mark.parametrize("values, expected", [([], 0), ([None, None], 1), ([None, b"a"], 1), ([b"a", b"b"], 2)])
+def test_tombstones_count_as_siblings_only_if_nothing_else_is_left(values, expected):
+    siblings = tuple(Sibling(1, counter, 0, value) for counter, value in enumerate(values, 1))
+    assert Versions({1: 2}, siblings).sibling_count == expected
+
+
+@pytest.mark.parametrize("timestamp, expected", [(10, {}), (20, {1: 1}), (21, {1: 2, 2: 1})])
+def test_the_context_before_a_timestamp_covers_no_sibling_from_then_on(timestamp, expected):
+    siblings = (Sibling(1, 1, 10, b"a"), Sibling(1, 2, 20, b"b"), Sibling(2, 1, 20, b"c"))
+    assert context_before(Versions({1: 2, 2: 1}, siblings), timestamp) == expected
+
+
+def test_contexts_behave_like_the_sets_of_their_writes():
+    vectors = [{}, {1: 1}, {1: 2}, {2: 1}, {1: 3, 2: 1}]
+    contexts = [*vectors, with_single_write({1: 1}, Dot(1, 3)), as_single_writes({1: 2, 2: 1})]
+
+    def writes(context):
+        return {dot for dot in starmap(Dot, product((1, 2), (1, 2, 3))) if covers(context, dot)}
+
+    assert writes(contexts[-1]) == {(1, 2), (2, 1)}
+    for one, other in product(contexts, contexts):
+        assert writes(other) == writes(vector_part(other)) | set(single_writes(other))
+        if one in vectors:
+            assert includes(one, other) == (writes(one) >= writes(other))
+            assert writes(joined(one, other)) == writes(one) | writes(vector_part(other))
+            assert lacks_named_write(Versions(one), other) != writes(one).issuperset(single_writes(other))
+
+
+def test_a_writer_gets_what_was_replaced_but_not_the_value_that_has_beaten_its_own():
+    after = Versions({1: 1, 2: 1}, (Sibling(2, 1, 9, b"newer"),))
+    assert context_for_writer(after, Dot(1, 1)) == {1: 1}
