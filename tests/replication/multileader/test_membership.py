@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore.clocks.causality import covers
-from kvstore.node.multileader.replica_change import closing_waits_for, copying_waits_for, joint_waits_for
+from kvstore.node.multileader import replica_change
 from kvstore.partitioning.keyspaces import TOPOLOGIES
 from kvstore.partitioning.replica_change import Kind, ReplicaChange, ReplicaSet
 from kvstore.replication.events import TimePassed
@@ -64,11 +64,11 @@ class Changing(MultileaderCluster):
         change, replica = self.present.change, self.replicas[name]
         match change.present_step.name:
             case "copying" if name in change.arriving:
-                return copying_waits_for(replica)
+                return replica_change.copying_waits_for(replica)
             case "joint":
-                return joint_waits_for(replica)
+                return replica_change.joint_waits_for(replica)
             case "closing" if name in change.leaving:
-                return closing_waits_for(replica)
+                return replica_change.closing_waits_for(replica)
         return ""
 
     def advance(self):
