@@ -20,6 +20,8 @@ from kvstore.replication.raft.messages import AppendRequest
 
 STEP_BYTES_MAX = 64 << 10
 """Small writes of this size take up to 25 ms. The last message of a step may exceed it."""
+SMALL_APPEND_BYTES: Final = 512
+"""Such an append may renew a lease, so it does not wait for other replicas. Raft's window limits their number."""
 WAITING_BYTES_MAX = 128 << 20
 MESSAGE_BYTES: Final = 64
 """What a message counts besides its writes, so that empty ones are limited too."""
@@ -51,7 +53,8 @@ class ReplicationBacklog:
     def defers(self, out: StepOutput, replica_set_id: ReplicaSetId, sender: NodeId, message: ReplicatedWrites) -> bool:
         """Take a message unless it may be delivered at once, and return whether it was taken."""
         size_bytes = _size_of(message)
-        if out.replicated_bytes < STEP_BYTES_MAX and (replica_set_id, sender) not in self.deferred:
+        is_small_append = size_bytes <= SMALL_APPEND_BYTES and type(message) is AppendRequest
+        if (out.replicated_bytes < STEP_BYTES_MAX or is_small_append) and (replica_set_id, sender) not in self.deferred:
             out.replicated_bytes += size_bytes
             return False
 

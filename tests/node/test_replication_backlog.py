@@ -93,7 +93,8 @@ def test_the_waiting_appends_of_a_dead_leader_do_not_delay_the_election():
         assert slow.node.leader_of(group) not in (None, leader)
 
 
-def test_the_appends_of_a_released_leader_never_wait():
+def test_the_appends_of_a_released_leader_never_wait(monkeypatch):
+    monkeypatch.setattr(replication_backlog, "SMALL_APPEND_BYTES", 0)
     with with_slow_replicas("leader", 1) as (_, (slow,)):
         sender, peer = next(iter(slow.node.liveness.peers.items()))
         full_step = StepOutput(Instant(0, 0), replicated_bytes=STEP_BYTES_MAX)
@@ -122,6 +123,11 @@ def test_senders_take_turns_and_each_keeps_its_order():
     assert [message.id for *_, message in backlog.resume(step_at(1))] == [1]
     assert [message.id for ms in (2, 3) for *_, message in backlog.resume(step_at(ms))] == [3, 2]
     assert not backlog.waiting_bytes
+
+
+def test_a_small_append_passes_a_full_step():
+    full_step = StepOutput(Instant(0, 0), replicated_bytes=STEP_BYTES_MAX)
+    assert not ReplicationBacklog().defers(full_step, 7, "n2", AppendRequest(1, None, [], 0, 0, None, 0))
 
 
 def test_the_backlog_is_limited_and_ends_with_its_sender(monkeypatch):

@@ -78,3 +78,13 @@ def test_a_long_round_trip_does_not_limit_the_rate_of_leaderless_pages(monkeypat
         began = cluster.now
         scan_at_once(cluster, 60)
         assert cluster.now - began < 5
+
+
+def test_a_leader_that_serves_only_reads_and_scans_keeps_its_lease():
+    with SimCluster(3, seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("key", b"v")
+        for _ in range(35):
+            list(db.scan())
+            cluster.sleep(0.2)
+            assert db.read("key").receipt.by_lease

@@ -48,6 +48,9 @@ class ReadConfirmation:
         group = self._group
         reads = [(each, *read) for each in self._queues.take_reading() for read in each.take_reads()]
         has_lease = self._lease_reads and group.raft.has_lease(out.now.monotonic)
+        if has_lease and reads:
+            # A quiescent group has no lease. All waiting reads would join the next round, and end in one long step.
+            group.raft.postpone_quiescence(out.now.monotonic)
 
         unconfirmed = []
         for partition, request_id, request in self._within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
