@@ -178,7 +178,7 @@ def salvage(context: Context, parsed: Parsed) -> CliResult:
     manifest = salvage_directory(Path(source), Path(target))
 
     if manifest.cluster == "embedded":
-        next_step = f"Export each keyspace with `kvstore -c {shlex.quote(target)} export`"
+        next_step = f"Export each keyspace with `kvstore -c {shlex.quote(str(Path(target).absolute()))} export`"
     else:
         next_step = f"Start the node with `--data {shlex.quote(target)}`, export each keyspace with `kvstore export`"
     lines = (

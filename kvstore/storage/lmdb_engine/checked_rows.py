@@ -107,7 +107,8 @@ class CheckedRows:
             if first >= end:
                 return
 
-            cursor.next() if previous else cursor.first()
+            move_to_first = cursor.next if previous else cursor.first
+            move_to_first()
             for key, row in cursor.iternext():
                 value = self._value_of(key, row)
                 if key <= previous:
@@ -175,17 +176,20 @@ class CheckedRows:
 
     def _check_gap(self, below: bytes, above: bytes) -> None:
         """Check two rows that seem adjacent. Each is searched from the root, as its page may belong elsewhere."""
+        # A cursor that is on a page searches there first, so each search takes a new one.
         if below:
             cursor = self.transaction.cursor()
-            if not (cursor.set_key(below) and (self._neighbour(cursor) if cursor.next() else AFTER_ALL_KEYS) == above):
+            is_found = cursor.set_key(below) and self._neighbour(cursor) == below
+            following = cursor.key() if is_found and cursor.next() else AFTER_ALL_KEYS
+            if not is_found or following != above:
                 raise self._out_of_order(below)
+
         if above != AFTER_ALL_KEYS:
             cursor = self.transaction.cursor()
-            if not (cursor.set_key(above) and (self._neighbour(cursor) if cursor.prev() else b"") == below):
+            is_found = cursor.set_key(above) and self._neighbour(cursor) == above
+            preceding = cursor.key() if is_found and cursor.prev() else b""
+            if not is_found or preceding != below:
                 raise self._out_of_order(above)
-        elif below:
-            cursor.last()
-            self._neighbour(cursor)
 
     def _neighbour(self, cursor: "lmdb.Cursor[bytes]") -> bytes:
         """Check the row at the cursor, and return its key."""
@@ -274,7 +278,8 @@ class WrittenRows(CheckedRows):
         """Check the neighbours of the new row at the cursor."""
         below, above = self._last_place
         cursor.prev()  # at least the summary is there
-        if not (cursor.key() == below < key < above):
+        continues_last = cursor.key() == below and below < key < above
+        if not continues_last:
             below = self._neighbour(cursor)
             cursor.next()
             above = self._neighbour(cursor) if cursor.next() else AFTER_ALL_KEYS
