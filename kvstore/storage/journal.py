@@ -44,6 +44,8 @@ _NUMBER = Struct(">Q")
 _POSITION = Struct(">QQI")
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(list[tuple[bytes, bytes | None, bytes | None]])
+_ERASED_BYTES_MIN = 4_096
+"""Records are only ever overwritten by others. So in a used journal, this many zeroes at the start are damage."""
 _BYTES_OR_NONE = (bytes, type(None))
 _FIRST_OPERATION = re.compile(
     rb"\x93(?:(?<=(\0\0.{14})[\x91-\x9f].)|(?<=(\0\0.{14})\xdc...)|(?<=(\0\0.{14})\xdd.{5}))", re.DOTALL
@@ -101,6 +103,9 @@ def read_records(data: bytes, saved: JournalPosition) -> list[list[Operation]]:
     """
     if len(data) < saved.size_bytes:
         raise Corruption(f"the journal was cut off: {len(data)} of {saved.size_bytes} bytes are there")
+    if saved.number and data.startswith(bytes(_ERASED_BYTES_MIN)):
+        raise Corruption("the journal is damaged: it has had records, but begins with zeroes")
+
     records: list[list[Operation]] = []
     position, number = 0, None
     while (found := _record_at(data, position, number, saved.salt)) is not None:

@@ -142,6 +142,7 @@ def verify(context: Context, parsed: Parsed) -> CliResult:
     manifest = found.manifest
     whose = f"node {manifest.node} of cluster {manifest.cluster}" if manifest is not None else "unknown node"
     tables = ", ".join(f"{count:,} {name}" for name, count in rows.items()) or "no rows"
+    content = f"{size(found.size_bytes)}: {tables}" if rows or found.is_intact else "its rows were not read"
     findings = [StyledLine(with_plain_keys(f"  {finding}"), "bad") for finding in found.findings]
     if found.omitted:
         findings.append(StyledLine(f"  and {found.omitted:,} more", "bad"))
@@ -162,7 +163,7 @@ def verify(context: Context, parsed: Parsed) -> CliResult:
         "advice": found.advice,
     }
     blocks: list[StyledLine | TableResult] = [
-        StyledLine(f"{folder}: {whose}, {size(found.size_bytes)}: {tables}"),
+        StyledLine(f"{folder}: {whose}, {content}"),
         *findings,
         *([StyledLine(found.advice)] if found.advice else []),
         verdict,
@@ -175,17 +176,20 @@ def salvage(context: Context, parsed: Parsed) -> CliResult:
 
     source = str(parsed.word("dir"))
     target = str(parsed.word("new_dir"))
-    manifest = salvage_directory(Path(source), Path(target))
+    manifest, lost_rows, lost_entries = salvage_directory(Path(source), Path(target))
 
     if manifest.cluster == "embedded":
         next_step = f"Export each keyspace with `kvstore -c {shlex.quote(str(Path(target).absolute()))} export`"
     else:
         next_step = f"Start the node with `--data {shlex.quote(target)}`, export each keyspace with `kvstore export`"
     lines = (
-        f"{target} has what is intact of {source}. Keys may be missing or outdated, and deleted ones may be back.",
+        f"{target} has what is intact of {source}.",
+        f"Known to be lost: rows {lost_rows:,}; log entries, each with one or more writes, {lost_entries:,}.",
+        "Keys may be missing or outdated, and deleted ones may be back.",
         f"{next_step}, and import it into a new database.",
     )
-    return ReportResult(blocks=[StyledLine(line) for line in lines], document={"dir": source, "new_dir": target})
+    document = {"dir": source, "new_dir": target, "lost_rows": lost_rows, "lost_log_entries": lost_entries}
+    return ReportResult(blocks=[StyledLine(line) for line in lines], document=document)
 
 
 def accept_older(context: Context, parsed: Parsed) -> CliResult:

@@ -82,6 +82,11 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         return bool(self.members)
 
     @property
+    def has_had_rows(self) -> bool:
+        """A single node records no members, but its format rises once it has a data file."""
+        return self.is_founded or self.format > FORMAT
+
+    @property
     def has_peers(self) -> bool:
         if self.member_list is msgspec.UNSET:
             return len(self.members) > 1
@@ -418,6 +423,8 @@ def read_manifest(path: Path) -> Manifest | None:
             f"{path} took part in cluster {manifest.cluster!r} but its data ({rows}) is gone. Restore it; or move the "
             "directory away, so that the node starts empty, under a new incarnation, and fetches its data again"
         )
+    if manifest.has_had_rows and not has_rows:
+        raise Corruption(f"the data of {path} ({rows}) is gone. Restore it; or move the directory away to begin empty")
     return manifest
 
 

@@ -7,7 +7,7 @@ data of a single node or of an embedded database is copied.
 import shutil
 from contextlib import closing
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -33,12 +33,20 @@ from kvstore.storage.journal import PendingRows, intact_records, load_position
 from kvstore.storage.keys import JOURNAL_POSITION, log_range
 from kvstore.storage.lmdb_engine import DATA_FILE, MAP_BYTES_MAX_DEFAULT, LmdbEngine
 from kvstore.storage.lmdb_engine.key_checksums import KEY_CHECKSUM_BYTES, SUMMARY_KEY, has_key_checksum
-from kvstore.storage.lmdb_engine.pages import readable_rows
+from kvstore.storage.lmdb_engine.pages import readable_rows, row_count
 
 _BATCH_BYTES: Final = 8 << 20
 
 
-def salvage_directory(source: Path, target: Path) -> Manifest:
+class Salvaged(NamedTuple):
+    manifest: Manifest
+    lost_rows: int
+    """Of all tables, so not each is a key."""
+    lost_entries: int
+    """The log entries that are known to be missing. Each may have had many writes."""
+
+
+def salvage_directory(source: Path, target: Path) -> Salvaged:
     """Raises ConfigError, InvalidRequest, Unavailable (open in a node), Corruption (the manifest) or StorageFull."""
     with translate_errors(source):
         manifest = read_manifest(source)
@@ -54,39 +62,48 @@ def salvage_directory(source: Path, target: Path) -> Manifest:
         folder = target / ENGINE_FOLDER
         limit_bytes = max(MAP_BYTES_MAX_DEFAULT, shutil.disk_usage(target).total)
         with closing(LmdbEngine.open(folder, map_bytes_max=limit_bytes)) as engine:
-            _copy_rows(source / ENGINE_FOLDER / DATA_FILE, engine)
+            lost_rows = _copy_rows(source / ENGINE_FOLDER / DATA_FILE, engine)
         with closing(LmdbEngine.open(folder, map_bytes_max=limit_bytes)) as engine:  # now it finds the split rows
-            _drop_damaged_values(engine)
+            lost_rows += _drop_damaged_values(engine)
             _replay_journal(source / ENGINE_FOLDER / JOURNAL_FILE, engine)
-            _fill_logs(engine)
+            lost_entries = _fill_logs(engine)
 
         # The manifest comes last, so that no node starts on an unfinished copy.
         for name in PROTECTED_FILE, MANIFEST_FILE:
             if (source / name).exists():
                 shutil.copy(source / name, target / name)
-    return manifest
+    return Salvaged(manifest, lost_rows, lost_entries)
 
 
-def _copy_rows(file: Path, engine: LmdbEngine) -> None:
-    """A row without the right key checksum may be from before format level 7, so it is copied whole. If its key is
-    damaged instead, its value then fails its own checksum.
-    """
+def _copy_rows(file: Path, engine: LmdbEngine) -> int:
+    """Copy the rows that can be reached, and return the number of the others."""
+    missing = row_count(file)
     batch = DiskBatch()
     for key, row in readable_rows(file):
-        if key > SUMMARY_KEY and len(key) <= ROW_KEY_BYTES_MAX:
+        if not 0 < len(key) <= ROW_KEY_BYTES_MAX:
+            continue
+        missing -= 1
+
+        # A row without the right key checksum may be from before format level 7, so it is copied whole. If its key is
+        # damaged instead, its value then fails its own checksum.
+        if key != SUMMARY_KEY:
             batch.put(key, row[KEY_CHECKSUM_BYTES:] if has_key_checksum(key, row) else row)
         if batch.size_bytes >= _BATCH_BYTES:
             engine.commit(batch)
             batch = DiskBatch()
+
     engine.commit(batch)
+    return max(0, missing)
 
 
-def _drop_damaged_values(engine: LmdbEngine) -> None:
+def _drop_damaged_values(engine: LmdbEngine) -> int:
+    """Return their number."""
     batch = DiskBatch()
     for key, value in engine.scan(b"", AFTER_ALL_KEYS):
         if row_problem(key, value):
             batch.delete(key)
     engine.commit(batch)
+    return len(batch.operations)
 
 
 def _replay_journal(file: Path, engine: LmdbEngine) -> None:
@@ -101,8 +118,8 @@ def _replay_journal(file: Path, engine: LmdbEngine) -> None:
     engine.commit(batch)
 
 
-def _fill_logs(engine: LmdbEngine) -> None:
-    """Put empty entries in place of the lost ones, because a node refuses a log with a hole."""
+def _fill_logs(engine: LmdbEngine) -> int:
+    """Put empty entries in place of the lost ones, because a node refuses a log with a hole. Return their number."""
     batch = DiskBatch()
     for replica_set_id, metadata in replica_metadata.load_all_metadata(engine):
         applied = load_applied(engine, metadata.storage_id)
@@ -117,6 +134,7 @@ def _fill_logs(engine: LmdbEngine) -> None:
         last = Entry(applied.term, applied.index, entry.payload)
         entry_log.append(batch, replica_set_id, _empty_entries(last, range(next_index, applied.index + 1)), None)
     engine.commit(batch)
+    return len(batch.operations)
 
 
 def _empty_entries(neighbour: Entry, indexes: range) -> list[Entry]:

@@ -179,7 +179,7 @@ def verify_directory(path: Path | str, pages: bool = True) -> VerifyReport:
         report = VerifyReport(path)
         _verify_manifest(report, path / MANIFEST_FILE)
         if not (rows / DATA_FILE).exists():
-            if report.manifest is not None and report.manifest.is_founded:
+            if report.manifest is not None and report.manifest.has_had_rows:
                 report.add(ENGINE_FOLDER, f"{DATA_FILE} is missing, though this node took part in a cluster")
         elif not pages or _verify_pages(report, rows):
             _verify_rows(report, rows)

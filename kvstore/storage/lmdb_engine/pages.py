@@ -4,8 +4,8 @@ This is the format of LMDB 0.9 on 64-bit machines:
 
     page    number u64 · pad u16 · flags u16 · lower u16 · upper u16, then an offset u16 for each node
     meta    a page whose content is: magic u32 · version u32 · two u64 · the record of the tree of free pages · that of
-            the main tree · last page u64 · transaction u64. A record has 48 bytes and ends with the root page. The
-            first one begins with the size of a page u32
+            the main tree · last page u64 · transaction u64. A record has 48 bytes and ends with the number of rows u64
+            and the root page u64. The first one begins with the size of a page u32
     node    low u16 · high u16 · flags u16 · key's length u16 · key · data. Of a leaf `high low` is the data's length,
             of a branch `flags high low` is the child's page
     data    the value; if the flag BIG is set, the number of the page where it begins. In the tree of free pages, a
@@ -30,7 +30,7 @@ _HEAD_BYTES: Final = 16
 _BRANCH: Final = 1
 _BIG: Final = 1
 _MAGIC: Final = 0xBEEFC0DE
-_META = Struct("<16xI20xI36xQ40xQ8xQ")
+_META = Struct("<16xI20xI36xQ32xQQ8xQ")
 _NODE = Struct("<HHHH")
 
 _OVERSIZED_VALUE = re.compile(r"header mp_pages \d+ != OVPAGES")
@@ -42,6 +42,7 @@ class _Meta(NamedTuple):
     magic: int
     page_bytes: int
     free_root: int
+    row_count: int
     root: int
     transaction: int
 
@@ -77,6 +78,12 @@ def free_pages(file: Path) -> set[int]:
             (count,) = unpack_from("<Q", value)
             free.update(unpack_from(f"<{count}Q", value, 8))
     return free
+
+
+def row_count(file: Path) -> int:
+    """Return how many rows the file should have; 0 if no meta page is readable."""
+    with file.open("rb") as data:
+        return next((meta.row_count for meta in _Pages(data).metas), 0)
 
 
 def readable_rows(file: Path) -> Iterator[Row]:

@@ -42,7 +42,7 @@ def folder(tmp_path):
 
 
 def salvaged(folder):
-    salvage_directory(folder, folder.with_name("salvaged"))
+    assert salvage_directory(folder, folder.with_name("salvaged")).lost_rows == 1
     with kvstore.open(folder.with_name("salvaged")) as db:
         return {key: value for key in ("order:110", *DATA) if (value := db.get(key)) is not None}
 
@@ -77,10 +77,23 @@ def test_the_writes_behind_a_damaged_sector_of_the_journal_are_salvaged(tmp_path
     with pytest.raises(Corruption, match=r"journal is damaged.*salvage"):
         kvstore.open(killed)
 
-    salvage_directory(killed, tmp_path / "salvaged")
+    lost_entries = salvage_directory(killed, tmp_path / "salvaged").lost_entries
     with kvstore.open(tmp_path / "salvaged", keyspace="orders") as db:
         lost = [key for key, value in DATA.items() if db.get(key) != value]
-    assert 0 < len(lost) < 10
+    assert 0 < len(lost) <= lost_entries < 10
+
+
+@pytest.mark.parametrize("name", ["data.mdb", "journal"])
+@pytest.mark.parametrize("erasure", ["removed", "cut", "zeroed"])
+def test_a_database_with_an_erased_file_does_not_open_as_an_empty_one(folder, name, erasure):
+    file = folder / "data" / name
+    file.write_bytes(bytes(file.stat().st_size if erasure == "zeroed" else 0))
+    if erasure == "removed":
+        file.unlink()
+
+    with pytest.raises(Corruption, match=r"[Rr]estore"):
+        kvstore.open(folder)
+    assert not verify_directory(folder).is_intact
 
 
 @pytest.mark.detects("scrubs-audit-the-file")
