@@ -354,7 +354,7 @@ async def test_a_writer_that_ends_in_order_leaves_an_empty_journal(tmp_path: Pat
         await asyncio.get_running_loop().run_in_executor(None, harness.writer.close)
         assert len(rows_in(harness.engine)) == 3
         assert not journal_of(harness).pending
-        (tmp_path / "data" / "journal").write_bytes(bytes(64 * KIB))  # nothing in it is needed any more
+        (tmp_path / "data" / "journal").write_bytes(b"?" * (64 * KIB))  # nothing in it is needed any more
     assert len(rows_after_a_crash(tmp_path)) == 3
 
 
