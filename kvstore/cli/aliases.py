@@ -29,6 +29,8 @@ ALIASES = {
     "monitor": "watch",
     "rm ...": "del ...",
     "sadd KEY ...": "members KEY add ...",
+    "set KEY VALUE": "put KEY VALUE",
+    "set KEY VALUE ex SECONDS": "put KEY VALUE --ttl SECONDS",
     "setex KEY SECONDS VALUE": "put KEY VALUE --ttl SECONDS",
     "setnx KEY VALUE": "put KEY VALUE --if-absent",
     "smembers KEY": "members KEY",
@@ -68,6 +70,7 @@ ALIASES = {
     "info": "status --detail",
     "member list": "cluster members",
     "nodes": "cluster members",
+    "nodetool status": "status",
     "ping": "status",
     # operations
     "backup create ...": "cluster backup ...",
@@ -105,6 +108,9 @@ def translated(words: Sequence[str]) -> list[str]:
     >>> translated(["SETEX", "login", "60", "ann", "-q"])
     ['put', 'login', 'ann', '--ttl', '60', '-q']
     """
+    if _is_own_set(words):
+        return list(words)
+
     for alias, command in ALIASES.items():
         pattern = alias.removesuffix(REST).split()
         rest = words[len(pattern) :]
@@ -117,6 +123,13 @@ def translated(words: Sequence[str]) -> list[str]:
 
 def translated_option(flag: str, following: str) -> str:
     return OPTION_ALIASES.get(f"{flag} {following}") or OPTION_ALIASES.get(flag, flag)
+
+
+def _is_own_set(words: Sequence[str]) -> bool:
+    """Only SET in capitals is that of Redis, because `set cart milk` may lack its `add`, and would overwrite a set."""
+    if not words or words[0].lower() != "set":
+        return False
+    return words[0] != "SET" or any(word.lower() in ("add", "remove") for word in words[2:3])
 
 
 def _fits(expected: str, word: str) -> bool:

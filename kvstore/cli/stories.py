@@ -28,7 +28,7 @@ def read_story(receipt: "Receipt", version: "Version | None") -> Iterator[str]:
     else:
         how = ", as the leader with a valid lease" if receipt.by_lease else ""
         yield f"{receipt.node} read {partition} at log entry {receipt.index} in term {receipt.term}{how}"
-    yield from _version_lines(version)
+    yield from _version_lines(version, receipt.mode)
 
 
 def write_story(receipt: "Receipt", version: "Version | None") -> Iterator[str]:
@@ -44,7 +44,7 @@ def write_story(receipt: "Receipt", version: "Version | None") -> Iterator[str]:
     yield f"{_replicas(receipt)} had it before the answer{hints}"
     if receipt.repeated:
         yield "this was a retry, after an attempt without a definite answer"
-    yield from _version_lines(version)
+    yield from _version_lines(version, receipt.mode)
 
 
 def commit_story(context: Context, tx: "Transaction[bytes]") -> list[str]:
@@ -87,9 +87,10 @@ def _replicas(receipt: "Receipt") -> str:
     return " ".join(sorted(receipt.answered_by)) or format_count(receipt.acknowledged, "replica")
 
 
-def _version_lines(version: "Version | None") -> Iterator[str]:
+def _version_lines(version: "Version | None", mode: str) -> Iterator[str]:
     if version is None:
         return
     if version.clock is not None:
-        yield f"vector clock {version.clock}"
+        scope = ", without the nodes of replaced values" if mode == "multileader" else ""
+        yield f"vector clock {version.clock}{scope}"
     yield f"version {version}"

@@ -390,4 +390,5 @@ class ClusterStatus:
             load = f", leads {report['leads']} of {report['replicas']} replicas" if "leads" in report else ""
             state = "; ".join(report.get("problems", ())) or "healthy"
             lines.append(shorten(f"{report.get('node')}: {state}{load}", STATUS_COLUMNS))
+            lines += (shorten(f"warning: {warning}", STATUS_COLUMNS) for warning in report.get("warnings", ()))
         return "\n".join(lines)

@@ -24,13 +24,14 @@ def test_habits_on_the_command_line(kvstore):
         ("keys *", "n"),
     ]:
         assert kvstore(*line.split()).text.strip() == printed
+    assert kvstore("SET", "cart", "add", "tea").code == 0 and kvstore("set", "cart", "milk").code == 2
     assert kvstore("delete", "keyspace", "n").code == 2
     assert kvstore("get", "n", "-w", "json").text.startswith("{")
 
 
 def test_habits_in_the_shell(kvstore):
     shell = ShellDriver(kvstore, is_terminal=True)
-    for line in ["BEGIN;", "put a 1", "abort ;", "create keyspace c --mode leaderless;", "\\l", "put b '-w'"]:
+    for line in ["BEGIN;", "SET a 1 EX 9", "abort ;", "create keyspace c --mode leaderless;", "\\l", "put b '-w'"]:
         assert "error" not in shell.run_line(line)
     assert kvstore("scan").text == "b\t-w\n"
     assert "n1 n2 n3 had it" in shell.run_line("kvstore -k c put a 1 -w 3 --trace")

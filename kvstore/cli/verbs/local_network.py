@@ -120,7 +120,8 @@ def _change_links(context: Context, words: list[str], change: "Callable[[Network
     nodes = [cluster.node(word).id for word in words]
     cluster.change_faults(lambda faults: faults.change_links(nodes, change))
     lines = faults_in_force(cluster.folder).lines
-    return DoneResult(message=f"faults in force: {'; '.join(lines) or 'none'}", facts={"faults": list(lines)})
+    message = context.terminal.fold(f"faults in force: {'; '.join(lines) or 'none'}")
+    return DoneResult(message=message, facts={"faults": list(lines)})
 
 
 _NODES = Argument(

@@ -104,7 +104,7 @@ def test_a_carriage_return_ends_a_line_outside_values(kvstore, newline):
     assert [value for value, _ in kvstore.client.rows.values()] == [b"x\ry", b"one\ntwo", b"#fff"]
 
 
-@pytest.mark.parametrize("comment", ["# old config", "## config", "#old config", "// config"])
+@pytest.mark.parametrize("comment", ["# old config", "## config", "#old config", "// config", "-- config"])
 def test_the_words_of_a_comment_are_no_keys(kvstore, comment):
     kvstore("shell", "-e", "put config 1", "-e", f"del draft {comment}")
     assert b"config" in kvstore.client.rows
