@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 CALL_BYTES: Final = 1 << 10
 """A call costs a node as much as this many bytes."""
 WINDOW_BYTES_MIN: Final = 4 << 10
+UNKNOWN_COMMIT_BYTES: Final = 4 << 10
+"""Assumed until a window has seen a commit. Otherwise all waiting transactions would pass it in one batch of reads."""
 GROWTH: Final = 1.25
 GROWTH_INTERVAL_S: Final = 0.1
 """A full window grows by this factor in a round trip, or in this time, which a node needs to report a wait."""
@@ -149,7 +151,7 @@ class Window:
 
     def _cost(self, batch: RequestBatch) -> int:
         commits = len(batch.futures) if _is_read_of_transactions(batch) else 0
-        return CALL_BYTES + batch.size + commits * self._commit_bytes
+        return CALL_BYTES + batch.size + commits * (self._commit_bytes or UNKNOWN_COMMIT_BYTES)
 
     def _shrink(self, batch: RequestBatch) -> None:
         now = self._clock()
