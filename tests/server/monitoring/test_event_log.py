@@ -79,7 +79,7 @@ def test_rows_deleted_for_a_snapshot_are_logged_once(caplog: pytest.LogCaptureFi
 
 def test_keys_with_many_siblings_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     event_log, crowding = ClusterEventLog(), SiblingCounter()
-    host = SimpleNamespace(id=7, replica=SimpleNamespace(sibling_counter=crowding))
+    host = SimpleNamespace(id=7, replica=SimpleNamespace(state=SimpleNamespace(sibling_counter=crowding)))
     whole = cast(Node, SimpleNamespace(replicas=SimpleNamespace(leaderless_partitions=lambda: iter([host]))))
     for count in range(2, 40):
         crowding.observe(b"cart:42", count)
