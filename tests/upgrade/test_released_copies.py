@@ -101,7 +101,8 @@ def test_an_offline_leader_before_0_5_is_refused_only_at_an_expiry_and_leaves_no
     name = create(db, "multileader", "crdt")
     space = db.keyspace(name)
     join = f"with kvstore.open('{tmp_path}/' + name, join=url, keyspace={name!r}, name=name) as own: own.sync(); "
-    space.increment("tea")
+    space.increment("tea", ttl="1h")
+    space.persist("tea")  # only the log still has the expiry, so the leader must begin with the state
     space.increment("tea")
     old.run("name = 'first'", join + "assert own.counter('tea').value() == 2")
     db.forget_leader("first")
