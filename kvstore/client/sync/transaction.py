@@ -307,15 +307,17 @@ class Transaction(TransactionSpace[V]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        has_failed = True
         try:
             if kind is None and (not self._inner._attempt.end_state):
                 self.commit()
             elif isinstance(error, Exception) and (not _is_failure_of_call(error)):
                 with suppress(ClientClosed):
                     self._thread.run_direct(self._inner._confirm_reads(error))
+            has_failed = kind is not None
         finally:
             if self._inner._attempt.scope is not None:
                 self._inner._attempt.scope.end()
-            if not self._inner._attempt.end_state:
+            if has_failed:
                 with suppress(ClientClosed):
                     self.rollback()
