@@ -47,6 +47,9 @@ class Scope:
         """The context is not reset, because a block may end in another one, as a dependency of FastAPI does."""
         if self.attempt is not None and self.contested is not None:
             self.contested.update(filter(self.attempt.depends_on, self.inner_writes))
+            # At level snapshot no read is validated, but one fails if the old value is no longer kept.
+            if conflict := self.attempt.conflict:
+                self.contested.update((route, key) for route, key in self.inner_writes if key == conflict.key)
         self.attempt = None
         self.enclosing = ()
 

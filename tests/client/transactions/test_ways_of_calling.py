@@ -155,3 +155,18 @@ def test_a_block_that_only_reads_may_call_an_independent_function(db):
         db.run_transaction(lambda tx: tx.increment("failures"))
         raise PermissionError
     assert db.get("failures") == 1
+
+
+def test_an_inner_function_that_fails_a_snapshot_read_commits_only_once():
+    with SimCluster(1, mode="leaderless", transactions=True) as cluster:
+        db = cluster.client().space(codec=codecs.json)
+
+        @db.transactional(level="snapshot")
+        def outer(tx):
+            tx.put("b", 1)
+            db.run_transaction(lambda tx: tx.update("a", lambda old: (old or 0) + 1))
+            tx.get("a")
+
+        with pytest.raises(InvalidRequest, match="first attempt only"):
+            outer()
+        assert db.get_many(["a", "b"]) == {"a": 1}
