@@ -71,5 +71,6 @@ def test_clients_are_redirected_or_refused(tmp_path, monkeypatch):
         monkeypatch.setenv("KVSTORE_URL", developers.url)
 
         output = run_pytest(tmp_path, "-o", "kvstore_nodes=1")
-        assert "= 6 passed in" in output, output
+        assert "= 6 passed, 2 warnings in" in output, output
+        assert "shop.py:12: RuntimeWarning: this client connects to" in output
         assert db.get("a") == b"real"
