@@ -3,12 +3,16 @@
 import os
 import sys
 from contextlib import contextmanager
-from importlib import import_module
+from importlib import import_module, metadata
 
 import kvstore
 
 LIBRARY, ORDER, URL = sys.argv[1:]
 HAS_GREEN_THREADS = ORDER != "native-threads"
+
+# If httpx2 is installed, eventlet's resolver imports it, and eventlet then prints a traceback even without kvstore.
+installed_version = metadata.version
+metadata.version = lambda name: "0" if name == "httpx2" else installed_version(name)
 green = import_module(LIBRARY)
 
 
