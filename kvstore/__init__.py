@@ -10,13 +10,13 @@
     with kvstore.open("data") as db:                    # the same API on one node inside this process, no ports
         db.put("user:1", b"Ada")
 
-Layers of the codebase. A package imports only itself and packages of lower layers: never another package of its own
-layer, never a higher layer. Layers 0 to 3 and `kvstore.sim` do no I/O: they import no asyncio, sockets, threads,
-clocks, random numbers, grpc or lmdb. I/O is done behind five interfaces: `kvstore/storage/lmdb_engine/`,
-`kvstore/tls/`, `kvstore/transport/`, `kvstore/server/` and `kvstore/client/`. Four layers have an inner order: layer 0
-is ordered as drawn, `kvstore.node` is below the rest of layer 3 and `kvstore.tls` below `kvstore.transport`,
-`kvstore.local` is below the gateways, and `cluster` is above `chaos`. Packages that do I/O find the differences between
-operating systems in `kvstore.system`, which imports only `kvstore.core`.
+The code has layers. A package imports only packages of lower layers, unless its layer has an inner order: layer 0 is
+ordered as drawn, `kvstore.node` is below the rest of layer 3 and `kvstore.tls` below `kvstore.transport`,
+`kvstore.local` is below the gateways, and `cluster` is above `chaos`.
+
+I/O is done behind five interfaces: `kvstore/storage/lmdb_engine/`, `kvstore/tls/`, `kvstore/transport/`,
+`kvstore/server/` and `kvstore/client/`. They find the differences between operating systems in `kvstore.system`. The
+rest of layers 0 to 3, and `kvstore.sim`, use no sockets, threads or files, and are given their time and random numbers.
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
     6  kvstore.cli · kvstore.testing                    command line and shell · test support for applications
