@@ -12,7 +12,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from chaos.checkers.verdict import Checked, verdict_of
+from chaos.checkers.verdict import Answer, Checked, Verdict, verdict_of
 from chaos.history import Operation
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import RecordingClient
@@ -101,5 +101,9 @@ class WaitingCalls(Workload):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         ends = [each for each in history if each.kind == "resumed"]
+        if not ends:
+            yield CheckResult(check=RESUME, verdict=Verdict(Answer.UNKNOWN, ("the run has ended early",)))
+            return
+
         findings = tuple(f"the {each.key} still waits after {RESUME_S_MAX:g} s" for each in ends if not each.output)
         yield CheckResult(check=RESUME, verdict=verdict_of(findings, checked=Checked(len(ends), "call")))
