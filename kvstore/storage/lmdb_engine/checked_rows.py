@@ -87,14 +87,13 @@ class CheckedRows:
                     raise self._health.report("its summary is missing")
 
     def get(self, key: bytes) -> bytes | None:
-        below, above = self._gap
-        if below < key < above:
-            return None
-
         row = self.transaction.get(key)
         if row is not None:
             return self._value_of(key, row)
-        self._gap = self._check_absent(key)
+
+        below, above = self._gap
+        if not below < key < above:
+            self._gap = self._check_absent(key)
         return None
 
     def scan(self, start: bytes, end: bytes) -> Iterator[Row]:
