@@ -9,8 +9,8 @@ from collections.abc import Callable
 from inspect import signature
 from typing import Any, Final, TypeVar
 
-from kvstore.client.keys import Token
-
+Token = TypeVar("Token")
+"""See `keys.Token`. The command line loads this module for its help, so it imports nothing of the client."""
 F = TypeVar("F", bound=Callable[..., Any])
 OMITTED: Final[Any] = object()
 """The default of `if_version`. Code that passes an optional version on uses `or_omitted`."""
