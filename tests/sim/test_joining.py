@@ -5,6 +5,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import METADATA_GROUP, Incarnation, NodeId
 from kvstore.faults import CopyDisk, Crash, Heal, Restart, RestoreDisk, WipeDisk
 from kvstore.faults.units import MILLI, SECOND
@@ -204,7 +205,7 @@ def test_refusals_change_nothing():
     ask(sim, CreateKeyspaceRequest(Settings("carts", mode="multileader", conflicts="merge:json-union@1", partitions=1)))
     ask(sim, AdmitRequest("carts", OfflineLeader(NodeId("laptop"), 1), ()))
     new = NodeInfo(NodeId("n5"), "z0", "n5:1", "n5:3", "n5:2")
-    good = JoinRequest("sim", new, Incarnation(5), 0, 6, ["json-union@1"])
+    good = JoinRequest("sim", new, Incarnation(5), 0, NEWEST_LEVEL, ["json-union@1"])
     cases = [
         ({"cluster": "other"}, {}, "WrongCluster", "correct the address, or cluster.id"),
         ({"timeline": sim.ring.timeline ^ 1 << 20}, {}, "ForeignData", "join with an empty directory"),
@@ -228,7 +229,7 @@ def test_refusals_change_nothing():
 def test_a_second_process_under_the_name_and_addresses_of_a_running_node_waits():
     sim = started()
     joined(sim)
-    request = JoinRequest("sim", sim.ring.nodes["n4"], Incarnation(5), 0, 6, [])
+    request = JoinRequest("sim", sim.ring.nodes["n4"], Incarnation(5), 0, NEWEST_LEVEL, [])
     assert "another process runs as n4" in ask(sim, request).message
 
 

@@ -55,8 +55,10 @@ def test_many_large_reads_are_spread_over_steps_that_follow_at_once(monkeypatch,
     assert all(isinstance(cluster.answers[1_000 + number], Found | PageFound) for number in range(100))
 
 
-def submit(cluster, request, request_ids, deadline_ms=5_000):
-    events = [ClientRequest(request_id, request, cluster.now + deadline_ms) for request_id in request_ids]
+def submit(cluster, request, request_ids, deadline_ms=5_000, sender=1):
+    events = [
+        ClientRequest(request_id, request, cluster.now + deadline_ms, sender=sender) for request_id in request_ids
+    ]
     cluster.step(cluster.leader_of(KEY), events)
 
 
@@ -66,16 +68,17 @@ def test_a_partition_with_many_queued_reads_does_not_starve_the_others():
     other = next(group for group in map(cluster.partition_id_of, (b"%d" % each for each in range(9))) if group != busy)
     assert node.replicas.partition(other).raft_group is node.replicas.partition(busy).raft_group
     submit(cluster, PageRequest(busy, b""), range(1_000, 1_200))
-    submit(cluster, PageRequest(other, b""), [2_000])
-    cluster.step(node.me, [])
+    submit(cluster, PageRequest(other, b""), [2_000], sender=2)
+    for _ in range(2):  # a large page fills a step, and the connections take turns
+        cluster.step(node.me, [])
     assert isinstance(cluster.answers.get(2_000), PageFound) and 1_199 not in cluster.answers
 
 
-def test_queued_reads_are_dropped_at_their_deadline():
+def test_queued_reads_are_refused_when_they_have_waited_too_long():
     cluster = cluster_with_a_large_value()
     submit(cluster, PageRequest(cluster.partition_id_of(KEY), b""), range(1_000, 4_000), deadline_ms=10)
     cluster.run(220)
-    assert cluster.answers[3_999].code == "DeadlineExceeded"
+    assert cluster.answers[3_999].code == "Overloaded"
     assert cluster.nodes[cluster.leader_of(KEY)].replicas.partition(cluster.partition_id_of(KEY)).is_idle
 
 
