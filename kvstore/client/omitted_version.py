@@ -7,22 +7,23 @@ Released programs test for that version, and pass None for "no condition", so ne
 import warnings
 from collections.abc import Callable
 from inspect import signature
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-Token = TypeVar("Token")
-"""See `keys.Token`. The command line loads this module for its help, so it imports nothing of the client."""
+if TYPE_CHECKING:  # the command line loads this module for its help, which needs no client
+    from kvstore.client.keys import Token
+
 F = TypeVar("F", bound=Callable[..., Any])
 OMITTED: Final[Any] = object()
 """The default of `if_version`. Code that passes an optional version on uses `or_omitted`."""
 
 
-def or_omitted(version: Token | None) -> Token:
+def or_omitted(version: "Token | None") -> "Token":
     """Return the argument for a caller whose None does mean "no condition"."""
     argument: Token = OMITTED if version is None else version
     return argument
 
 
-def checked_version(if_version: Token | None, if_absent: bool = False) -> Token | None:
+def checked_version(if_version: "Token | None", if_absent: bool = False) -> "Token | None":
     """Return the version, or None if there is none. A public method calls this, and the warning names its caller."""
     if if_version is None and not if_absent:
         warnings.warn(
