@@ -19,31 +19,27 @@ class MissedWrites:
     def __init__(self, replica: MultileaderReplica) -> None:
         self._replica = replica
         self._until: int | None = None
-        self._awaited: dict[NodeId, Context | None] = dict.fromkeys(replica.state.up) if replica.state.log.last else {}
+        self.awaited: dict[NodeId, Context | None] = dict.fromkeys(replica.state.up) if replica.state.log.last else {}
         """None: the peer has not sent its vector yet. A new partition has missed nothing."""
 
     def on_step(self, now: Millis) -> None:
-        if not self._awaited:
-            return
         self._until = self._until or now + FORWARDING_MS_MAX
 
-        for peer, vector in list(self._awaited.items()):
+        for peer, vector in list(self.awaited.items()):
             link = self._replica.state.links.get(peer)
             if link is None or now >= self._until:
-                del self._awaited[peer]
+                del self.awaited[peer]
             elif link.ever_sent_vector:
-                vector = self._awaited[peer] = vector or link.vector
+                vector = self.awaited[peer] = vector or link.vector
                 if link.catching_up or descends(self._replica.state.vector, vector):
-                    del self._awaited[peer]
+                    del self.awaited[peer]
 
     def substitutes(self, now: Millis, *, has_position: bool) -> tuple[NodeId, ...]:
         """Return the leaders that should serve a request. With a position, it may need what only this leader has."""
         self.on_step(now)
-        if not self._awaited:
-            return ()
 
         replica = self._replica
-        ahead = [peer for peer in replica.state.up if peer in self._awaited]
+        ahead = [peer for peer in replica.state.up if peer in self.awaited]
         return tuple(
             peer
             for peer in ahead

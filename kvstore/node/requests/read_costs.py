@@ -9,7 +9,7 @@ from typing import Final
 
 from kvstore.core.ids import ReplicaSetId
 from kvstore.node.leader.serving.read_results import AnyRead
-from kvstore.node.requests.messages import Found, HistoryRequest, PageFound, PageRequest
+from kvstore.node.requests.messages import Found, HistoryRequest, PageFound, PageRequest, WriteRequest
 
 VALUE_BYTES_PER_UNIT: Final = 256
 PAGE_BYTES_PER_UNIT: Final = 64
@@ -25,8 +25,8 @@ class ReadCosts:
         self._keyspace_of = keyspace_of
         self._units: dict[tuple[int, bool], int] = {}
 
-    def units_of(self, request: AnyRead) -> int:
-        if not self._units:
+    def units_of(self, request: AnyRead | WriteRequest) -> int:
+        if not self._units or isinstance(request, WriteRequest):
             return 0
         is_page = isinstance(request, PageRequest | HistoryRequest)
         return self._units.get((self._keyspace_of(request.group), is_page), 0)

@@ -158,4 +158,6 @@ def _ahead_after_restart(out: StepOutput, request: Request, partition: CausalRep
     """Return the leaders with writes that this one has missed. A leaderless coordinator asks a quorum in any case."""
     if isinstance(partition, LeaderlessPartition) or not isinstance(request, (ReadRequest, PageRequest, WriteRequest)):
         return ()
+    if not partition.missed_writes.awaited:
+        return ()
     return partition.missed_writes.substitutes(out.now.monotonic, has_position=bool(request.after))
