@@ -1,6 +1,7 @@
 """Administration requests, independent of the transport that brings them.
 
-api.py             all requests, and their adapters for gRPC and for clients in the same process
+api.py             all requests, and their adapter for clients in the same process
+grpc_service.py    their adapter for gRPC
 users.py           users, roles and tokens
 alter_keyspace.py  changes the settings of a keyspace in steps
 splits.py          begins, shows and cancels the split of a keyspace

@@ -1,7 +1,7 @@
 """Administration requests of clients, independent of the transport.
 
 `AdminApi` executes them on a node. `InProcessAdmin` has the administration calls of a client's transport, for nodes in
-the same process. The gRPC service Admin passes its calls to `AdminApi`.
+the same process.
 
 `AdminApi.call` is the entry point. Group 0 is the Raft group of the metadata. Many calls need a format level, which is
 the version of the stored formats that all nodes can read (`core/format_levels.py`).
@@ -80,9 +80,8 @@ from kvstore.server.admin.restore import switch_keyspaces
 from kvstore.server.admin.splits import SplitCall
 from kvstore.server.admin.stop_check import stop_obstacles
 from kvstore.server.admin.users import AccessApi
-from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.v1 import admin_pb2 as pb
-from kvstore.v1 import admin_pb2_grpc, ring_pb2
+from kvstore.v1 import ring_pb2
 from kvstore.wire.rings import encode_compact, encode_keyspace, encode_ring
 
 CALL_MS_MAX = 24 * 3_600_000
@@ -470,16 +469,3 @@ class InProcessAdmin(ABC):
 
     async def call_admin(self, request: Message, timeout_s: float) -> Any:
         return await self._run_admin(lambda node, left_ms: node.call(request, left_ms), timeout_s)
-
-
-class AdminService(admin_pb2_grpc.AdminServicer):
-    """Serves every call of proto/kvstore/v1/admin.proto."""
-
-    def __init__(self, api_of_call: Callable[[], AdminApi]) -> None:
-        self._api_of_call = api_of_call
-        for call in SERVICE.methods:
-            setattr(self, call.name, self._serve)
-
-    async def _serve(self, request: Message, context: Context) -> Any:
-        async with handle_errors(context):
-            return await self._api_of_call().call(request, remaining_ms(context, CALL_MS_MAX))
