@@ -1,8 +1,13 @@
 """Finds the keys that a bulk write repeats, in bounded memory."""
 
 import sqlite3
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+CACHE_KIB: Final = 32 << 10
+"""Holds a million short keys. Beyond the cache, a scattered key takes about three times as long."""
+PARAMETERS_MAX: Final = 800
+"""Two for each key. SQLite before 3.32 allows 999 in a statement."""
 
 
 class DistinctKeys:
@@ -10,13 +15,24 @@ class DistinctKeys:
 
     def __init__(self) -> None:
         self._db = sqlite3.connect("")
+        self._db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
         self._db.execute(
             "CREATE TABLE keys (keyspace TEXT, key BLOB, label, PRIMARY KEY (keyspace, key)) WITHOUT ROWID"
         )
 
     def add(self, keys: Iterable[tuple[str, bytes]]) -> int:
         """Add keys, each after its keyspace, and return how many were new. Raises OSError."""
-        return self._change("INSERT OR IGNORE INTO keys VALUES (?, ?, NULL)", keys)
+        cells: list[str | bytearray] = []
+        for keyspace, key in keys:
+            cells += keyspace, bytearray(key)  # for bytes, sqlite3 would first look for an adapter
+
+        # A statement with many rows takes half the time of one for each row.
+        new = 0
+        for first in range(0, len(cells), PARAMETERS_MAX):
+            some = cells[first : first + PARAMETERS_MAX]
+            rows = ", ".join(["(?, ?, NULL)"] * (len(some) // 2))
+            new += self._change(f"INSERT OR IGNORE INTO keys VALUES {rows}", [some])
+        return new
 
     def label(self, keys: Iterable[tuple[str, bytes, str | None]]) -> None:
         """Replace the labels of keys. Raises OSError."""
@@ -25,7 +41,7 @@ class DistinctKeys:
     def count_labels(self) -> dict[str, int]:
         return dict(self._db.execute("SELECT label, count(*) FROM keys WHERE label NOTNULL GROUP BY label"))
 
-    def _change(self, statement: str, rows: Iterable[tuple[Any, ...]]) -> int:
+    def _change(self, statement: str, rows: Iterable[Sequence[Any]]) -> int:
         try:
             return self._db.executemany(statement, rows).rowcount
         except sqlite3.OperationalError as error:

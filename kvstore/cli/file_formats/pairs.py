@@ -22,7 +22,7 @@ RECORD_ERRORS = (ValueError, TypeError, LookupError, AttributeError, ArithmeticE
 """What the conversion of a record with an unexpected structure raises. Only that record is refused."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # a frozen one takes several times as long to create
 class Pair:
     """One key and value, and the line of the file where they begin."""
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from kvstore.client.arrow import require
 from kvstore.client.keys import Key
 from kvstore.client.options import AsOf, Ttl
+from kvstore.client.records import Record
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.sync.mapping import SpaceMapping
 
@@ -40,6 +41,10 @@ class SpaceHandle(Handle, Generic[V]):
     def __contains__(self, key: object) -> bool:
         """`"a" in db` is like `exists`."""
         return key in self.mapping()
+
+    def _read_known(self, keys: list[bytes]) -> dict[bytes, Record[V]]:
+        """Run `KeyspaceView.read_known`, for `kvstore import`."""
+        return self._thread.run(self._inner._view.read_known(keys))
 
     def mapping(self) -> SpaceMapping[V]:
         """The same keys as a dict-like object, for code that takes a mapping: `for key in m`, `m.pop("a")`.

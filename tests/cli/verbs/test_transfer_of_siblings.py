@@ -73,3 +73,22 @@ def test_an_export_that_ends_early_reports_the_number_of_keys(
         run = line("export")
         assert run.code == code and "it ends after 2 keys" in run.err
         assert run.out.count(b"\n") == 2
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
+def test_an_import_replaces_whatever_its_keys_have(line, db, mode):
+    db.create_keyspace(mode, mode=mode)
+    space = db.keyspace(mode)
+    space.put_many({"same": b"new", "other": b"old", "deleted": b"new", "twice": b"new"})
+    space.delete("deleted")
+    space.put("twice", b"old")
+    space.put("expiring", b"new", ttl="1h")
+
+    # The first batch has only new keys, and the second one repeats some of them.
+    keys = [*map(str, range(2_000)), *map(str, range(500)), "same", "other", "deleted", "twice", "expiring", "absent"]
+    rows = "key,value\n" + "".join(f"{key},new\n" for key in keys)
+    facts = json.loads(line("import", "-", "-k", mode, "-o", "json", stdin=rows.encode()).out)
+
+    assert (facts["imported"], facts["repeated"], facts["unchanged"]) == (2_006, 500, 501)
+    stored = [(len(record.siblings), record.value, record.expires) for record in space.scan_records()]
+    assert stored == [(1, b"new", None)] * 2_006
