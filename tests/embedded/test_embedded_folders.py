@@ -6,7 +6,7 @@ import pytest
 
 import kvstore
 from kvstore.cli.connection import connect
-from kvstore.embedded import database as embedded
+from kvstore.embedded.read_only import open_copy
 from tests.support.cli.fake_client import CommandLine
 
 
@@ -35,7 +35,8 @@ def test_a_read_only_database_is_read_from_a_copy_that_takes_no_writes(tmp_path,
         db.put("a", b"1")
         assert "in use" in line("-c", str(folder), "get", "a").err
     assert line("-c", str(folder), "put", "a", "2").code == 0  # the folder only appears to be read-only
-    monkeypatch.setattr(embedded, "HomeClusterClient", lambda runtime: pytest.fail("the copy may connect"))
+    with open_copy(folder) as copy, pytest.raises(kvstore.errors.Unavailable):
+        copy.sync_status()  # the copy must never connect to a cluster
     times = {file: file.stat().st_mtime_ns for file in tmp_path.rglob("*")}
     assert line("-c", str(folder), "export").out == b'{"key":"a","value":"2"}\n'
     assert {file: file.stat().st_mtime_ns for file in tmp_path.rglob("*")} == times

@@ -6,14 +6,14 @@ page is read.
 Most scans are short. So the leader of each Raft group merges the first page of the partitions that it carries, and only
 the rest of the range is read from each partition. A range within one hash tag is read only from that tag's partition.
 A synchronous client gets the first page of a scan with a small limit on the caller's thread (`direct_calls.py`), if one
-request is enough.
+request is enough. An embedded database reads the first page of every scan there, in leader mode without a request.
 
 After a split of the keyspace, the scan continues in the new partitions after the last key that it has passed.
 
 The history of a key is read in pages, too.
 """
 
-from asyncio import Future, gather
+from asyncio import Future, gather, sleep
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -30,7 +30,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.siblings import is_present
 from kvstore.clocks.causality import Versions
-from kvstore.core.errors import WrongPartition
+from kvstore.core.errors import KvError, WrongPartition
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import MERGED_PAGE_BYTES, MERGED_PAGE_ROWS, MERGED_PARTITIONS_MAX
 from kvstore.core.ranges import page_limit
@@ -159,11 +159,12 @@ class ScanCursor:
 
     @property
     def may_begin_directly(self) -> bool:
-        """Whether the caller's thread may read the first page, which is likely to be the only one.
+        """Whether the caller's thread may read the first page: if it is likely the only one, or the node is embedded.
 
         A session may not: the event loop would change it with the later pages, while the caller's thread uses it.
         """
-        return 0 < self._range.limit <= MERGED_PAGE_ROWS and self.options.session is None
+        is_short = 0 < self._range.limit <= MERGED_PAGE_ROWS
+        return (is_short or self._runtime.direct_node is not None) and self.options.session is None
 
     @property
     def has_ended(self) -> bool:
@@ -200,16 +201,19 @@ class ScanCursor:
 
     async def _read_first_page(self) -> Page | None:
         """Return the first rows of all partitions; None if each partition has to be asked for its own."""
+        may_merge = self.may_begin_merged and self._mode == LATEST and not self.route.is_causal
+        if may_merge and (embedded_page := self._read_embedded_page()) is not None:
+            if not self._runtime.direct_calls.is_current():
+                await sleep(0)  # other tasks run as during a request
+            return embedded_page
+
         partition_ids = self._partitions_in_range
         self._first_bytes = min(self._runtime.scan_bytes or FIRST_PAGES_BYTES, FIRST_PAGES_BYTES)
         if len(partition_ids) == 1 and self._runtime.direct_calls.is_current():
             with suppress(WrongPartition):  # `_merge` follows the split
                 return await self._read_page(partition_ids[0], self._page(partition_ids[0], self._range.start))
 
-        may_merge = (
-            self.may_begin_merged and len(partition_ids) > 1 and self._mode == LATEST and not self.route.is_causal
-        )
-        if not may_merge:
+        if not may_merge or len(partition_ids) == 1:
             return None
 
         subscans = self._subscans()
@@ -222,6 +226,20 @@ class ScanCursor:
         is_short = 0 < self._range.limit <= MERGED_PAGE_ROWS
         subscans_max = len(partition_ids) - 1 if is_short else len(partition_ids) // 2
         return await self._read_subscans(subscans) if len(subscans) <= subscans_max else None
+
+    def _read_embedded_page(self) -> Page | None:
+        """Return the first rows from a node in this process; None if a request is necessary."""
+        node = self._runtime.direct_node
+        if node is None or not self.route.is_valid:
+            return None
+
+        what = self._range
+        limit = min(what.limit or MERGED_PAGE_ROWS, MERGED_PAGE_ROWS)
+        try:
+            rows, resume = node.read_page(self._partitions_in_range, what.start, what.end, limit, what.keys_only)
+        except KvError:
+            return None
+        return [*rows], resume
 
     def _subscans(self) -> list[list[PartitionId]]:
         """Divide the partitions into subscans: lists within one Raft group, whose leader can merge their rows."""

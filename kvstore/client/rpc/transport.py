@@ -24,6 +24,7 @@ from google.protobuf.message import Message
 
 from kvstore.core.errors import KvError, error_from_wire
 from kvstore.core.ids import PartitionId
+from kvstore.data_model.commands import StoredValue
 from kvstore.transport.credentials import CallMetadata
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
@@ -134,13 +135,19 @@ class HasDirectChannel(Protocol):
 
 @runtime_checkable
 class DirectNode(Protocol):
-    """The transport to a node in this process, which also serves reads of single keys without messages."""
+    """The transport to a node in this process, which also serves linearizable reads without messages."""
 
     def read_key(self, partition_id: PartitionId, key: bytes) -> bytes | None:
         """Return the value that a linearizable read returns; None if the key does not exist.
 
         Raises KvError if a request is necessary. May be called on any thread.
         """
+        ...
+
+    def read_page(
+        self, partition_ids: list[PartitionId], start: bytes, end: bytes, limit: int, keys_only: bool
+    ) -> tuple[list[tuple[bytes, StoredValue]], bytes]:
+        """Return the first rows of a range like `read_key`, and the start of the next page (b"": none)."""
         ...
 
 

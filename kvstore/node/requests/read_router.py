@@ -5,18 +5,20 @@ means that a request came from a peer and not from a client. The node completes 
 in leader mode that is the partition's Raft group.
 
 The request queue can only estimate what pages cost, so those beyond `STEP_EFFORT_MAX` wait in a backlog. A client in
-the same process can read a single key without a request or a step (`read_key`).
+the same process can read a key or a page without a request or a step (`leader/serving/direct_reads.py`).
 """
 
 from collections.abc import Iterator
 
 from kvstore.core.errors import NotReady
-from kvstore.core.ids import Millis, NodeId, PartitionId
+from kvstore.core.ids import Instant, Millis, NodeId, PartitionId
+from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.core.request_failures import before_any_change
 from kvstore.core.staged_names import is_intents
 from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
 from kvstore.node.feeds.watchers import Feeds
-from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
+from kvstore.node.leader.rows.mvcc_store import PageRow, PartitionRows
+from kvstore.node.leader.serving import direct_reads
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import STEP_EFFORT_MAX
@@ -162,23 +164,30 @@ class ReadRouter:
         self._feeds.on_request(out, request_id, request, partition, place)
 
     def read_key(self, partition_id: PartitionId, key: bytes, now: Millis) -> bytes | None:
-        """Return the value that a linearizable read of the key returns; None if it does not exist.
+        """Read a key without a request. Raises KvError if one is necessary."""
+        value = direct_reads.read_key(self._current_rows(partition_id, now), key)
+        self._operations["read"] += 1
+        return value
 
-        Raises NotReady if only a request can find out: in other modes, without a lease, if a prepared transaction may
-        have written the key, and for a value that may have expired. Raises Corruption for a damaged row.
-        """
+    def read_page(
+        self, partition_ids: list[PartitionId], start: bytes, end: bytes, limit: int, keys_only: bool, now: Instant
+    ) -> tuple[list[PageRow], bytes]:
+        """Read a page of several partitions without a request. Raises KvError if one is necessary."""
+        check_bound(start)
+        check_bound(end)
+        if len(partition_ids) > MERGED_PARTITIONS_MAX:
+            raise NotReady("the merge would delay the next step for too long")
+
+        partitions = [self._current_rows(partition_id, now.monotonic) for partition_id in partition_ids]
+        page = direct_reads.read_page(partitions, start, end, limit, keys_only, now.wall)
+        self._operations["page"] += 1
+        return page
+
+    def _current_rows(self, partition_id: PartitionId, now: Millis) -> PartitionRows:
         partition = self._replicas.partition(partition_id)
         if not isinstance(partition, LeaderPartition) or self._open_requests.stopping:
             raise NotReady("this replica does not serve direct reads")
-        state = partition.state
-        if state is None or state.open.locks or not partition.raft.has_lease(now):
-            raise NotReady("the value may change without a new entry")
-        row = state.rows.read(key)
-        # Only the row of a value that expires has the field `EXPIRES`.
-        if row is not None and len(row) > EXPIRES:
-            raise NotReady("the value may have expired")
-        self._operations["read"] += 1
-        return None if row is None else row[VALUE]
+        return direct_reads.current_rows(partition, now)
 
     def resumed_pages(self, out: StepOutput) -> Iterator[tuple[int, Request]]:
         """Yield the deferred pages that fit into this step. They have a budget of their own."""

@@ -58,22 +58,28 @@ class DeferredFree:
 class SortedRuns:
     """Keys that were added, sorted."""
 
-    __slots__ = ("_runs", "count")
+    __slots__ = ("_runs",)
 
     def __init__(self) -> None:
         self._runs: list[list[bytes]] = []
-        self.count = 0
+
+    @property
+    def count(self) -> int:
+        return sum(map(len, self._runs))
 
     def add(self, keys: list[bytes]) -> None:
         """Take over a list of keys, in any order."""
         if not keys:
             return
-        self.count += len(keys)
         keys.sort()
         runs = self._runs
-        while runs and len(runs[-1]) < 2 * len(keys):
-            keys = _merged(runs.pop(), keys)
-        runs.append(keys)
+        kept = len(runs)
+        while kept and len(runs[kept - 1]) < 2 * len(keys):
+            kept -= 1
+            keys = _merged(keys, runs[kept])
+
+        # This is the only change, so an interrupted call loses no key (`leader/serving/direct_reads.py`).
+        runs[kept:] = [keys]
 
     def first(self, start: bytes, count: int) -> list[bytes]:
         """Return the first `count` keys from `start` on, sorted."""

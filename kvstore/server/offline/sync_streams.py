@@ -11,8 +11,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-import grpc
-
 from kvstore.core import format_levels
 from kvstore.core.errors import KvError, MalformedFrame
 from kvstore.core.ids import NodeId, PartitionId
@@ -148,7 +146,7 @@ class SyncStream:
                 await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _read(self, read: Callable[[], Awaitable[Any]]) -> None:
-        while (message := await read()) is not grpc.aio.EOF:
+        while isinstance(message := await read(), pb.SyncMessage):  # gRPC returns a marker at the end
             ring = self._runtime.node.ring
             assert ring is not None, "the handshake requires a ring"
             keyspace = ring.keyspace(self._keyspace)

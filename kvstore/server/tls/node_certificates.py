@@ -9,7 +9,6 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.config.schema import split_address
 from kvstore.tls.certificates import NODE_UNIT, Certificates, Description, TlsFiles, is_node_certificate
 from kvstore.tls.failures import explain
-from kvstore.transport.grpc_check import grpc_refusal
 
 
 class NodeCertificates(Certificates):
@@ -41,6 +40,8 @@ class NodeCertificates(Certificates):
     @cached_property
     def grpc_problem(self) -> str:
         """Why gRPC clients refuse these certificates; empty if they accept them. Raises OSError."""
+        from kvstore.transport.grpc_check import grpc_refusal  # an embedded database does without gRPC
+
         reason = grpc_refusal(self, self._host)
         return reason and f"{self.files.cert}: gRPC clients cannot connect with this certificate: {reason}"
 

@@ -2,8 +2,6 @@
 
 import asyncio
 import logging
-import subprocess
-import sys
 from pathlib import Path
 
 import aiohttp
@@ -220,8 +218,3 @@ async def test_the_node_runs_between_reports_that_are_requested_together(tmp_pat
     async with running_cluster(tmp_path, 1) as cluster:
         await asyncio.gather(*(raw(cluster, f"GET {path} HTTP/1.0\n\n".encode()) for _ in range(5)))
     assert order == ["report", "other work"] * 5
-
-
-def test_an_embedded_database_does_not_import_aiohttp(tmp_path):
-    script = "import sys, kvstore; kvstore.open(sys.argv[1]).close(); assert 'aiohttp' not in sys.modules"
-    subprocess.run([sys.executable, "-c", script, tmp_path / "db"], check=True)

@@ -115,6 +115,10 @@ class PartitionGroup(RaftGroup):
     def state_of(self, partition: PartitionId) -> PartitionState | None:
         """Return the state of a partition; None while it is not open, or is sealed for a move to another group."""
 
+    def must_catch_up(self, partition: PartitionId) -> bool:
+        """Return whether `state_of` would first move writes of the partition."""
+        return False
+
     def with_open_transactions(self) -> list[PartitionId]:
         """Return the partitions that have open transactions and are not sealed."""
         states = {each: self.state_of(each) for each in self._may_have_transactions()}

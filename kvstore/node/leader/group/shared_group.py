@@ -134,6 +134,9 @@ class SharedGroup(PartitionGroup):
         state = None if self._state is None else self._state.partition(partition)
         return None if state is None or state.seal is not None else state
 
+    def must_catch_up(self, partition: PartitionId) -> bool:
+        return self._state is not None and self._state.must_catch_up(partition)
+
     def _may_have_transactions(self) -> list[PartitionId]:
         return [] if self._state is None else self._state.partitions.with_open_transactions()
 

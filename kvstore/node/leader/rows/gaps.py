@@ -45,16 +45,15 @@ class Gaps:
 
     def apply_puts(self, table: MemoryTable) -> None:
         """Cut the keys of the table's new puts out of the gaps. Must be called before the other methods."""
-        seen = self._seen
+        if gaps := self._gaps:
+            first = gaps[0].start
+            end = gaps[-1].end
+            for key, value in zip(table.keys[self._seen :], table.values[self._seen :], strict=True):
+                if value is not None and first <= key < end:
+                    self._split_at(key)
+
+        # This comes last, so that an interrupted call is repeated (`serving/direct_reads.py`).
         self._seen = len(table.keys)
-        gaps = self._gaps
-        if not gaps:
-            return
-        first = gaps[0].start
-        end = gaps[-1].end
-        for key, value in zip(table.keys[seen:], table.values[seen:], strict=True):
-            if value is not None and first <= key < end:
-                self._split_at(key)
 
     def end_table(self, table: MemoryTable) -> None:
         """Apply the last puts of a memory table that is about to be flushed. The next table begins empty."""

@@ -5,5 +5,6 @@ admission.py       which writes wait for locks
 queued_writes.py   writes that are in no entry yet
 reads.py           serves reads by their consistency level
 read_results.py    builds their answers
+direct_reads.py    reads of an embedded database without a request
 spanning.py        requests for several partitions of a group
 """

@@ -107,10 +107,11 @@ class PartitionState:
     def advance(self, applied: LogPosition, timestamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""
         rows = self.rows
-        rows.applied = LogPosition(applied.term, Index(applied.index + self.offset)) if self.offset else applied
         rows.timestamp = timestamp
         rows.log_time = Millis(timestamp >> COUNTER_BITS)
         rows.closed_timestamp = closed_timestamp
+        # This comes last, so that an interrupted call is repeated (`serving/direct_reads.py`).
+        rows.applied = LogPosition(applied.term, Index(applied.index + self.offset)) if self.offset else applied
 
     def advance_flushed(self, group: GroupMeta) -> None:
         """Handle that the rows on disk are complete as far as this meta row of the group says.

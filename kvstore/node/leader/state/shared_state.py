@@ -134,6 +134,10 @@ class SharedState:
             self._catch_up(partition)
         return self._states.get(partition)
 
+    def must_catch_up(self, partition: PartitionId) -> bool:
+        """Return whether the next use of a partition begins its flush, or gives it buffered puts."""
+        return partition in self._buffer.puts or (self._flush is not None and partition in self._flush.waiting)
+
     def _catch_up(self, partition: PartitionId) -> None:
         """Begin the flush of a partition if it is waiting, and then give it its buffered puts."""
         if self._flush is not None and partition in self._flush.waiting:
