@@ -54,7 +54,9 @@ class ReplicationBacklog:
         """Take a message unless it may be delivered at once, and return whether it was taken."""
         size_bytes = _size_of(message)
         is_small_append = size_bytes <= SMALL_APPEND_BYTES and type(message) is AppendRequest
-        if (out.replicated_bytes < STEP_BYTES_MAX or is_small_append) and (replica_set_id, sender) not in self.deferred:
+        if is_small_append and (replica_set_id, sender) not in self.deferred:
+            return False
+        if out.replicated_bytes < STEP_BYTES_MAX and not self.deferred:  # or it would take the room of those that wait
             out.replicated_bytes += size_bytes
             return False
 
@@ -65,8 +67,8 @@ class ReplicationBacklog:
         return True
 
     def resume(self, out: StepOutput) -> Iterator[tuple[ReplicaSetId, NodeId, ReplicatedWrites]]:
-        """Yield one message, and more while the step has room."""
-        while self.deferred:
+        """Yield messages while the step has room."""
+        while self.deferred and out.replicated_bytes < STEP_BYTES_MAX:
             source = next(iter(self.deferred))
             waiting = self.deferred.pop(source)
             message, size_bytes, _ = waiting.popleft()
@@ -76,8 +78,6 @@ class ReplicationBacklog:
             self.waiting_bytes -= size_bytes
             out.replicated_bytes += size_bytes
             yield source.replica_set_id, source.sender, message
-            if out.replicated_bytes >= STEP_BYTES_MAX:
-                return
 
     def busy_replica_sets(self) -> dict[NodeId, list[ReplicaSetId]]:
         """Return the replicas to which each peer should send no more for now (`requests/busy_replicas.py`)."""

@@ -125,6 +125,16 @@ def test_senders_take_turns_and_each_keeps_its_order():
     assert not backlog.waiting_bytes
 
 
+def test_new_and_waiting_messages_share_the_room_of_a_step():
+    backlog = ReplicationBacklog()
+    first, second = step_at(0), step_at(1)
+    assert [backlog.defers(first, 7, "n2", store(number)) for number in (0, 1)] == [False, True]
+    assert not list(backlog.resume(first))
+
+    assert backlog.defers(second, 7, "n3", store(2))
+    assert [message.id for *_, message in backlog.resume(second)] == [1]
+
+
 def test_a_small_append_passes_a_full_step():
     full_step = StepOutput(Instant(0, 0), replicated_bytes=STEP_BYTES_MAX)
     assert not ReplicationBacklog().defers(full_step, 7, "n2", AppendRequest(1, None, [], 0, 0, None, 0))

@@ -73,7 +73,7 @@ def test_a_flood_leaves_as_much_room_for_another_keyspace_and_for_renewals(origi
     node = Stepped()
     for sender in range(50):
         node.add(sender=sender, size=WHOLE_BUDGET)
-    small = [node.add(**origin) for _ in range(100)]
+    small = [node.add(**origin) for _ in range(BUDGET_FIRST // 20)]
     assert set(small) <= set(node.step(25) + node.step(25))
 
 
