@@ -20,12 +20,11 @@ from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from kvstore.client.rpc.read_requests import ReadCall
-from kvstore.client.rpc.request_batch import HELD, QUEUED, SENT, UNASSIGNED, RequestBatch
+from kvstore.client.rpc.request_batch import DONE, HELD, QUEUED, SENT, UNASSIGNED, WAITING, RequestBatch
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_attempts import awaits_replicas
 from kvstore.core.errors import DeadlineExceeded, KvError
-from kvstore.v1 import kv_pb2 as pb
+from kvstore.core.staged_names import is_intents
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
@@ -150,7 +149,7 @@ class Window:
             self._commit_bytes = (3 * (self._commit_bytes or size) + size) // 4
 
     def _cost(self, batch: RequestBatch) -> int:
-        commits = len(batch.futures) if _is_read_of_transactions(batch) else 0
+        commits = len(batch.futures) if batch.precedes_commits else 0
         return CALL_BYTES + batch.size + commits * (self._commit_bytes or UNKNOWN_COMMIT_BYTES)
 
     def _shrink(self, batch: RequestBatch) -> None:
@@ -178,6 +177,7 @@ class Window:
                 del self._dispatcher.windows[self._route]
                 return
             self._size *= 2
+            self._ends_at = now + GROWTH_INTERVAL_S + self._service_s  # until then, no node could object
 
         if now >= self._paused_until:
             self._send(now, room=self._size - self._bytes_in_flight(now))
@@ -212,7 +212,7 @@ class Window:
         """Fail the operations of a batch that would probably not be answered in time."""
         # A node lets a call wait for less than half of its time.
         needed_s = 3 * self._service_s + min(3 * self._queued_s, QUEUE_ALLOWANCE_S_MAX)
-        if _is_read_of_transactions(batch):
+        if batch.precedes_commits:
             needed_s *= TRANSACTION_CALLS
         latest_held = max(self._held[-1].deadlines, default=now)
         latest_left_s = self._in_flight_limit.last_deadline(otherwise=latest_held) - now
@@ -221,13 +221,16 @@ class Window:
             self._dispatcher.expire(batch, due)
 
     def _bytes_in_flight(self, now: float) -> int:
-        stuck_before = now - STUCK_S_MIN - 2 * (self._queued_s + self._service_s)
-        self._sent = {
-            batch: None
-            for batch in self._sent
-            if batch.state is QUEUED or (batch.state is SENT and batch.last_sent > stuck_before)
-        }
+        self._sent = {batch: None for batch in self._sent if self._takes_room(batch, now)}
         return sum(map(self._cost, self._sent))
+
+    def _takes_room(self, batch: RequestBatch, now: float) -> bool:
+        if batch.state is SENT or (batch.state is WAITING and batch.continues_work):
+            return now - batch.last_sent < STUCK_S_MIN + 2 * (self._queued_s + self._service_s)
+        if batch.state is DONE and batch.precedes_commits and is_intents(self._route.info.name):
+            # A leaderless transaction now reads from its replicas, which is a call to another keyspace.
+            return now - batch.last_sent < 2 * self._service_s
+        return batch.state is QUEUED
 
     def close(self) -> None:
         self._timer.cancel()
@@ -243,10 +246,6 @@ def unsent_error() -> KvError:
         "not sent before the deadline: the cluster is overloaded; nothing was written: send less, or try again later",
         unsent=True,
     )
-
-
-def _is_read_of_transactions(batch: RequestBatch) -> bool:
-    return isinstance(batch, ReadCall) and batch.mode.level == pb.READ_LEVEL_SNAPSHOT
 
 
 def _order_of_calls(batch: RequestBatch) -> tuple[float, int]:

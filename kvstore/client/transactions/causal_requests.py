@@ -56,7 +56,7 @@ class CausalCall(SharedCall[T]):
     Each future gets its result and the `Path`.
     """
 
-    __slots__ = ("mode", "path")
+    __slots__ = ("_follows_read", "mode", "path")
 
     spans = False
     proves_leader = False
@@ -75,6 +75,15 @@ class CausalCall(SharedCall[T]):
         self.mode = mode
         self.path = path
         self.node = path.node
+        self._follows_read = bool(path.node)
+
+    @property
+    def precedes_commits(self) -> bool:
+        return not self.is_write
+
+    @property
+    def continues_work(self) -> bool:
+        return self._follows_read
 
     def takes(self, mode: WriteMode, path: Path, size: int) -> bool:
         return self.mode == mode and self.path == path and self.size + size <= self.bytes_max

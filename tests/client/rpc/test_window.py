@@ -62,7 +62,7 @@ def test_the_capacity_is_served_and_the_rest_is_not_sent(mode):
         unsent = [number for number, result in enumerate(results) if "overloaded; nothing was written" in str(result)]
 
         assert len(results) - len(errors) > 0.8 * 4 * CAPACITY
-        assert len(unsent) > 0.7 * len(errors) and isinstance(results[unsent[0]], DeadlineExceeded)
+        assert len(unsent) > 0.8 * len(errors) and isinstance(results[unsent[0]], DeadlineExceeded)
         assert not any(cluster.client().get_many([f"key{number}" for number in unsent]).values())
 
 
@@ -141,6 +141,34 @@ def test_transactions_that_have_begun_are_completed():
         results = cluster.run(main())
     later = results[len(results) * 2 // 5 :]
     assert len(later) - len(errors_of(later)) > 0.6 * 3 * CAPACITY
+
+
+@pytest.mark.parametrize(
+    ("mode", "settings", "level"),
+    [("leaderless", {"transactions": True}, "serializable"), ("multileader", {}, "causal")],
+)
+def test_transactions_without_a_leader_are_shed_before_their_first_read(mode, settings, level):
+    have_read = []
+
+    async def insert(tx, number):
+        await tx.get(f"key{number}")
+        have_read.append(number)
+        await tx.put(f"key{number}", VALUE)
+
+    async def main():
+        await cluster.async_client().create_keyspace("orders", mode=mode, **settings)
+        spaces = [cluster.async_client().keyspace("orders") for _ in range(12)]
+
+        async def transact(number):
+            with kvstore.timeout(2):
+                await spaces[number % 12].run_transaction(insert, number, level=level)
+
+        return await offer(transact, 3 * CAPACITY, 7)
+
+    with slow_cluster() as cluster:
+        results = cluster.run(main())
+    later = [results[number] for number in have_read if 0.3 < number / len(results) < 0.8]
+    assert len(errors_of(later)) < 0.15 * len(later)
 
 
 def test_a_call_whose_deadline_has_passed_in_the_socket_is_not_executed():
