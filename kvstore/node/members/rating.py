@@ -13,7 +13,7 @@ beyond its distance.
 """
 
 from math import ceil
-from statistics import median_high
+from statistics import median_high, median_low
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import NodeId
@@ -154,7 +154,8 @@ class Rating:
             return None
 
         if measured := [each.of(part) for each in others if each.of(part) or part is Part.LINKS]:
-            others_us = median_high(measured)
+            # One quick disk of three is worth a move. The other timings vary too much to rely on a single peer.
+            others_us = median_low(measured) if part is Part.DISK else median_high(measured)
         elif earlier := self._earlier_finding(part):
             others_us = earlier.others_us  # the peers have become idle
         else:
