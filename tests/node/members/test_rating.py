@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvstore.faults import NetworkFaults, SlowDisk, Weather, between
+from kvstore.core import format_levels
+from kvstore.faults import ClientWeather, NetworkFaults, SlowDisk, Weather, between
 from kvstore.node.members.round_trip import HALF_DAY_MS, RoundTrip
 from kvstore.sim.cpu import Cpu
 from kvstore.testing import SimCluster
@@ -52,7 +53,7 @@ def test_a_slow_node_is_named_and_avoided_until_it_has_been_well_for_a_while(mod
 
         cluster.sleep(20)  # an idle cluster does not forget it
         (warning,) = warnings_of(db)
-        assert warning.startswith(f"{node}'s {part} take")
+        assert warning.startswith(f"{node}'s {part} take") and warning in str(db.status())
 
         mend(cluster)
         assert node not in servers(cluster, db, 9)
@@ -68,6 +69,35 @@ def test_nothing_moves_if_all_nodes_are_slow(part, nodes):
         before = servers(cluster, db, 1)
         slow_down(cluster, part, *cluster.nodes)
         assert set(servers(cluster, db, 8)) == set(before) and not warnings_of(db)
+
+
+def test_clients_find_the_only_quick_disk_of_three():
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near=1)
+        slow_down(cluster, "disk", "n1", "n2")
+        assert servers(cluster, db, 9)[-1] == "n3" and len(warnings_of(db)) == 2
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_client_leaves_a_node_while_only_its_own_link_is_slow(mode):
+    with SimCluster(seed=1, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        (node,) = set(servers(cluster, db, 1))
+        cluster.inject(ClientWeather(NetworkFaults(delay_us_min=150_000, delay_us_max=150_000), (node,)))
+        assert servers(cluster, db, 10).count(node) <= 6 and not warnings_of(db)
+
+        mend(cluster)
+        assert servers(cluster, db, 5)[-1] == node
+
+
+@pytest.mark.parametrize(("level", "moves"), [(6, True), (7, False)])
+def test_a_client_judges_disks_by_itself_only_while_nodes_may_lack_a_rating(level, moves, monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", level)
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client()
+        (node,) = set(servers(cluster, db, 1))
+        cluster.inject(SlowDisk(node, 300_000, 300_000))
+        assert (servers(cluster, db, 3)[-1] != node) == moves
 
 
 def test_a_short_incident_moves_nothing_and_a_relapse_doubles_the_probation():
