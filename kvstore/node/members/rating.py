@@ -109,8 +109,10 @@ class Rating:
         return [f"{self.slowness.describe(me)}; {effect}; {ADVICE[self.slowness.part]}"]
 
     def _end_period(self, out: StepOutput) -> None:
-        # A single slow link may be the fault of the other end, so the best one counts.
-        delays_ms = (peer.round_trip.delay_ms(out.now.monotonic) for peer in self._liveness.peers.values() if peer.up)
+        # A single slow link may be the fault of the other end, so the best one counts. The link to an avoided peer does
+        # not: if it were the last one, both ends would report its delay, and that peer would seem well.
+        peers = (peer for peer in self._liveness.peers.values() if peer.up and not peer.is_avoided)
+        delays_ms = (peer.round_trip.delay_ms(out.now.monotonic) for peer in peers)
         own = self._liveness.timings = self.meter.end_period(links_ms=min(delays_ms, default=0))
 
         others = self._comparable_timings(own)

@@ -166,12 +166,13 @@ def test_a_leader_stays_in_its_zone(nodes):
         assert set(servers(cluster, db, 9)) == {node for node in cluster.nodes if cluster.zone_of(node) == "z0"}
 
 
-def test_a_slow_node_does_not_lead_again_because_another_one_fails():
+@pytest.mark.parametrize("part", ["disk", "links"])
+def test_a_slow_node_does_not_lead_again_because_another_one_fails(part):
     with SimCluster(seed=1, partitions=1) as cluster:
         db = cluster.client()
         cluster.sleep(12)
         slow = servers(cluster, db, 1)[-1]
-        slow_down(cluster, "disk", slow)
+        slow_down(cluster, part, slow)
         successor = servers(cluster, db, 9)[-1]
         cluster.kill(*set(cluster.nodes) - {slow, successor})
         cluster.sleep(15)
