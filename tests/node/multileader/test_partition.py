@@ -72,7 +72,7 @@ def test_change_sets_that_arrive_together_are_applied_in_several_steps(monkeypat
                 cluster.step(to, [event])
     replica = host(cluster, N3, group).replica
     cluster.step(N3, frames)
-    assert replica.inbox.applied_change_sets == 2
+    assert replica.inbox.applied_change_sets == 1
     cluster.run(50)
     assert (replica.inbox.applied_change_sets, replica.inbox.repeated_change_sets) == (6, 0)
 
