@@ -5,7 +5,8 @@ Start reading at `main.py`, which opens the listeners of a node, and `runtime.py
     main.py              runs a node as a process: listeners, signals, shutdown
     opening.py           opens a node on its data directory, without listeners
     runtime.py           event loop: gathers events, steps the node, carries out the effects
-    accepting.py         accepts connections, and refuses them during a flood
+    accepting.py         accepts connections
+    call_queue.py        lets HTTP and Redis calls wait for the CPU, and refuses them during a flood
     config_file.py       reads the configuration file
     preflight.py         finds what would keep a node from starting
     exposure.py          refuses to listen beyond loopback without TLS and users

@@ -41,16 +41,6 @@ def unacknowledged_bytes(connection: socket.socket | None) -> int:
     return 0
 
 
-def waited_s(accepted: socket.socket) -> float:
-    """Return how long a connection has waited to be accepted; 0 if the system does not tell."""
-    if sys.platform == "linux":
-        with suppress(OSError):
-            # `tcpi_last_data_sent` counts from the handshake until the first bytes are sent.
-            info = accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 48)
-            return int.from_bytes(info[44:48], sys.byteorder) / 1_000
-    return 0.0
-
-
 def is_listener(bound: socket.socket) -> bool:
     """Return whether a socket accepts connections. macOS does not tell, so there any socket without a peer counts."""
     with suppress(OSError):

@@ -1,57 +1,32 @@
-"""A flood of connections to the HTTP or Redis port is refused, and a burst is served."""
+"""A TLS port shakes hands with its newest connections first, and keeps a limited number waiting."""
 
 import asyncio
 import socket
-import sys
-import time
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
-from kvstore.server import accepting
-from kvstore.server.accepting import SheddingListener
-from kvstore.system.sockets import waited_s
+from kvstore.server.tls import listener
+from kvstore.server.tls.listener import TlsListener
 
 
-class Echo(asyncio.Protocol):
-    def connection_made(self, transport):
-        self.transport = transport
+@pytest.mark.parametrize(("waiting_s_max", "opened"), [(0, [4, 3]), (3_600, [2, 3, 4, 1, 0])])
+async def test_the_newest_connection_is_first_and_only_late_ones_make_room(waiting_s_max, opened, monkeypatch):
+    async def note(self, connection, address):
+        order.put_nowait(addresses.index(address))
 
-    def data_received(self, data):
-        self.transport.write(data)
-        self.transport.close()
+    order = asyncio.Queue()
+    monkeypatch.setattr(listener, "WAITING_MAX", 3)
+    monkeypatch.setattr(listener, "WAITING_S_MAX", waiting_s_max)
+    monkeypatch.setattr(TlsListener, "_open", note)
 
-
-@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
-def test_the_kernel_tells_how_long_a_connection_has_waited():
-    began = time.monotonic()
-    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
-        time.sleep(0.1)
-        client.send(b"request")
-        with server.accept()[0] as accepted:
-            assert 0.05 < waited_s(accepted) < time.monotonic() - began + 0.05
-
-
-@pytest.mark.parametrize(("wait_s", "gap_s", "refused"), [(0.5, 0.25, 13), (0.1, 0.25, 0), (5, 0.01, 0), (0.5, 2, 0)])
-async def test_only_a_queue_that_stays_long_is_refused_and_probes_pass(wait_s, gap_s, refused, monkeypatch):
-    async def call(request):
-        clock.now += gap_s
-        reader, writer = await asyncio.open_connection(sock=sent(request))
-        answer = await reader.read()
-        writer.close()
-        return answer
-
-    def sent(request):
-        client = socket.create_connection(server.getsockname())
-        client.sendall(request)
-        return client
-
-    clock = SimpleNamespace(now=0)
-    monkeypatch.setattr(accepting, "monotonic", lambda: clock.now)
-    monkeypatch.setattr(accepting, "waited_s", lambda _: wait_s)
     server = socket.create_server(("127.0.0.1", 0))
-    listener = SheddingListener([server], Echo, lambda request: None if request == b"probe" else b"no")
+    clients = [socket.create_connection(server.getsockname()) for _ in range(5)]
+    addresses = [f"127.0.0.1:{client.getsockname()[1]}" for client in clients]
+    observer = Mock()
+    port = TlsListener([server], asyncio.Protocol, Mock(), observer, b"")
 
-    assert [await call(b"put") for _ in range(20)] == [b"put"] * (20 - refused) + [b"no"] * refused
-    assert await call(b"probe") == b"probe"
-    listener.close()
+    assert [await order.get() for _ in opened] == opened
+    assert observer.on_refused.call_count == len(clients) - len(opened)
+    for each in (port, *clients):
+        each.close()

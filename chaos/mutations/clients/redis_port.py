@@ -4,13 +4,14 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from chaos.mutations.patching import Rule, replace_with, wrap_with
+from chaos.mutations.patching import Rule, replace_with, return_false, wrap_with
 from kvstore.client.rpc.read_requests import MultiGetCall
 from kvstore.gateway.redis import connection, keys, pipelines
 from kvstore.gateway.redis.commands import cluster, multi
 from kvstore.gateway.redis.connection import Connection
 from kvstore.gateway.redis.pipelines import Finish, Pending
 from kvstore.gateway.redis.session import Session
+from kvstore.server.call_queue import CallQueue
 
 Function = Callable[..., Any]
 
@@ -73,5 +74,10 @@ RULES: Final = (
         "redis-logins-end",
         "A connection is closed when its login has ended.",
         replace_with(Session, "has_lost_login", False),
+    ),
+    Rule(
+        "flooded-ports-refuse",
+        "The Redis and HTTP ports refuse the late calls of a flood.",
+        replace_with(CallQueue, "_note_late", return_false),
     ),
 )

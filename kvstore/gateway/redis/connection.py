@@ -2,6 +2,7 @@
 
 Commands take effect in order. Those that arrive together, or while earlier ones run, are started together
 (`pipelines.py`). A command without keys runs alone; later ones are not even accepted, since it may change the session.
+Commands that are started together are one call in the port's `CallQueue`, if they read or write data.
 
 Replies that end in the same turn of the event loop are written together. While the client does not read them, no
 further commands are started. Its input is still read up to a limit, because many clients send a whole pipeline before
@@ -27,6 +28,7 @@ from kvstore.gateway.redis.requests import LIMITS, LIMITS_BEFORE_LOGIN, Protocol
 from kvstore.gateway.redis.session import OpenMulti, Session
 from kvstore.gateway.redis.table import COMMANDS, Command, Flag, Shortcut, find_command
 from kvstore.server.access import limits
+from kvstore.server.call_queue import FLOODED
 from kvstore.transactions.messages import OPERATIONS_MAX
 
 if TYPE_CHECKING:
@@ -52,6 +54,7 @@ INPUT_BYTES_MAX: Final = 64 << 20
 """Input that is read ahead while the client reads no replies. Beyond it the connection is closed after STALL_S."""
 STALL_S: Final = 30.0
 _HTTP_WORDS: Final = (b"POST", b"HOST:")
+_FLOODED: Final = error_reply(FLOODED, "", writes=False)
 
 
 class _Answered:
@@ -72,6 +75,7 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, server: "RedisServer") -> None:
         self._server = server
+        self._calls = server.calls
         self._loop = server.runtime.loop
         self._context = Context()
         """Commands must not inherit the deadline of a task that has called `push`."""
@@ -217,7 +221,10 @@ class Connection(asyncio.Protocol):
             return False
         if self._is_output_full or session.multi or session.subscriptions or not session.is_admitted:
             return False
+        if command.shortcut is None or not self._calls.try_begin():
+            return False
         if not self._start_shortcut(pending := Pending(command, words)):
+            self._calls.end()
             return False
 
         session.server.runtime.sample.on_gateway_call(session.caller.name, session.origin.address)
@@ -300,9 +307,27 @@ class Connection(asyncio.Protocol):
         started = waiting[:count]
         self._waiting = waiting[count:]
         self._running = count
+
+        # Other commands are never refused: without its SELECT or MULTI, the rest of a pipeline would do harm.
+        if not started[0].command.uses_data or self._calls.try_begin():
+            self._run(started)
+        else:
+            self._calls.add(self.session.origin.address, partial(self._resume, started))
+
+    def _resume(self, started: list[Pending], may_run: bool) -> None:
+        if may_run:
+            self._run(started)
+            return
+
+        if started[0].command.name == "exec":  # it ends its block, whatever its reply
+            self.session.end_transaction()
+        for pending in started:
+            self._finish(pending, _FLOODED)
+
+    def _run(self, started: list[Pending]) -> None:
         if self.session.delay is not None:
             self.session.delay.on_command(self, started[0].command.writes)
-        if count > 1 or not self._start_shortcut(started[0]):
+        if len(started) > 1 or not self._start_shortcut(started[0]):
             self._work = self._loop.create_task(run_in_order(self.session, started, self._finish))
 
     def _start_shortcut(self, pending: Pending) -> bool:
@@ -337,6 +362,9 @@ class Connection(asyncio.Protocol):
             return
 
         self._work = None
+        if pending.command.uses_data:
+            self._calls.end()
+
         parser = self._parser
         if len(self._queue) > 1 or parser.parsed or parser.buffer or self.has_ended or self.transport.is_closing():
             self._serve()

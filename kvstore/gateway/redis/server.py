@@ -23,11 +23,14 @@ from kvstore.gateway.redis.replies import ERROR_WORDS
 from kvstore.gateway.redis.scripts import Scripts
 from kvstore.gateway.redis.shared_commits import SharedCommits
 from kvstore.node.config.schema import split_address
-from kvstore.server.accepting import FLOODED, Listener
+from kvstore.server.accepting import Listener
+from kvstore.server.call_queue import CallQueue
 from kvstore.server.monitoring.metrics import Durations
 from kvstore.server.runtime import NodeRuntime
 
 NEEDS_TLS: Final = b"-ERR this port accepts only TLS: use rediss://, or redis-cli --tls\r\n"
+RUNNING_MAX = 256
+"""Connections whose commands run together at a busy node. With fewer, their batches would be too small."""
 CLOSE_S_MAX: Final = 2.0
 """Seconds for running commands to end when the node stops."""
 
@@ -39,6 +42,7 @@ class RedisServer:
         self.runtime = runtime
         self.clients = clients
         self.address = address
+        self.calls = CallQueue(RUNNING_MAX)
         self.turns = KeyTurns()
         self.commits = SharedCommits()
         self.scripts = Scripts()
@@ -62,19 +66,12 @@ class RedisServer:
         """Listen. Raises ConfigError."""
         try:
             self._listener = await self.runtime.tls.listen_for_gateway(
-                lambda: Connection(self),
-                *split_address(self.address),
-                refusal=NEEDS_TLS,
-                in_flood=self._refuse_in_flood,
+                lambda: Connection(self), *split_address(self.address), refusal=NEEDS_TLS
             )
         except OSError as error:
             raise ConfigError(
                 f"listen.redis: cannot listen on {self.address} (is the port in use?): {error}"
             ) from error
-
-    def _refuse_in_flood(self, _: bytes) -> bytes:
-        self.count_error("TRYAGAIN")
-        return f"-TRYAGAIN in {FLOODED.retry_after_ms} ms: {FLOODED}\r\n".encode()
 
     def _close_lost_logins(self) -> None:
         for connection in self.connections:

@@ -131,9 +131,12 @@ class Session:
 
     def reset(self) -> None:
         """End MULTI, watches and subscriptions."""
+        self.end_transaction()
+        self._end_subscriptions()
+
+    def end_transaction(self) -> None:
         self.multi = None
         self.watched = {}
-        self._end_subscriptions()
 
     def _end_subscriptions(self) -> None:
         while self.on_reset:

@@ -6,6 +6,7 @@ limits all headers together, answers a client that has closed only its own side,
 
 import asyncio
 import re
+from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final, cast
 
@@ -15,7 +16,9 @@ from aiohttp.http_exceptions import HttpProcessingError, InvalidURLError, LineTo
 from kvstore.core.errors import Overloaded
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.limits import Connection, Connections
+from kvstore.server.call_queue import CallQueue
 from kvstore.server.http.bodies import CHUNK_BYTES, WAIT_S_MAX, Bodies, BodyLimits
+from kvstore.server.http.boundaries import RequestBoundaries, takes_fixed_refusal
 from kvstore.server.http.messages import Handler, HttpError, Request, Response, error_response
 from kvstore.server.http.probes import with_complete_head
 from kvstore.server.tls.origin import origin_of
@@ -45,7 +48,15 @@ _WITHOUT_BODY: Final = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
 class HttpConnection(web.RequestHandler):
     """Serves the requests of one client, one after the other."""
 
-    def __init__(self, server: web.Server, connections: Connections, limits: BodyLimits) -> None:
+    def __init__(
+        self,
+        server: web.Server,
+        connections: Connections,
+        limits: BodyLimits,
+        calls: CallQueue,
+        refuse: Callable[[], bytes],
+    ) -> None:
+        """`refuse` returns the answer to a call for which `calls` has no room."""
         super().__init__(
             server,
             loop=asyncio.get_running_loop(),
@@ -62,9 +73,12 @@ class HttpConnection(web.RequestHandler):
         self._server = server
         self._connections = connections
         self._limits = limits
+        self._calls = calls
+        self._refuse = refuse
         self._slot: Connection | Overloaded = Overloaded()
         """Its place among the connections of the node, or the reason why it has none."""
 
+        self._boundaries = RequestBoundaries()
         self._first_head: bytes | None = b""
         """What has arrived of the first head; None once aiohttp has it."""
         self._body: StreamReader | None = None
@@ -95,6 +109,11 @@ class HttpConnection(web.RequestHandler):
                 asyncio.get_running_loop().call_later(OVER_LIMIT_S, self._socket.abort)
 
     def data_received(self, data: bytes) -> None:
+        if self._boundaries.feed(data) and self._is_refused_at_once(data):
+            self._socket.write(self._refuse())
+            self._boundaries.on_answered()
+            return
+
         if self._body is None or self._body.is_eof():
             self._waiting_bytes += len(data)
             if self._waiting_bytes > HEAD_BYTES_MAX:
@@ -111,6 +130,12 @@ class HttpConnection(web.RequestHandler):
             self._first_head = None
 
         super().data_received(data)
+
+    def _is_refused_at_once(self, request: bytes) -> bool:
+        if not self._calls.turns_away(self._origin.address):
+            return False
+        reads_answers = not (self._socket.is_closing() or self._socket.get_write_buffer_size())
+        return reads_answers and isinstance(self._slot, Connection) and takes_fixed_refusal(request)
 
     def eof_received(self) -> bool:  # type: ignore[override]  # as in asyncio.Protocol
         """Stay open if a response is due. TLS cannot close only one side."""
@@ -178,6 +203,7 @@ class HttpConnection(web.RequestHandler):
             return await self._send(request, await respond(self._request_for_routes(request, bodies)), bodies)
         finally:
             bodies.release()
+            self._boundaries.on_answered()
             self._is_serving = False
             self._leave_if_ended()
 
@@ -242,11 +268,11 @@ def _refusal_of(error: HttpProcessingError) -> HttpError:
     )
 
 
-def as_last_bytes(response: Response) -> bytes:
-    """Encode a response for a connection that is closed before aiohttp gets it."""
+def as_bytes(response: Response) -> bytes:
+    """Encode a response to a request that aiohttp does not get."""
     assert isinstance(response.body, bytes), "a stream needs the connection"
     headers = "".join(f"{name}: {value}\r\n" for name, value in _headers_of(response).items())
-    head = f"HTTP/1.1 {response.status.value} {response.status.phrase}\r\n{headers}Connection: close\r\n\r\n"
+    head = f"HTTP/1.1 {response.status.value} {response.status.phrase}\r\n{headers}\r\n"
     return head.encode() + response.body
 
 

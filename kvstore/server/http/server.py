@@ -15,12 +15,13 @@ from aiohttp import web
 
 from kvstore.core.errors import KvError, UnknownError, UnknownKeyspace
 from kvstore.node.config.schema import split_address
-from kvstore.server.accepting import FLOODED, Listener
+from kvstore.server.accepting import Listener
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.views import metrics_for, problems_for, status_for, unknown_keyspace_for
+from kvstore.server.call_queue import FLOODED, CallQueue
 from kvstore.server.http.access import BrowserRules, challenge_of, credentials_of
 from kvstore.server.http.bodies import BodyLimits
-from kvstore.server.http.connection import HttpConnection, as_last_bytes
+from kvstore.server.http.connection import HttpConnection, as_bytes
 from kvstore.server.http.may_stop import MayStopRoute
 from kvstore.server.http.messages import (
     JSON,
@@ -38,7 +39,10 @@ log = logging.getLogger("kvstore.server.http")
 
 CLOSE_GRACE_S: Final = 1.0
 """Seconds for running requests to be answered when the node stops."""
-GATEWAY_PATHS: Final = ("/v1/", "/page/")
+RUNNING_MAX = 64
+"""Calls of the API that run together at a busy node."""
+API_PATH: Final = "/v1/"
+GATEWAY_PATHS: Final = (API_PATH, "/page/")
 PAGE_FILES: Final = "/page/static/"
 """They are served to any origin, so that the page can show why its other requests are refused."""
 _METHODS: Final = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
@@ -46,7 +50,8 @@ _NEEDS_TLS: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"this port accepts only TLS: use https://\n"
 )
-_FLOODED: Final = as_last_bytes(error_response(FLOODED))
+_FLOODED: Final = error_response(FLOODED)
+_FLOODED_BYTES: Final = as_bytes(_FLOODED)
 
 
 class HttpServer:
@@ -65,6 +70,7 @@ class HttpServer:
         hosts = [self._host, *(split_address(member.http)[0] for member in config.cluster.nodes)]
         self._browsers = BrowserRules(config.http, hosts)
         self._reporting = asyncio.Lock()
+        self._calls = CallQueue(RUNNING_MAX)
 
         self._routes: dict[str, Handler] = {
             "/": self._index,
@@ -80,20 +86,15 @@ class HttpServer:
     async def open(self) -> None:
         """Open the port. Raises OSError if it is taken."""
         self._server = await self._runtime.tls.listen_for_gateway(
-            lambda: HttpConnection(self._web, self._runtime.gate.connections, self._limits),
+            lambda: HttpConnection(self._web, self._runtime.gate.connections, self._limits, self._calls, self._refuse),
             self._host,
             self._port,
             refusal=_NEEDS_TLS,
-            in_flood=self._refuse_in_flood,
         )
 
-    def _refuse_in_flood(self, request: bytes) -> bytes | None:
-        """Refuse only calls of the API, so that health checks, metrics and the console get through."""
-        _, _, target = request.partition(b" ")
-        if request and not target.startswith(b"/v1/"):
-            return None
-        self._runtime.metrics.http_seconds.labels("other", str(HTTPStatus.TOO_MANY_REQUESTS.value)).observe(0)
-        return _FLOODED
+    def _refuse(self) -> bytes:
+        self._runtime.metrics.http_seconds.labels("other", "429").observe(0)
+        return _FLOODED_BYTES
 
     async def close(self) -> None:
         if self._server is not None:
@@ -107,7 +108,7 @@ class HttpServer:
     async def _respond(self, request: Request) -> Response:
         began = time.monotonic()
         try:
-            response = await self._route(request)
+            response = await self._route_in_turn(request)
         except (KvError, HttpError) as error:
             response = error_response(error)
         except Exception:
@@ -119,6 +120,15 @@ class HttpServer:
         method = request.method if request.method in _METHODS else "other"
         self._runtime.metrics.http_seconds.labels(method, str(response.status.value)).observe(time.monotonic() - began)
         return response.with_headers(self._browsers.cors_headers(request))
+
+    async def _route_in_turn(self, request: Request) -> Response:
+        """Only calls of the API wait, so that health checks, metrics and the console get through a flood."""
+        if not request.path.startswith(API_PATH):
+            return await self._route(request)
+        try:
+            return await self._route(request) if await self._calls.begin(request.address) else _FLOODED
+        finally:
+            self._calls.end()
 
     async def _route(self, request: Request) -> Response:
         if preflight := self._browsers.preflight(request):

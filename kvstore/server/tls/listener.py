@@ -2,11 +2,15 @@
 
 So each handshake uses the present certificates, one port can serve both kinds of clients, and a plain client of a TLS
 port gets an answer that it understands.
+
+A handshake costs as much as many calls, so each turn of the event loop begins only one. The newest connection is
+first. In the order of arrival, a flood would get only handshakes whose clients are about to give up and dial again.
 """
 
 import asyncio
 import socket
 import ssl
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -24,6 +28,9 @@ HANDSHAKES_MAX: Final = 512
 LINGER_S: Final = 1.0
 """Seconds for the other side to read the end of a connection."""
 BACKLOG: Final = 1_024
+WAITING_MAX: Final = 1_024
+WAITING_S_MAX: Final = 2.0
+"""While so many connections wait for their handshakes, those that have waited so long are closed."""
 TLS_HANDSHAKE: Final = b"\x16"
 """The first byte of a TLS client. No plain protocol of a node begins with it."""
 
@@ -94,18 +101,37 @@ class TlsListener(Listener):
         self._observer = observer
         self._refusal = refusal
         self._handshakes: dict[asyncio.Task[None], socket.socket] = {}
+        self._waiting: deque[tuple[float, socket.socket, str]] = deque()
+        """When each connection was accepted, and its address; the oldest first."""
+        self._next_turn: asyncio.Handle | None = None
 
     def _on_accept_failed(self, error: OSError) -> None:
         self._observer.on_refused("a client", f"cannot accept it: {error.strerror}")
 
-    def _on_readable(self, listening: socket.socket) -> None:
-        if (accepted := self._accept(listening)) is None:
-            return
-        connection, address = accepted
+    def _make_room(self) -> bool:
+        if len(self._waiting) < WAITING_MAX:
+            return True
+        since, oldest, address = self._waiting[0]
+        if self._loop.time() - since < WAITING_S_MAX:
+            return False
+
+        self._waiting.popleft()
+        oldest.close()
+        self._observer.on_refused(address, "the node gets more connections than it can serve")
+        return True
+
+    def _on_accepted(self, connection: socket.socket, address: Any) -> None:
+        self._waiting.append((self._loop.time(), connection, format_address(*address[:2])))
+        self._next_turn = self._next_turn or self._loop.call_soon(self._open_newest)
+
+    def _open_newest(self) -> None:
+        _, connection, address = self._waiting.pop()
+        self._next_turn = self._loop.call_soon(self._open_newest) if self._waiting else None
+
         if len(self._handshakes) >= HANDSHAKES_MAX:
             # End the oldest handshake that is not ending already.
             next((task for task in self._handshakes if not task.cancelling()), next(iter(self._handshakes))).cancel()
-        task = self._loop.create_task(self._open(connection, format_address(*address[:2])))
+        task = self._loop.create_task(self._open(connection, address))
         self._handshakes[task] = connection
         task.add_done_callback(lambda done: self._handshakes.pop(done).close())
 
@@ -158,6 +184,10 @@ class TlsListener(Listener):
     def close(self) -> None:
         """Stop listening, and end unfinished handshakes."""
         super().close()
+        if self._next_turn is not None:
+            self._next_turn.cancel()
+        for _, connection, _ in self._waiting:
+            connection.close()
         for task in self._handshakes:
             task.cancel()
 
