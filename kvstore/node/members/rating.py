@@ -29,6 +29,8 @@ DISK_US_MIN: Final = 10_000
 LINKS_US_MIN: Final = 15_000
 BUSY_SHARE_MIN: Final = 0.15
 """A quicker disk or link, or a CPU that is needed for less of the time, is not worth a move."""
+SATURATED_SHARE: Final = 0.8
+"""On such a busy CPU, steps may keep ending just when a heartbeat is due. Its timer then does not show their length."""
 WELL_SHARE: Final = 0.7
 """A slow part is well again below this share of its limit."""
 WRITTEN_BYTES_MIN: Final = 256 << 10
@@ -177,7 +179,8 @@ class Rating:
             return meter.busy_share < BUSY_SHARE_MIN  # an idle core lowers its clock rate, and has cold caches
         if part is Part.LINKS:
             # A heartbeat waits for this node's steps when it leaves and when its echo arrives, and behind bulk data.
-            return own_us < SLOW_FACTOR * 1_000 * meter.late_ms or meter.writes_in_bulk
+            has_long_steps = own_us < SLOW_FACTOR * 1_000 * meter.late_ms
+            return has_long_steps or meter.busy_share >= SATURATED_SHARE or meter.writes_in_bulk
         return False
 
     def _reason_to_avoid(self, unrelated: set[NodeId]) -> Part | None:

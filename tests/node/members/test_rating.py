@@ -5,6 +5,7 @@ import pytest
 from kvstore.core import format_levels
 from kvstore.faults import ClientWeather, NetworkFaults, SlowDisk, Weather, between
 from kvstore.node.members.round_trip import HALF_DAY_MS, RoundTrip
+from kvstore.node.members.timings import TimingMeter
 from kvstore.sim.cpu import Cpu
 from kvstore.testing import SimCluster
 
@@ -130,6 +131,11 @@ def test_a_node_with_long_steps_is_only_busy():
         for machine in cluster._cluster.up():
             machine.cpu = Cpu(request_us=60_000)
         assert set(servers(cluster, db, 9, pause_s=0.001)) == {"n1"} and not warnings_of(db)
+
+
+def test_a_node_without_idle_time_is_only_busy_even_if_its_steps_end_when_heartbeats_are_due(monkeypatch):
+    monkeypatch.setattr(TimingMeter, "late_ms", 0)
+    test_a_node_with_long_steps_is_only_busy()
 
 
 def test_a_distant_node_is_not_slow_and_keeps_its_clients_while_its_disk_costs_less_than_the_distance():
