@@ -134,7 +134,20 @@ def test_the_critical_alerts_for_each_number_of_lost_nodes(tmp_path):
         *(outage(9, lost, ["PartitionsOffline", "MajorityDown"], offline=1) for lost in (5, 6, 7, 8)),
         outage(9, 9, ["MajorityDown"]),
     ]
-    file = tmp_path / "outages.yml"
+    run_rule_tests(tmp_path, tests)
+
+
+@needs_promtool
+def test_an_alert_names_a_node_that_stays_slow_and_the_cause(tmp_path):
+    values = {"n1": "0+0x20 1+0x20", "n2": "0+0x20 1+0x4 0+0x15"}
+    series = [{"series": f'kvstore_slow{{instance="{node}",part="disk"}}', "values": values[node]} for node in values]
+    query = 'count by (instance, part) (ALERTS{alertname="KvstoreSlowNode",alertstate="firing"})'
+    check = {"expr": query, "eval_time": "9m", "exp_samples": [{"labels": '{instance="n1",part="disk"}', "value": 1}]}
+    run_rule_tests(tmp_path, [{"interval": "15s", "input_series": series, "promql_expr_test": [check]}])
+
+
+def run_rule_tests(folder, tests):
+    file = folder / "tests.yml"
     file.write_text(
         json.dumps({"rule_files": [str(FOLDER / "rules.yml")], "evaluation_interval": "15s", "tests": tests})
     )
