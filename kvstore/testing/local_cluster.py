@@ -262,6 +262,7 @@ class LocalCluster(Cluster):
 
     def wipe(self, n: Node) -> None:
         self.processes.wipe(number_or_name(n))
+        self._damaged -= {self.name_of(n)}
 
 
 class _SelfClosingClient(AsyncClient):

@@ -12,10 +12,8 @@ def test_every_name_is_injected_and_mended():
         db = cluster.client()
         for name in [*FAULTS, *FAULT_SETS]:
             db.put("last", name.encode(), timeout=120)
-            faults = cluster.inject(name)
+            cluster.inject(name)
             cluster.sleep(0.2)
-            if name == "damage":  # only an empty disk mends it
-                cluster.wipe(faults[0].node)
             cluster.mend()
             assert db.get("last", timeout=120) == name.encode()
 
