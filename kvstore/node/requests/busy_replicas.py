@@ -30,6 +30,8 @@ LIMIT_MS: Final = 10_000
 UNANSWERED_BYTES_MAX: Final = 512 << 10
 LANE_BYTES_MAX: Final = 256 << 10
 """The same limit for a lane."""
+BURST_PAGES: Final = 8
+"""With near replicas, that limit applies to further pages even before one is late. They could all end in one step."""
 LATE_MS: Final = 200
 """A request is late after this time and two round trips."""
 STUCK_MS: Final = 2_000
@@ -125,9 +127,12 @@ class BusyReplicas:
             return True  # too few disks, for which the replica has the right error
 
         limit = self._lane_limits[place.keyspace.id, lane]
-        if now - limit.oldest_at(now, self._is_open) >= LATE_MS + 2 * self._liveness.longest_round_trip_ms(running):
+        round_trip_ms = self._liveness.longest_round_trip_ms(running)
+        if now - limit.oldest_at(now, self._is_open) >= LATE_MS + 2 * round_trip_ms:
             limit.until = now + LIMIT_MS
-        if now < limit.until and limit.is_reached(LANE_BYTES_MAX, self._is_open):
+
+        is_burst = isinstance(request, PageRequest) and not round_trip_ms and len(limit.unanswered) >= BURST_PAGES
+        if (now < limit.until or is_burst) and limit.is_reached(LANE_BYTES_MAX, self._is_open):
             return False
 
         is_stored_twice = is_intents(place.keyspace.settings.name)  # as an intent, and by its publication

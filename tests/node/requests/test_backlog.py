@@ -8,7 +8,7 @@ from kvstore.node import node
 from kvstore.node.leader.group import read_confirmation
 from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT
 from kvstore.node.leader.serving import reads
-from kvstore.node.requests import read_router
+from kvstore.node.requests import busy_replicas, read_router
 from kvstore.replication.leaderless import peer_requests, range_reads
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.testing import SimCluster
@@ -52,6 +52,25 @@ def test_a_leaderless_coordinator_fetches_few_large_pages_at_a_time(window_recor
     with SimCluster(3, mode="leaderless", partitions=1) as cluster:
         scan_at_once(cluster, 60)
     assert max(fetching) == most
+
+
+def test_a_burst_of_leaderless_pages_with_few_large_rows_is_limited_before_any_is_late(monkeypatch):
+    async def scan(db):
+        return [row async for row in db.scan(limit=1)]
+
+    async def run(db):
+        await db.put("key", bytes(50_000))
+        for _ in range(10):  # the node learns the size of a page
+            await scan(db)
+        await asyncio.gather(*(scan(db) for _ in range(60)))
+
+    step, fetching = LeaderlessReplica.step, []
+    monkeypatch.setattr(
+        LeaderlessReplica, "step", lambda me, *event: fetching.append(len(me.pages._open)) or step(me, *event)
+    )
+    with SimCluster(3, seed=1, mode="leaderless", partitions=1) as cluster:
+        cluster.run(run(cluster.async_client()))
+    assert max(fetching) <= busy_replicas.BURST_PAGES
 
 
 def test_a_page_that_waits_for_a_silent_replica_makes_room(monkeypatch):
