@@ -12,10 +12,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
+from kvstore.server.tls.origin import format_address
+
 ACCEPT_RETRY_S: Final = 0.1
 ACCEPTS_PER_TURN: Final = 64
+REQUEST_BYTES: Final = 64 << 10
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
+Refusal = Callable[[str, bytes], bytes | None]
+"""Gets the address and the first bytes of a new connection. Returns its only answer, or None to serve it."""
 
 log = logging.getLogger("kvstore.server")
 
@@ -70,12 +75,17 @@ class Listener(ABC):
 class PlainListener(Listener):
     """A port without TLS."""
 
-    def __init__(self, sockets: list[socket.socket], factory: ProtocolFactory) -> None:
+    def __init__(self, sockets: list[socket.socket], factory: ProtocolFactory, refusal: Refusal) -> None:
         super().__init__(sockets)
         self._factory = factory
+        self._refusal = refusal
         self._opening: set[asyncio.Task[None]] = set()
 
     def _on_accepted(self, connection: socket.socket, address: Any) -> None:
+        connection.setblocking(False)
+        if self._refuse(connection, format_address(*address[:2])):
+            return
+
         task = self._loop.create_task(self._open(connection))
         self._opening.add(task)
         task.add_done_callback(self._opening.discard)
@@ -83,9 +93,21 @@ class PlainListener(Listener):
     def _on_accept_failed(self, error: OSError) -> None:
         log.debug("cannot accept a client: %s", error.strerror)
 
+    def _refuse(self, connection: socket.socket, address: str) -> bool:
+        """Answer and close a connection of a flood, which costs far less than a transport. Return whether it is one."""
+        request = b""
+        with suppress(OSError):
+            request = connection.recv(REQUEST_BYTES, socket.MSG_PEEK)
+        if (answer := self._refusal(address, request)) is None:
+            return False
+
+        with connection, suppress(OSError):
+            connection.send(answer)
+            connection.recv(REQUEST_BYTES)  # unread input would reset the connection, and the answer might be lost
+        return True
+
     async def _open(self, connection: socket.socket) -> None:
         with connection, suppress(OSError):
             if self.sockets:  # or the port was closed meanwhile
-                connection.setblocking(False)
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 await self._loop.connect_accepted_socket(self._factory, connection.dup())

@@ -29,6 +29,8 @@ CALM_S: Final = 1.0
 """A flood has ended when no call was late for this time."""
 EXPECTED_WAIT_S_MAX: Final = LATE_S / 2
 """During a flood, a call that would wait longer may be refused on arrival."""
+SWAMPED_FACTOR: Final = 2
+"""A flooded port is *swamped* if so many calls pass its queue for each one that runs."""
 
 FLOODED: Final = Overloaded("the node gets more calls than it can serve; nothing was done", retry_after_ms=1_000)
 
@@ -59,8 +61,14 @@ class CallQueue:
         self._late_at = self._grown_at = -inf
         self._growths = self._grown_length = 0
 
+    def is_swamped(self) -> bool:
+        """Return whether a flooded port has so many connections that their refusals crowd out its work."""
+        arrivals_per_s = len(self._waiting) / LATE_S
+        begun_per_s = len(self._begun_at) / EXPECTED_WAIT_S_MAX
+        return arrivals_per_s > SWAMPED_FACTOR * begun_per_s
+
     def turns_away(self, address: str) -> bool:
-        """Return whether a new call should be refused without a wait. Each host may have one waiting call."""
+        """Return whether a new call or connection should be refused at once. Each host may have one waiting call."""
         if self._growths < GROWTHS_OF_FLOOD or len(self._waiting) <= max(len(self._begun_at), self._running_max):
             return False
         return host_of(address) in self._by_host and self._note_late(monotonic())

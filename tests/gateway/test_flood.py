@@ -29,6 +29,7 @@ def node(request, tmp_path_factory):
         patch.setattr(http_server, "RUNNING_MAX", 0)
         patch.setattr(call_queue, "LATE_S", 0)
         patch.setattr(call_queue, "GROWTHS_OF_FLOOD", 0)
+        patch.setattr(call_queue.CallQueue, "is_swamped", lambda _: False)
         with RedisNodes(folder, 1, **parts) as node:
             node.ports["http"] = split_address(node.members[0].http)[1]
             node.context = ssl.create_default_context(cafile=authority.ca) if parts else None
@@ -63,6 +64,18 @@ def test_a_refused_redis_command_has_no_effect_and_its_connection_goes_on(node, 
     assert [redis("GET", key) for key, redis in enumerate(connections)] == [None if no else b"1" for no in refused]
     if commands[0] in ("MULTI", "SELECT 1"):
         assert {each[0] for each in replies} == {b"OK"}
+
+
+def test_a_swamped_redis_port_closes_refused_connections_unless_they_have_tls(node, monkeypatch):
+    monkeypatch.setattr(call_queue.CallQueue, "is_swamped", lambda _: True)
+    connections = [node.connect(tls=node.context) for _ in CALLERS]
+    assert {redis("PING") for redis in connections} == {b"PONG"}
+    with paused(node):
+        for redis in connections:
+            redis.send(packed("GET", "a"))
+
+    refused = [redis for redis in connections if str(redis.reply()).startswith("TRYAGAIN")]
+    assert refused and all(redis("PING") == b"PONG" if node.context else redis.is_closed() for redis in refused)
 
 
 def test_a_long_pipeline_is_no_flood(node):
@@ -102,6 +115,7 @@ def test_a_refused_http_call_has_no_effect_and_its_connection_goes_on(node):
 
 def test_an_http_call_is_refused_on_arrival_and_health_checks_pass(node, monkeypatch):
     connection = node.connect("http", node.context)
+    assert status_of(send(connection, "GET", "early")) == 404
     monkeypatch.setattr(call_queue.CallQueue, "turns_away", lambda *_: True)
     for _ in range(2):
         assert status_of(send(connection, "PUT", "early")) == 429
@@ -109,3 +123,16 @@ def test_an_http_call_is_refused_on_arrival_and_health_checks_pass(node, monkeyp
 
     monkeypatch.undo()
     assert status_of(send(connection, "GET", "early")) == 404
+
+
+@pytest.mark.parametrize("node", ["plain"], indirect=True)
+def test_new_connections_are_refused_except_those_of_health_checks(node, monkeypatch):
+    monkeypatch.setattr(call_queue.CallQueue, "turns_away", lambda *_: True)
+    with paused(node):
+        redis = node.connect()
+        call = send(node.connect("http"), "PUT", "new")
+        probe = send(node.connect("http"), "GET", "/healthz")
+
+    assert redis.reply().startswith("TRYAGAIN") and redis.is_closed()
+    assert status_of(call) == 429 and call.is_closed()
+    assert status_of(probe) == 200

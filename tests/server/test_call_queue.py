@@ -73,6 +73,8 @@ async def test_a_flood_is_refused_quickly_while_the_node_and_other_hosts_keep_wo
     assert len(node.served) == 200 * CALLS_PER_TURN
     assert max(seconds for _, seconds in node.served + node.refused) < 0.4
     assert {host for host, _ in node.refused} == {"busy"}
+    if load != 2:
+        assert node.queue.is_swamped() == (load > 2 and not node.refuses_on_arrival)
 
 
 async def test_a_burst_is_served_also_after_a_flood(node):

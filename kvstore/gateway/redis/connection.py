@@ -54,7 +54,7 @@ INPUT_BYTES_MAX: Final = 64 << 20
 """Input that is read ahead while the client reads no replies. Beyond it the connection is closed after STALL_S."""
 STALL_S: Final = 30.0
 _HTTP_WORDS: Final = (b"POST", b"HOST:")
-_FLOODED: Final = error_reply(FLOODED, "", writes=False)
+FLOODED_REPLY: Final = error_reply(FLOODED, "", writes=False)
 
 
 class _Answered:
@@ -322,7 +322,12 @@ class Connection(asyncio.Protocol):
         if started[0].command.name == "exec":  # it ends its block, whatever its reply
             self.session.end_transaction()
         for pending in started:
-            self._finish(pending, _FLOODED)
+            self._finish(pending, FLOODED_REPLY)
+
+        # With TLS, the client's next connection would cost a handshake.
+        is_idle = not (self._queue or self._parser.buffer or self.session.subscriptions)
+        if is_idle and self._calls.is_swamped() and not self.session.origin.is_encrypted:
+            self.close()
 
     def _run(self, started: list[Pending]) -> None:
         if self.session.delay is not None:

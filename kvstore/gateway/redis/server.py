@@ -17,9 +17,9 @@ from kvstore.gateway.clients import LocalClients
 from kvstore.gateway.redis.channels import Channels
 from kvstore.gateway.redis.commands.cluster import Members
 from kvstore.gateway.redis.commands.scanning import CursorCache
-from kvstore.gateway.redis.connection import Connection
+from kvstore.gateway.redis.connection import FLOODED_REPLY, Connection
 from kvstore.gateway.redis.execution import KeyTurns
-from kvstore.gateway.redis.replies import ERROR_WORDS
+from kvstore.gateway.redis.replies import ERROR_WORDS, encode
 from kvstore.gateway.redis.scripts import Scripts
 from kvstore.gateway.redis.shared_commits import SharedCommits
 from kvstore.node.config.schema import split_address
@@ -30,7 +30,7 @@ from kvstore.server.runtime import NodeRuntime
 
 NEEDS_TLS: Final = b"-ERR this port accepts only TLS: use rediss://, or redis-cli --tls\r\n"
 RUNNING_MAX = 256
-"""Connections whose commands run together at a busy node. With fewer, their batches would be too small."""
+"""Connections whose commands run together at a busy node. Fewer make small batches, more make late replies."""
 CLOSE_S_MAX: Final = 2.0
 """Seconds for running commands to end when the node stops."""
 
@@ -66,12 +66,21 @@ class RedisServer:
         """Listen. Raises ConfigError."""
         try:
             self._listener = await self.runtime.tls.listen_for_gateway(
-                lambda: Connection(self), *split_address(self.address), refusal=NEEDS_TLS
+                lambda: Connection(self),
+                *split_address(self.address),
+                refusal=NEEDS_TLS,
+                in_flood=self._refuse_connection,
             )
         except OSError as error:
             raise ConfigError(
                 f"listen.redis: cannot listen on {self.address} (is the port in use?): {error}"
             ) from error
+
+    def _refuse_connection(self, address: str, _: bytes) -> bytes | None:
+        if not self.calls.turns_away(address):
+            return None
+        self.count_error(str(FLOODED_REPLY))
+        return encode(FLOODED_REPLY, 2)
 
     def _close_lost_logins(self) -> None:
         for connection in self.connections:

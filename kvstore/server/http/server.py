@@ -21,6 +21,7 @@ from kvstore.server.access.views import metrics_for, problems_for, status_for, u
 from kvstore.server.call_queue import FLOODED, CallQueue
 from kvstore.server.http.access import BrowserRules, challenge_of, credentials_of
 from kvstore.server.http.bodies import BodyLimits
+from kvstore.server.http.boundaries import takes_fixed_refusal
 from kvstore.server.http.connection import HttpConnection, as_bytes
 from kvstore.server.http.may_stop import MayStopRoute
 from kvstore.server.http.messages import (
@@ -52,6 +53,7 @@ _NEEDS_TLS: Final = (
 )
 _FLOODED: Final = error_response(FLOODED)
 _FLOODED_BYTES: Final = as_bytes(_FLOODED)
+_FLOODED_LAST_BYTES: Final = as_bytes(_FLOODED.with_headers({"Connection": "close"}))
 
 
 class HttpServer:
@@ -90,11 +92,16 @@ class HttpServer:
             self._host,
             self._port,
             refusal=_NEEDS_TLS,
+            in_flood=self._refuse_connection,
         )
 
-    def _refuse(self) -> bytes:
+    def _refuse_connection(self, address: str, request: bytes) -> bytes | None:
+        is_refused = self._calls.turns_away(address) and takes_fixed_refusal(request)
+        return self._refuse(_FLOODED_LAST_BYTES) if is_refused else None
+
+    def _refuse(self, answer: bytes = _FLOODED_BYTES) -> bytes:
         self._runtime.metrics.http_seconds.labels("other", "429").observe(0)
-        return _FLOODED_BYTES
+        return answer
 
     async def close(self) -> None:
         if self._server is not None:

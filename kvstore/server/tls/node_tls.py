@@ -14,7 +14,7 @@ from prometheus_client import Counter, Gauge
 
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import NodeConfig
-from kvstore.server.accepting import Listener, PlainListener, ProtocolFactory
+from kvstore.server.accepting import Listener, PlainListener, ProtocolFactory, Refusal
 from kvstore.server.monitoring.metrics import Metrics
 from kvstore.server.tls.listener import TlsListener, bind_all
 from kvstore.server.tls.node_certificates import NodeCertificates
@@ -90,12 +90,12 @@ class NodeTls:
         return self.accept(await bind_all(host, port), factory, refusal=answer, needs_certificate=needs_certificate)
 
     async def listen_for_gateway(
-        self, factory: ProtocolFactory, host: str, port: int, *, refusal: bytes
+        self, factory: ProtocolFactory, host: str, port: int, *, refusal: bytes, in_flood: Refusal
     ) -> asyncio.Server | Listener:
-        """Like `listen`, but a port without TLS accepts several connections in a turn, too."""
+        """Like `listen`, but a port without TLS can refuse connections during a flood."""
         if self.is_enabled:
             return await self.listen(factory, host, port, refusal=refusal)
-        return PlainListener(await bind_all(host, port), factory)
+        return PlainListener(await bind_all(host, port), factory, in_flood)
 
     def accept(
         self,
