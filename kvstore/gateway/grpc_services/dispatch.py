@@ -8,7 +8,6 @@ from typing import Any
 import grpc
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
-from google.protobuf.message_factory import GetMessageClass
 
 from kvstore.client.deadlines import timeout
 from kvstore.gateway.clients import LocalClients
@@ -24,7 +23,8 @@ from kvstore.gateway.grpc_services.watch import watch
 from kvstore.gateway.grpc_services.wording import rewording_errors
 from kvstore.gateway.grpc_services.writer import Writer
 from kvstore.server.grpc_api.admission import current_call
-from kvstore.server.grpc_api.errors import Context, Handler, handle_errors
+from kvstore.server.grpc_api.errors import Context, handle_errors
+from kvstore.server.grpc_api.handlers import Serve, add_methods
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import coordination_pb2, kv_pb2
 
@@ -73,15 +73,11 @@ class GrpcServices:
     def _register(
         self, server: grpc.aio.Server, service: ServiceDescriptor, functions: Mapping[str, Unary | Streaming]
     ) -> None:
-        handlers = {name: self._handler(service.methods_by_name[name], each) for name, each in functions.items()}
-        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service.full_name, handlers)])
+        methods = service.methods_by_name
+        add_methods(server, service, {name: self._wrap(methods[name], each) for name, each in functions.items()})
 
-    def _handler(self, method: MethodDescriptor, function: Any) -> Handler:
-        parse = GetMessageClass(method.input_type).FromString
-        serialize = GetMessageClass(method.output_type).SerializeToString
-        if method.server_streaming:
-            return grpc.unary_stream_rpc_method_handler(partial(self._serve_stream, function), parse, serialize)
-        return grpc.unary_unary_rpc_method_handler(partial(self._serve, function), parse, serialize)
+    def _wrap(self, method: MethodDescriptor, function: Any) -> Serve:
+        return partial(self._serve_stream if method.server_streaming else self._serve, function)
 
     async def _serve(self, function: Unary, request: Message, context: Context) -> Message:
         async with handle_errors(context):

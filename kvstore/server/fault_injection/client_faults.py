@@ -144,8 +144,7 @@ class ClientFaultInterceptor(grpc.aio.ServerInterceptor):
         handler: Any = await continuation(handler_call_details)
         if handler is None or not handler_call_details.method.startswith(_KV):
             return handler  # type: ignore[no-any-return]
-        # Sessions get their faults from `FaultySession`. Empty conditions mean that there are no faults.
-        if handler.stream_stream is not None or not self._conditions.ByteSize():
+        if handler.stream_stream is not None:  # sessions get their faults from `FaultySession`
             return handler  # type: ignore[no-any-return]
         if handler.unary_unary is not None:
             return handler._replace(unary_unary=self._wrap_unary(handler.unary_unary))  # type: ignore[no-any-return]
@@ -168,6 +167,9 @@ class ClientFaultInterceptor(grpc.aio.ServerInterceptor):
 
     async def _deliver(self, context: Context, message: Any) -> None:
         """Delay a message, or wait forever if it is lost. As in HTTP/2, messages are never repeated."""
+        if not self._conditions.ByteSize():  # there are no faults
+            return
+
         fault = self._new_fault_model().next(0, message.ByteSize())
         if fault.kind:
             self._counts[f"messages {fault.kind}"] += 1

@@ -1,5 +1,7 @@
 """The gRPC port: what all its services share. The calls for other languages are in `kvstore.gateway.grpc_services`.
 
+handlers.py        adds methods to the server, and finds their handlers
+gathering.py       lets waiting calls start together
 admission.py       finds the caller of each call, and counts connections
 options.py         limits and keepalive of the server
 errors.py          statuses, error details and deadlines

@@ -9,7 +9,8 @@ from typing import Any
 
 import grpc
 
-from kvstore.server.grpc_api.errors import Context, Handler
+from kvstore.server.grpc_api.errors import Context
+from kvstore.server.grpc_api.handlers import add_methods
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.v1 import kv_pb2 as pb
 
@@ -21,11 +22,7 @@ def add_session_call(server: grpc.aio.Server, open_session: Callable[[SessionStr
         stream = GrpcSessionStream(context)
         await stream.run(open_session(stream))
 
-    handler: Handler = grpc.stream_stream_rpc_method_handler(
-        serve, pb.SessionRequest.FromString, pb.SessionReply.SerializeToString
-    )
-    service = pb.DESCRIPTOR.services_by_name["Kv"].full_name
-    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {"Session": handler})])
+    add_methods(server, pb.DESCRIPTOR.services_by_name["Kv"], {"Session": serve})
 
 
 class GrpcSessionStream:

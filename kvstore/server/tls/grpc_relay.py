@@ -31,7 +31,7 @@ NODE_METHODS: Final = frozenset({"/kvstore.v1.Admin/Join"})
 
 
 class GrpcRelay(grpc.aio.ServerInterceptor):
-    """The client port of a node with TLS. It must be the first interceptor of the gRPC server."""
+    """The client port of a node with TLS. As an interceptor, it must precede all that answer or admit calls."""
 
     def __init__(self, tls: "NodeTls", strangers: Strangers) -> None:
         self._tls = tls

@@ -1,0 +1,64 @@
+"""Lets the calls that wait in gRPC start together, so that they share a step, a log entry and an fsync.
+
+gRPC hands over one call at a time, and needs several iterations of the event loop for each. A node that served each
+call at once would never see two of them in one step, however many wait.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from time import monotonic
+from typing import Any, Final
+
+import grpc
+
+from kvstore.server.access.fairness import resolve
+from kvstore.server.grpc_api.errors import Context, Handler
+
+QUIET_TURNS: Final = 16
+"""Iterations of the event loop without a new call, after which none is taken to wait. Idle ones take microseconds."""
+DELAY_S_MAX: Final = 0.005
+
+
+class CallGathering(grpc.aio.ServerInterceptor):
+    """Holds back unary calls while further ones keep arriving."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._waiting: list[asyncio.Future[None]] = []
+        self._turns_left = 0
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> "Handler | None":
+        handler: Any = await continuation(handler_call_details)
+        if handler is None or handler.unary_unary is None:
+            return handler  # type: ignore[no-any-return]
+
+        async def serve(request: Any, context: Context) -> Any:
+            await self.join()
+            return await handler.unary_unary(request, context)
+
+        return handler._replace(unary_unary=serve)  # type: ignore[no-any-return]
+
+    def join(self) -> asyncio.Future[None]:
+        """Return a future that is done when the call may start."""
+        if not self._waiting:
+            self._loop.call_soon(self._on_turn, monotonic() + DELAY_S_MAX)
+        self._turns_left = QUIET_TURNS
+
+        # Each call has its own future, because gRPC cancels it when the client gives up.
+        start = self._loop.create_future()
+        self._waiting.append(start)
+        return start
+
+    def _on_turn(self, deadline: float) -> None:
+        self._turns_left -= 1
+        if self._turns_left and monotonic() < deadline:
+            self._loop.call_soon(self._on_turn, deadline)
+            return
+
+        for start in self._waiting:
+            resolve(start, None)
+        self._waiting.clear()
