@@ -16,6 +16,7 @@ writers down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait 
 from typing import Final
 
 from kvstore.core.ids import NEVER, Millis, ReplicaSetId
+from kvstore.data_model.watch_groups import quota_of
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.replicas.kinds import AnyReplica, DataReplica
@@ -47,8 +48,12 @@ HURRIED_SLICES: Final = 5
 """If requests wait for the flush, a step adds the rows of this many more slices, within the same limit."""
 SLICE_BYTES_MAX: Final = 2 << 20
 """A slice of this size gets no more rows: a commit needs space for all of it before it frees any."""
-SPARSE_INTERVALS_MAX: Final = 4
+INTERVALS_MAX: Final = 4
 """A flush that would be mostly overhead waits for up to this many times `flush_interval_ms`."""
+BULK_ROWS_MIN: Final = 5_000
+"""So many scattered rows rewrite much of the engine's tree, and further ones would share those pages."""
+BULK_ENTRIES_MAX: Final = 1_000
+"""They wait only if they came in few log entries, because a restart takes time for each entry."""
 
 
 class FlushScheduler:
@@ -214,17 +219,23 @@ class FlushScheduler:
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= now):
             replica_set_id = next(iter(self._waiting))
             del self._waiting[replica_set_id]
-            if self._may_wait_longer(replicas.by_id(replica_set_id), now):
+            if self._may_wait_longer(replicas, replicas.by_id(replica_set_id), now):
                 self._waiting[replica_set_id] = Millis(now + self._config.flush_interval_ms)
             else:
                 self._due[replica_set_id] = None
 
-    def _may_wait_longer(self, replica: AnyReplica | None, now: Millis) -> bool:
-        """Return whether a replica has only a few writes in each of many partitions, so that it should collect more."""
+    def _may_wait_longer(self, replicas: Replicas, replica: AnyReplica | None, now: Millis) -> bool:
+        """Return whether a replica should collect more writes, because its flush would be mostly overhead."""
         if self._is_short_of_space or replica is None or replica.dirty_since is None:
             return False
-        is_sparse = isinstance(replica.state, SharedState) and replica.state.is_sparse
-        return is_sparse and now - replica.dirty_since < SPARSE_INTERVALS_MAX * self._config.flush_interval_ms
+        state = replica.state
+        is_overdue = now - replica.dirty_since >= INTERVALS_MAX * self._config.flush_interval_ms
+        if is_overdue or not isinstance(state, SharedState):
+            return False
+
+        entries = state.applied.index - state.flushed.index
+        is_bulk = state.dirty_rows >= BULK_ROWS_MIN and entries <= BULK_ENTRIES_MAX
+        return state.is_sparse or (is_bulk and not _has_writes_with_quota(replicas, state))
 
     def _must_skip_pause(self, replicas: Replicas) -> bool:
         """Return whether so many rows are due that they would accumulate during a pause."""
@@ -339,6 +350,13 @@ class FlushScheduler:
             if replica.dirty_since is None and not replica.state.is_flushing:
                 self._unflushed.discard(replica_set_id)
         return waiting_bytes, flushing_bytes
+
+
+def _has_writes_with_quota(replicas: Replicas, state: SharedState) -> bool:
+    """Quotas count writes only from their flush on."""
+    places = map(replicas.metadata.keyspaces.place_of, state.written_partitions)
+    keyspaces = (place.keyspace for place in places if place is not None)
+    return any(quota_of(each.name, each.settings.quota_bytes) for each in keyspaces)
 
 
 def _dirty_rows(replica: AnyReplica) -> int:

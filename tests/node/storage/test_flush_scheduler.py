@@ -15,6 +15,7 @@ from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage import flush_scheduler
 from kvstore.node.storage.flush_scheduler import STEPS_PER_SLICE, FlushScheduler
 from kvstore.node.storage.pacer import PAUSE_FACTOR, SlicePacer
 from kvstore.partitioning.keyspaces import Settings
@@ -517,3 +518,23 @@ def test_an_ordinary_flush_of_the_same_step_leaves_an_urgent_one_urgent():
     scheduler.flush_now(Mock(), is_urgent=True)
     scheduler.flush_now(Mock())
     assert scheduler._is_hurried
+
+
+@pytest.mark.parametrize(
+    ("calls", "rows", "quota", "waits"), [(1, 60, 0, True), (1, 20, 0, False), (1, 60, 10**9, False), (30, 2, 0, False)]
+)
+def test_only_bulk_writes_without_a_quota_wait_longer(monkeypatch, calls, rows, quota, waits):
+    monkeypatch.setattr(flush_scheduler, "BULK_ROWS_MIN", 50)
+    monkeypatch.setattr(flush_scheduler, "BULK_ENTRIES_MAX", 20)
+    with SimCluster(1, settings={"storage": {"flush_interval_ms": 1_000}}) as cluster:
+        cluster.client().create_keyspace("bulk", partitions=1, quota_bytes=quota)
+        db = cluster.client(keyspace="bulk")
+        node = cluster._machine("n1").node
+        cluster.sleep(3)
+        for call in range(calls):
+            db.put_many({f"{call}:{row}": b"v" for row in range(rows)})
+
+        cluster.sleep(2)
+        assert any(node.flush_scheduler.unflushed_bytes(node.replicas)) == waits
+        cluster.sleep(3)
+        assert not any(node.flush_scheduler.unflushed_bytes(node.replicas))

@@ -247,9 +247,14 @@ class SharedState:
         return self._flush.after.applied
 
     @property
+    def written_partitions(self) -> set[PartitionId]:
+        """The partitions with writes that are in no flush yet."""
+        return self.partitions.dirty.keys() | self._buffer.puts
+
+    @property
     def is_sparse(self) -> bool:
         """Whether so many partitions have so few writes each that their flush would be mostly overhead."""
-        written = len(self.partitions.dirty.keys() | self._buffer.puts)
+        written = len(self.written_partitions)
         return SPARSE_PARTITIONS_MIN <= written > self.dirty_rows // SPARSE_ROWS_MAX
 
     def begin_flush(self) -> None:
