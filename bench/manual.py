@@ -7,7 +7,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, replace
-from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -18,7 +17,7 @@ from bench.harness.cold_disk import can_limit_reads
 from bench.harness.processes import machine_cpu
 from bench.harness.report import ROOT, Row, error_remarks, facts_line, machine_facts, median_round, row_of
 from bench.harness.store import MeasuredStore
-from bench.harness.workers import WORKER_OPS, connect_workers, measure_workers
+from bench.harness.workers import GRPC, WORKER_OPS, connect_workers, measure_batches, measure_workers
 from bench.harness.workload import KEY_COUNT_DEFAULT
 from bench.load import (
     NODES_DEFAULT,
@@ -46,7 +45,7 @@ WINDOW_S: Final = 8.0
 WARMUP_SHARE: Final = 0.2
 KEYS_PER_RECORD: Final = 5
 """The records of YCSB are ten times as large as the other values, so fewer are loaded."""
-ORDER: Final = ("get", "E", "A", "put", "rmw")
+ORDER: Final = ("get", "E", "A", "put", "rmw", "batch")
 """Reads come first in a store's turn, since etcd reads slowly after many writes."""
 COLD_PLAN: Final = cold.Plan(loads=("get", "put_many"))
 IDLE_CORES: Final = 0.3
@@ -65,15 +64,21 @@ class Table(NamedTuple):
 
 TABLES: Final = (
     Table("ycsb", ("A", "E"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")),
-    Table("workers", ("put", "get"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, *PEERS)),
+    Table("workers", ("put", "get"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, GRPC, *PEERS)),
     Table("one worker", ("put", "get"), 1, has_workers=True, stores=(OURS, *PEERS)),
-    Table("pipelined", ("put", "get", "rmw"), 64, has_workers=False, stores=(OURS, *PEERS)),
+    Table("pipelined", ("get", "rmw"), 64, has_workers=False, stores=(OURS, *PEERS)),
 )
 FEW_KEYS: Final = 2_000
 FEW_KEYS_TABLE: Final = Table(
     "few keys", ("put", "get"), WORKERS, has_workers=True, stores=(OURS, *OTHER_MODES, "etcd")
 )
 """Measured on stores that hold nothing else, because the size of the data changes the ratios."""
+LASTING_PUTS: Final = Table("lasting puts", ("put",), 64, has_workers=False, stores=(OURS, *PEERS))
+LASTING_BATCHES: Final = Table("lasting batches", ("batch",), WORKERS, has_workers=True, stores=(GRPC, "etcd"))
+LASTING_WARMUP_WINDOWS: Final = 70 / WINDOW_S
+"""A leader keyspace keeps a minute of history. Only then does each write also pay for the removal of an old version."""
+LASTING_WINDOWS: Final = 2.5
+"""Bulk writes wait up to 20 s for their flush."""
 
 
 class LoadedStore:
@@ -112,14 +117,15 @@ class LoadedStore:
 
     def _measure_workers(self, op: str, workers: int) -> Row:
         pool = self._pools[workers]
-        measure = partial(
-            measure_workers, pool, self._store, warmup_s=self._common.warmup_s, seconds=self._common.seconds
-        )
+        common = self._common
+        times = {"warmup_s": common.warmup_s, "seconds": common.seconds}
         if op in CORE_WORKLOADS:
-            result = measure(CORE_WORKLOADS[op], records=self._records)
+            result = measure_workers(pool, self._store, CORE_WORKLOADS[op], records=self._records, **times)
             self._records = pool.records
+        elif op == "batch":
+            result = measure_batches(pool, self._store, records=common.key_count, **times)
         else:
-            result = measure(WORKER_OPS[op], records=self._common.key_count)
+            result = measure_workers(pool, self._store, WORKER_OPS[op], records=common.key_count, **times)
         return row_of(self._store.name, op, workers, result)
 
 
@@ -163,6 +169,22 @@ def measure_tables(
     }
 
 
+def _measure_lasting(common: Measurement, folder: Path | None) -> dict[str, list[Row]]:
+    """Measure the fastest writes once, on new stores, after a long warm-up."""
+    lasting = replace(
+        common, warmup_s=common.seconds * LASTING_WARMUP_WINDOWS, seconds=common.seconds * LASTING_WINDOWS
+    )
+    stores: list[MeasuredStore] = [
+        KvstoreCluster(NODES_DEFAULT, folder),
+        EtcdCluster(folder=folder),
+        ValkeyServers(folder),
+    ]
+    puts = measure_tables([LASTING_PUTS], stores, lasting, rounds=1)
+
+    stores = [KvstoreCluster(NODES_DEFAULT, folder, name=GRPC), EtcdCluster(folder=folder)]
+    return puts | measure_tables([LASTING_BATCHES], stores, lasting, rounds=1)
+
+
 def as_markdown(rows: Sequence[Row]) -> str:
     """Return a table with the ratios to the peers in it, and below it the remarks on errors and noise."""
     by_load = {(row.op, row.store): row for row in rows}
@@ -173,9 +195,9 @@ def as_markdown(rows: Sequence[Row]) -> str:
     for row in rows:
         cells = [
             row.op,
-            f"{OURS}, {row.store}" if row.store in OTHER_MODES else row.store,
+            f"{OURS}, {row.store}" if row.store in (*OTHER_MODES, GRPC) else row.store,
             _rate(row.ops_per_s),
-            f"{_rate(row.ops_per_s_min)}–{_rate(row.ops_per_s_max)}",
+            f"{_rate(row.ops_per_s_min)}–{_rate(row.ops_per_s_max)}" if row.ops_per_s_min < row.ops_per_s_max else "–",
             *(_ratio(row, by_load[row.op, peer]) for peer in peers),
             f"{row.p50_ms:.2f}",
             f"{row.p99_ms:.1f}",
@@ -216,12 +238,12 @@ def filled(page: str, sections: Mapping[str, str]) -> str:
 def command(
     seconds: float, rounds: int, keys: int, with_cold: bool, write: bool, folder: Path | None, output: str
 ) -> None:
-    """Measure every table of the manual, beside etcd and Valkey. A round takes about seven minutes."""
+    """Measure every table of the manual, beside etcd and Valkey. That takes ten minutes, and seven for each round."""
     common = Measurement(
         op="put", outstanding=WORKERS, seconds=seconds, warmup_s=seconds * WARMUP_SHARE, key_count=keys
     )
     with exit_on_failure("manual"):
-        stores = [*_all_modes_and_etcd(folder), ValkeyServers(folder)]
+        stores = [*_all_modes_and_etcd(folder), KvstoreCluster(NODES_DEFAULT, folder, name=GRPC), ValkeyServers(folder)]
         facts = machine_facts(store_folder(folder))
         facts |= {store.name: store.version for store in stores if store.name in PEERS}
         facts |= {"window": f"{seconds:g} s", "rounds": str(rounds)}
@@ -229,6 +251,7 @@ def command(
         tables = measure_tables(TABLES, stores, common, rounds)
         with_few_keys = replace(common, key_count=FEW_KEYS)
         tables |= measure_tables([FEW_KEYS_TABLE], _all_modes_and_etcd(folder), with_few_keys, rounds)
+        tables |= _measure_lasting(common, folder)
         sections = {"machine": facts_line(facts)} | {name: as_markdown(rows) for name, rows in tables.items()}
 
         cold_figures = []

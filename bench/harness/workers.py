@@ -1,16 +1,22 @@
 """Measures a store with the synchronous workers of `kvstore bench`, and adds the CPU time of its servers."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from random import Random
 from typing import Final
 
 from bench.harness.store import MeasuredStore
-from bench.harness.workload import VALUE_BYTES, CpuSample, LoadResult, key_of
-from bench.stores.worker_clients import CLIENTS
+from bench.harness.workload import BATCH_PUTS, VALUE_BYTES, CpuSample, LoadResult, key_of
+from bench.stores.worker_clients import CLIENTS, open_grpc
 from kvstore.benchmark.distributions import latest, uniform
 from kvstore.benchmark.pool import WorkerPool
+from kvstore.benchmark.worker import OpenClient, StoreClient
 from kvstore.benchmark.workloads import Operation, Workload
 
+GRPC: Final = "gRPC"
+"""The name of a kvstore cluster that workers call through generated stubs."""
 WORKER_OPS: Final = {
     "put": Workload({Operation.UPDATE: 1.0}, uniform, key_of, VALUE_BYTES),
     "get": Workload({Operation.READ: 1.0}, uniform, key_of, VALUE_BYTES),
@@ -19,7 +25,12 @@ WORKER_OPS: Final = {
 
 
 def connect_workers(pool: WorkerPool, store: MeasuredStore) -> None:
-    pool.connect(partial(CLIENTS[store.generator], store.endpoints, pool.size))
+    pool.connect(_client_of(store, pool.size))
+
+
+def _client_of(store: MeasuredStore, workers: int) -> OpenClient:
+    open_client = open_grpc if store.name == GRPC else CLIENTS[store.generator]
+    return partial(open_client, store.endpoints, workers)
 
 
 def measure_workers(
@@ -47,3 +58,34 @@ def measure_workers(
         node_cpu_seconds=spent.nodes_cpu_s,
         other_cpu_share=spent.other_share(),
     )
+
+
+def measure_batches(
+    pool: WorkerPool, store: MeasuredStore, *, records: int, warmup_s: float, seconds: float
+) -> LoadResult:
+    """Measure workers that write `BATCH_PUTS` random keys in each call. The result counts keys."""
+    pool.connect(partial(_open_batching, _client_of(store, pool.size), records))
+    result = measure_workers(pool, store, WORKER_OPS["put"], records=records, warmup_s=warmup_s, seconds=seconds)
+    connect_workers(pool, store)
+    return replace(result, ops=result.calls * BATCH_PUTS)
+
+
+class _BatchingClient:
+    """Sends a batch in place of each put."""
+
+    def __init__(self, client: StoreClient, records: int) -> None:
+        self.get = client.get
+        self.scan = client.scan
+        self.put_many = client.put_many
+        self._numbers = range(records)
+        self._random = Random()
+
+    def put(self, _key: bytes, value: bytes) -> None:
+        numbers = self._random.sample(self._numbers, BATCH_PUTS)
+        self.put_many(dict.fromkeys(map(key_of, numbers), value))
+
+
+@contextmanager
+def _open_batching(open_client: OpenClient, records: int) -> Iterator[StoreClient]:
+    with open_client() as client:
+        yield _BatchingClient(client, records)

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from bench.stores import etcd_messages
 from kvstore.benchmark.worker import StoreClient
+from kvstore.v1 import kv_pb2 as pb
 
 CALL_TIMEOUT_S: Final = 30.0
 
@@ -29,6 +30,31 @@ class EtcdClient:
 
     def scan(self, *, start: bytes, limit: int) -> Sequence[object]:
         return etcd_messages.records_in_range_response(self._range(etcd_messages.scan_request(start, limit)))
+
+
+class GrpcClient:
+    """Calls kvstore through generated stubs, as a program in another language does."""
+
+    def __init__(self, stub: Any, keyspace: str) -> None:
+        self._stub = stub
+        self._keyspace = keyspace
+
+    def get(self, key: bytes) -> bytes | None:
+        record = self._stub.Get(pb.GetRequest(keyspace=self._keyspace, key=key)).record
+        return record.value if record.exists else None
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self._stub.Put(pb.PutRequest(keyspace=self._keyspace, key=key, value=value))
+
+    def put_many(self, items: Mapping[bytes, bytes]) -> None:
+        pairs = [pb.Pair(key=key, value=value) for key, value in items.items()]
+        reply = self._stub.PutMany(pb.PutManyRequest(keyspace=self._keyspace, pairs=pairs))
+        if reply.failures:
+            raise RuntimeError(reply.failures[0].message)
+
+    def scan(self, *, start: bytes, limit: int) -> Sequence[object]:
+        replies = self._stub.Scan(pb.ScanRequest(keyspace=self._keyspace, start=start, limit=limit))
+        return [record for reply in replies for record in reply.records]
 
 
 class ValkeyClient:
@@ -60,6 +86,22 @@ def open_kvstore(endpoints: Sequence[str], _workers: int) -> AbstractContextMana
     from kvstore.client import Client
 
     return Client(f"kv://{','.join(endpoints)}/{KEYSPACE}", timeout=CALL_TIMEOUT_S)
+
+
+@contextmanager
+def open_grpc(endpoints: Sequence[str], _workers: int) -> Iterator[StoreClient]:
+    """Connect to the leader, as with etcd. The endpoints are those of n1, n2 and so on."""
+    import grpc
+
+    from bench.stores.kvstore_load import KEYSPACE
+    from kvstore.client import Client
+    from kvstore.v1.kv_pb2_grpc import KvStub
+
+    with Client(f"kv://{','.join(endpoints)}/{KEYSPACE}", timeout=CALL_TIMEOUT_S) as db:
+        leader = str(db.where("key").leader)
+    addresses = {f"n{number}": address for number, address in enumerate(endpoints, 1)}
+    with grpc.insecure_channel(addresses[leader], [("grpc.enable_http_proxy", 0)]) as channel:
+        yield GrpcClient(KvStub(channel), KEYSPACE)
 
 
 @contextmanager

@@ -28,6 +28,15 @@ def test_workers_report_missing_values_and_tables_mark_noise():
     assert "| mixed | kvstore | 300 | 240–310 | ≈ 1.50 | 0.50 |" in manual.as_markdown(rows)
 
 
+@pytest.mark.cluster
+def test_generated_stubs_are_measured_and_a_batch_counts_its_keys():
+    table = manual.Table("stubs", ("get", "put", "batch"), 1, has_workers=True, stores=(manual.GRPC,))
+    common = Measurement(op="put", outstanding=1, seconds=0.2, warmup_s=0, key_count=100)
+    rows = manual.measure_tables([table], [KvstoreCluster(1, name=manual.GRPC)], common, rounds=1)["stubs"]
+    assert all(row.ops and not row.errors for row in rows)
+    assert rows[-1].ops % 100 == 0
+
+
 @pytest.mark.parametrize("options", ["--op rmw", "--peer pouchdb", "--outstanding 8", "--pipeline 8"])
 def test_options_that_workers_cannot_follow_are_refused(options):
     result = CliRunner().invoke(compare.command, ["--workers", "2", *options.split()])
@@ -35,7 +44,7 @@ def test_options_that_workers_cannot_follow_are_refused(options):
 
 
 def test_one_command_measures_every_table_of_figures():
-    tables = (*manual.TABLES, manual.FEW_KEYS_TABLE)
+    tables = (*manual.TABLES, manual.FEW_KEYS_TABLE, manual.LASTING_PUTS, manual.LASTING_BATCHES)
     sections = {name: f"NEW {name}" for name in ("machine", *(table.name for table in tables), "cold")}
     page = "".join(manual.filled(each.read_text(encoding="utf-8"), sections) for each in manual.PAGES)
     assert sorted(re.findall("NEW .*", page)) == sorted(sections.values())
