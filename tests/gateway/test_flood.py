@@ -78,6 +78,20 @@ def test_a_swamped_redis_port_closes_refused_connections_unless_they_have_tls(no
     assert refused and all(redis("PING") == b"PONG" if node.context else redis.is_closed() for redis in refused)
 
 
+def test_a_swamped_redis_port_answers_the_rest_of_a_refused_pipeline(node, monkeypatch):
+    monkeypatch.setattr(call_queue.CallQueue, "is_swamped", lambda _: True)
+    commands = ["DBSIZE", *["UNKNOWN"] * 100, "PING"]
+    connections = [node.connect(tls=node.context) for _ in CALLERS]
+    assert {redis("PING") for redis in connections} == {b"PONG"}
+    with paused(node):
+        for redis in connections:
+            redis.send(b"".join(map(packed, commands)))
+
+    replies = [[redis.reply() for _ in commands] for redis in connections]
+    assert any(str(each[0]).startswith("TRYAGAIN") for each in replies)
+    assert {each[-1] for each in replies} == {b"PONG"}
+
+
 def test_a_long_pipeline_is_no_flood(node):
     assert node.connect(tls=node.context).pipeline([f"SET long{n} 1" for n in range(1_000)]) == [b"OK"] * 1_000
 

@@ -325,7 +325,7 @@ class Connection(asyncio.Protocol):
             self._finish(pending, FLOODED_REPLY)
 
         # With TLS, the client's next connection would cost a handshake.
-        is_idle = not (self._queue or self._parser.buffer or self.session.subscriptions)
+        is_idle = not (self._queue or self._parser.parsed or self._parser.buffer or self.session.subscriptions)
         if is_idle and self._calls.is_swamped() and not self.session.origin.is_encrypted:
             self.close()
 
