@@ -43,6 +43,9 @@ The context of a client may be *dotted*: the entry under an actor's negative num
 seen without all the writes before it. The context of a replica never is.
 """
 
+ACTOR_MAX = 2**63 - 1
+"""No replica has a larger actor, so that its negative number can be encoded."""
+
 
 class Dot(NamedTuple):
     """The id of one write event."""

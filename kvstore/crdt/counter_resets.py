@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
 
-from kvstore.clocks.causality import Context
+from kvstore.clocks.causality import ACTOR_MAX, Context
 from kvstore.crdt.data_types import EMPTY_STORE, Dot, Leaf
 from kvstore.crdt.maps import Fields
 from kvstore.crdt.updates import INTEGER_MAX, Type
@@ -150,8 +150,9 @@ def just_read(context: Context) -> Context:
     >>> is_just_read(just_read({7: 3})), is_just_read({7: 3}), is_just_read({7: 3, -7: 5})
     (True, False, False)
     """
-    return context | {-actor: counter for actor, counter in context.items()}
+    # A key may have a larger actor from an import, or from a wrong context that an older node has accepted.
+    return context | {-actor: counter for actor, counter in context.items() if actor <= ACTOR_MAX}
 
 
 def is_just_read(context: Context) -> bool:
-    return all(context.get(-actor) == counter for actor, counter in context.items())
+    return all(context.get(-actor) == counter for actor, counter in context.items() if actor <= ACTOR_MAX)
