@@ -26,7 +26,7 @@ class Gate:
     def __init__(self, runtime: "NodeRuntime") -> None:
         self._runtime = runtime
         self.authenticator = Authenticator(runtime)
-        self._refusals = refusals = Refusals(runtime.metrics.registry)
+        self.refusals = refusals = Refusals(runtime.metrics.registry)
         self.anonymous = self._new_caller(None)
         """The caller without credentials. It has every right until authentication is enabled, and none afterwards."""
         self.node_itself = NodeCaller(None, self.authenticator, runtime.wall, refusals.permission)
@@ -61,7 +61,7 @@ class Gate:
         self._watchers.pop(watcher, None)
 
     def _new_caller(self, login: Login | None) -> Caller:
-        return Caller(login, self.authenticator, self._runtime.wall, self._refusals.permission)
+        return Caller(login, self.authenticator, self._runtime.wall, self.refusals.permission)
 
     def follow_metadata(self) -> None:
         """Notify the watchers if users, roles or tokens have changed. The runtime calls this with each new ring."""

@@ -30,6 +30,7 @@ class Refusals:
         text = "Requests and connections refused for lack of a right, or at a limit."
         counter = prometheus.Counter("kvstore_refusals", text, ["reason"], registry=registry)
         self.permission = counter.labels("permission")
+        self.late = counter.labels("late")
         self.rate = counter.labels("rate")
         self.user_connections = counter.labels("user_connections")
         self.host_connections = counter.labels("host_connections")

@@ -2,6 +2,7 @@
 
 handlers.py        adds methods to the server, and finds their handlers
 gathering.py       lets waiting calls start together
+late_calls.py      refuses those that have waited for too long
 admission.py       finds the caller of each call, and counts connections
 options.py         limits and keepalive of the server
 errors.py          statuses, error details and deadlines

@@ -6,23 +6,30 @@ call at once would never see two of them in one step, however many wait.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from math import inf
 from time import monotonic
 from typing import Any, Final
 
 import grpc
+from prometheus_client import Counter
 
 from kvstore.server.access.fairness import resolve
 from kvstore.server.grpc_api.errors import Context, Handler
+from kvstore.server.grpc_api.late_calls import LateCalls
 
 QUIET_TURNS: Final = 16
 """Iterations of the event loop without a new call, after which none is taken to wait. Idle ones take microseconds."""
 DELAY_S_MAX: Final = 0.005
+BACKLOG_S: Final = 0.5
+"""gRPC counts as having a backlog for this time after a delay that did not empty its queue."""
 
 
 class CallGathering(grpc.aio.ServerInterceptor):
     """Holds back unary calls while further ones keep arriving."""
 
-    def __init__(self) -> None:
+    def __init__(self, refusals: Counter) -> None:
+        self._refusals = refusals
+        self._backlog_until = -inf
         self._loop = asyncio.get_running_loop()
         self._waiting: list[asyncio.Future[None]] = []
         self._turns_left = 0
@@ -40,7 +47,11 @@ class CallGathering(grpc.aio.ServerInterceptor):
             await self.join()
             return await handler.unary_unary(request, context)
 
-        return handler._replace(unary_unary=serve)  # type: ignore[no-any-return]
+        late_calls = LateCalls(serve, self.has_backlog, self._refusals)
+        return handler._replace(unary_unary=late_calls.serve)  # type: ignore[no-any-return]
+
+    def has_backlog(self) -> bool:
+        return monotonic() < self._backlog_until
 
     def join(self) -> asyncio.Future[None]:
         """Return a future that is done when the call may start."""
@@ -59,6 +70,8 @@ class CallGathering(grpc.aio.ServerInterceptor):
             self._loop.call_soon(self._on_turn, deadline)
             return
 
+        if self._turns_left and len(self._waiting) > 1:
+            self._backlog_until = monotonic() + BACKLOG_S
         for start in self._waiting:
             resolve(start, None)
         self._waiting.clear()

@@ -2,6 +2,7 @@
 
 import asyncio
 from itertools import count
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -20,7 +21,7 @@ async def turns(number):
 
 async def test_calls_start_together_when_no_more_arrive_even_if_one_was_cancelled(monkeypatch):
     monkeypatch.setattr(gathering, "monotonic", lambda: 0)
-    calls = CallGathering()
+    calls = CallGathering(Mock())
     starts = []
     for _ in range(5):
         starts.append(calls.join())
@@ -30,16 +31,17 @@ async def test_calls_start_together_when_no_more_arrive_even_if_one_was_cancelle
     starts.pop(0).cancel()
     await turns(1)
     assert [start.result() for start in starts] == [None] * 4
+    assert not calls.has_backlog()
 
 
 async def test_an_endless_stream_of_calls_does_not_hold_back_the_first(monkeypatch):
     monkeypatch.setattr(gathering, "monotonic", count(0, DELAY_S_MAX / 50).__next__)
-    calls = CallGathering()
+    calls = CallGathering(Mock())
     first = calls.join()
     for _ in range(52):
         calls.join()
         await turns(1)
-    assert first.done()
+    assert first.done() and calls.has_backlog()
 
 
 @pytest.mark.cluster
