@@ -125,8 +125,8 @@ class Deadlines:
                 self._spans.setdefault(actor, []).append((first, last, run))
                 ends.update([(actor, first - 1), (actor, last)])
 
-        for life in self.lives:
-            ends.update(life.seen.items())
+        for expiry in self.expiries.values():
+            ends.update(expiry.seen)
         if self.older:
             ends.update(self.older.range_ends())
         self._ends = sorted(dot for dot in ends if dot[1])
@@ -145,6 +145,8 @@ class Deadlines:
         assigned: int = timestamp_at(Millis(updated))
 
         life = next((life for life in self.lives if _precedes_deadline(life, dot, updated)), None)
+        if life is None and run is None:
+            life = self._life_that_has_seen(dot)
         if life and _overrules(life.created, deadline):
             deadline = life.deadline
             assigned = life.timestamp
@@ -153,6 +155,12 @@ class Deadlines:
         if self.older and older and self.older.newest.timestamp > assigned:
             return older if _overrules(self.older.newest.created, deadline) else deadline
         return deadline
+
+    def _life_that_has_seen(self, dot: Dot) -> Life | None:
+        """An update without a time precedes the call that has seen it, and so also the call that overrules that one."""
+        actor, counter = dot
+        calls = {call for call, expiry in self.expiries.items() if dict(expiry.seen).get(actor, 0) >= counter}
+        return next((life for life in self.lives if calls.intersection(life.dots)), None)
 
     def of(self, dot: Dot) -> int:
         """Return the deadline of one of the state's updates."""

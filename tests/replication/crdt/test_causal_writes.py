@@ -265,3 +265,18 @@ def test_an_expiry_of_level_5_still_counts_at_later_levels(replica, level):
     one.write(add(1), 21)
     exchange(one, other)
     assert other.value() == 1
+
+
+@pytest.mark.parametrize("kind", ["set", "counter", "map"])
+def test_an_update_from_before_the_upgrade_expires_although_its_expiry_was_overruled(replica, kind):
+    one, other = replica(1), replica(3)
+    one.level = 6
+    one.write(addition_of(kind, 2), 2)
+    one.level = 7
+    other.write(addition_of(kind, 3), 3)
+    one.write(expire(5), 4)
+    other.write(expire(5), 6)
+
+    exchange(one, other)
+    assert additions_in(one.value(10)) == {2, 3}
+    assert not additions_in(one.value(11))
