@@ -101,12 +101,12 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
         handler_call_details: grpc.HandlerCallDetails,
     ) -> "Handler | None":
         handler: Any = await continuation(handler_call_details)
-        needs = METHODS.get(handler_call_details.method)
-        if handler is None or needs is Needs.NOTHING:
+        method = handler_call_details.method
+        if handler is None or METHODS.get(method) is Needs.NOTHING:
             return handler  # type: ignore[no-any-return]
         kind = next(kind for kind in _HANDLER_KINDS if getattr(handler, kind) is not None)
         serve = getattr(handler, kind)
-        admit = partial(self._admit, needs, handler.request_streaming)
+        admit = partial(self._admit, method, handler.request_streaming)
 
         async def serve_call(request: Any, context: Context) -> Any:
             async with admit(context):
@@ -120,7 +120,8 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
         return handler._replace(**{kind: serve_stream if kind == "unary_stream" else serve_call})  # type: ignore[no-any-return]
 
     @asynccontextmanager
-    async def _admit(self, needs: Needs | None, is_session: bool, context: Context) -> AsyncIterator[None]:
+    async def _admit(self, method: str, is_session: bool, context: Context) -> AsyncIterator[None]:
+        needs = METHODS.get(method)
         async with handle_refusals(context, is_stream=is_session):
             origin = self._tls.origin_of_call(context)
             is_node = origin.is_node and needs is Needs.NODE_OR_LOGIN
