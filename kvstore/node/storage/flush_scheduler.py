@@ -15,7 +15,8 @@ writers down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait 
 
 from typing import Final
 
-from kvstore.core.ids import NEVER, Millis, ReplicaSetId
+from kvstore.clocks.hybrid_clock import wall_of
+from kvstore.core.ids import NEVER, Instant, Millis, ReplicaSetId
 from kvstore.data_model.watch_groups import quota_of
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.state.shared_state import SharedState
@@ -54,6 +55,8 @@ BULK_ROWS_MIN: Final = 5_000
 """So many scattered rows rewrite much of the engine's tree, and further ones would share those pages."""
 BULK_ENTRIES_MAX: Final = 1_000
 """They wait only if they came in few log entries, because a restart takes time for each entry."""
+BULK_PAUSE_MS_MAX: Final = 2_500
+"""After this time without a log entry the load has ended, and waiting would gain nothing."""
 
 
 class FlushScheduler:
@@ -190,7 +193,7 @@ class FlushScheduler:
         if self._replicas_to_free:
             self._free(replicas, FREED_PER_STEP)
         if self._waiting:
-            self._end_waits(replicas, out.now.monotonic)
+            self._end_waits(replicas, out.now)
 
         # One slice is written at a time. The next begins after a pause, and only if a replica is due.
         if self._being_written:
@@ -214,28 +217,29 @@ class FlushScheduler:
             if self._extend_slice(out, replicas, is_hurried):
                 self._write_slice(out)
 
-    def _end_waits(self, replicas: Replicas, now: Millis) -> None:
+    def _end_waits(self, replicas: Replicas, now: Instant) -> None:
         """Make the replicas due that have waited long enough, or all if space is short."""
-        while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= now):
+        while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= now.monotonic):
             replica_set_id = next(iter(self._waiting))
             del self._waiting[replica_set_id]
             if self._may_wait_longer(replicas, replicas.by_id(replica_set_id), now):
-                self._waiting[replica_set_id] = Millis(now + self._config.flush_interval_ms)
+                self._waiting[replica_set_id] = Millis(now.monotonic + self._config.flush_interval_ms)
             else:
                 self._due[replica_set_id] = None
 
-    def _may_wait_longer(self, replicas: Replicas, replica: AnyReplica | None, now: Millis) -> bool:
+    def _may_wait_longer(self, replicas: Replicas, replica: AnyReplica | None, now: Instant) -> bool:
         """Return whether a replica should collect more writes, because its flush would be mostly overhead."""
         if self._is_short_of_space or replica is None or replica.dirty_since is None:
             return False
         state = replica.state
-        is_overdue = now - replica.dirty_since >= INTERVALS_MAX * self._config.flush_interval_ms
+        is_overdue = now.monotonic - replica.dirty_since >= INTERVALS_MAX * self._config.flush_interval_ms
         if is_overdue or not isinstance(state, SharedState):
             return False
 
         entries = state.applied.index - state.flushed.index
         is_bulk = state.dirty_rows >= BULK_ROWS_MIN and entries <= BULK_ENTRIES_MAX
-        return state.is_sparse or (is_bulk and not _has_writes_with_quota(replicas, state))
+        is_ongoing = now.wall - wall_of(state.timestamp) < BULK_PAUSE_MS_MAX
+        return state.is_sparse or (is_bulk and is_ongoing and not _has_writes_with_quota(replicas, state))
 
     def _must_skip_pause(self, replicas: Replicas) -> bool:
         """Return whether so many rows are due that they would accumulate during a pause."""
