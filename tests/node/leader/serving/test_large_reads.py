@@ -98,5 +98,6 @@ def test_queued_reads_of_weak_levels_need_no_majority(level):
     cluster = cluster_with_a_large_value(lease_reads=False)
     cluster.cut.add(cluster.leader_of(KEY))
     submit(cluster, ReadRequest(cluster.partition_id_of(KEY), [KEY], level), range(1_000, 1_100))
-    cluster.run(100)
+    for _ in range(100):  # a large read may fill a step, and a real node makes the next one at once
+        cluster.step(cluster.leader_of(KEY), [])
     assert all(isinstance(cluster.answers.get(request_id), Found) for request_id in range(1_000, 1_100))
