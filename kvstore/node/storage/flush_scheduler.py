@@ -15,7 +15,7 @@ writers down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait 
 
 from typing import Final
 
-from kvstore.clocks.hybrid_clock import wall_of
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import NEVER, Instant, Millis, ReplicaSetId
 from kvstore.data_model.watch_groups import quota_of
 from kvstore.node.config import StorageConfig
@@ -238,7 +238,7 @@ class FlushScheduler:
 
         entries = state.applied.index - state.flushed.index
         is_bulk = state.dirty_rows >= BULK_ROWS_MIN and entries <= BULK_ENTRIES_MAX
-        is_ongoing = now.wall - wall_of(state.timestamp) < BULK_PAUSE_MS_MAX
+        is_ongoing = now.wall - wall_of(Timestamp(state.timestamp)) < BULK_PAUSE_MS_MAX
         return state.is_sparse or (is_bulk and is_ongoing and not _has_writes_with_quota(replicas, state))
 
     def _must_skip_pause(self, replicas: Replicas) -> bool:
