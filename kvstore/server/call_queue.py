@@ -6,8 +6,8 @@ unseen in the event loop and in sockets, and their callers could not tell whethe
 So only a few calls run together, and each turn of the event loop begins one more. An idle loop turns within
 microseconds. Calls that wait for a lock, a leader or a distant replica therefore hold up no others.
 
-A *flood* is a queue that is late and keeps growing. A burst, a pause of the node, and any fixed number of callers that
-wait for their answers make it grow only once, so they are served.
+A *flood* is a queue that has kept growing until its calls wait a second. A burst or a pause of the node makes it grow
+only once, so their calls are served. So are those of a growing pool of callers that stays below that wait.
 """
 
 import asyncio
@@ -24,7 +24,8 @@ from kvstore.server.access.authentication import host_of
 LATE_S: Final = 0.25
 GROWTH: Final = 1.05
 GROWTHS_OF_FLOOD: Final = 4
-"""A flood has begun when a late queue has grown by that factor so many times, at least `LATE_S` apart."""
+"""A late queue keeps growing if it has grown by that factor so many times, at least `LATE_S` apart."""
+FLOOD_WAIT_S: Final = 1.0
 CALM_S: Final = 1.0
 """A flood has ended when no call was late for this time."""
 EXPECTED_WAIT_S_MAX: Final = LATE_S / 2
@@ -44,8 +45,10 @@ class CallQueue:
     A connection has at most one call here, so the limit of connections bounds the queue.
     """
 
-    def __init__(self, running_max: int) -> None:
+    def __init__(self, running_max: int, *, calls_per_turn_min: int = 1) -> None:
+        """Calls that need another process must wait here even if the loop is idle: set `calls_per_turn_min` to 0."""
         self._running_max = running_max
+        self._calls_per_turn_min = calls_per_turn_min
         self._loop = asyncio.get_running_loop()
         self._context = Context()
         """A call must not inherit the deadline of another one."""
@@ -60,6 +63,7 @@ class CallQueue:
         """When waiting calls have begun, within the last `EXPECTED_WAIT_S_MAX`."""
         self._late_at = self._grown_at = -inf
         self._growths = self._grown_length = 0
+        self._is_flooded = False
 
     def is_swamped(self) -> bool:
         """Return whether a flooded port has so many connections that their refusals crowd out its work."""
@@ -69,7 +73,7 @@ class CallQueue:
 
     def turns_away(self, address: str) -> bool:
         """Return whether a new call or connection should be refused at once. Each host may have one waiting call."""
-        if self._growths < GROWTHS_OF_FLOOD or len(self._waiting) <= max(len(self._begun_at), self._running_max):
+        if not self._is_flooded or len(self._waiting) <= max(len(self._begun_at), self._running_max):
             return False
         return host_of(address) in self._by_host and self._note_late(monotonic())
 
@@ -98,6 +102,8 @@ class CallQueue:
 
     def end(self) -> None:
         self._running -= 1
+        if self._waiting:
+            self._schedule()
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
@@ -107,11 +113,11 @@ class CallQueue:
     def _serve(self) -> None:
         """Begin the calls of one turn, and refuse the late ones of a flood."""
         self._is_scheduled = False
-        if self._waiting:
+        if self._waiting and self._calls_per_turn_min:
             self._schedule()
 
         now = monotonic()
-        room = max(1, self._running_max - self._running)
+        room = max(self._calls_per_turn_min, self._running_max - self._running)
         for _ in range(min(room, len(self._waiting))):
             host = next(iter(self._by_host))
             self._by_host.move_to_end(host)
@@ -139,10 +145,15 @@ class CallQueue:
         """Note that a call is late or would be, and return whether there is a flood."""
         if now - self._late_at >= CALM_S:
             self._growths = self._grown_length = 0
+            self._is_flooded = False
         self._late_at = now
 
         if now - self._grown_at >= LATE_S and len(self._waiting) > GROWTH * self._grown_length:
             self._growths += 1
             self._grown_at = now
             self._grown_length = len(self._waiting)
-        return self._growths >= GROWTHS_OF_FLOOD
+
+        oldest_since, _ = next(iter(self._waiting.values()))
+        if self._growths >= GROWTHS_OF_FLOOD and now - oldest_since >= FLOOD_WAIT_S:
+            self._is_flooded = True
+        return self._is_flooded

@@ -26,8 +26,10 @@ def node(request, tmp_path_factory):
     parts = {"tls": authority.config()} if request.param == "tls" else {}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(redis_server, "RUNNING_MAX", 0)
+        patch.setattr(redis_server, "SCRIPTS_RUNNING_MAX", 1)
         patch.setattr(http_server, "RUNNING_MAX", 0)
         patch.setattr(call_queue, "LATE_S", 0)
+        patch.setattr(call_queue, "FLOOD_WAIT_S", 0)
         patch.setattr(call_queue, "GROWTHS_OF_FLOOD", 0)
         patch.setattr(call_queue.CallQueue, "is_swamped", lambda _: False)
         with RedisNodes(folder, 1, **parts) as node:
@@ -48,7 +50,14 @@ def paused(node):
 
 
 @pytest.mark.parametrize(
-    "commands", [["SET {} 1"], ["GET a", "GET b", "INCR {}"], ["MULTI", "INCR {}", "EXEC"], ["SELECT 1", "INCR {}"]]
+    "commands",
+    [
+        ["SET {} 1"],
+        ["GET a", "GET b", "INCR {}"],
+        ["MULTI", "INCR {}", "EXEC"],
+        ["SELECT 1", "INCR {}"],
+        ["EVAL return(redis.call('incr',KEYS[1])) 1 {}"],
+    ],
 )
 def test_a_refused_redis_command_has_no_effect_and_its_connection_goes_on(node, commands):
     connections = [node.connect(tls=node.context) for _ in CALLERS]
@@ -64,6 +73,20 @@ def test_a_refused_redis_command_has_no_effect_and_its_connection_goes_on(node, 
     assert [redis("GET", key) for key, redis in enumerate(connections)] == [None if no else b"1" for no in refused]
     if commands[0] in ("MULTI", "SELECT 1"):
         assert {each[0] for each in replies} == {b"OK"}
+
+
+def test_a_refused_watch_fails_its_transaction(node):
+    connections = [node.connect(tls=node.context) for _ in CALLERS]
+    assert {redis("PING") for redis in connections} == {b"PONG"}
+    with paused(node):
+        for redis in connections:
+            redis.send(packed("WATCH", "guarded"))
+
+    refused = [redis for redis in connections if str(redis.reply()).startswith("TRYAGAIN")]
+    assert refused
+    for redis in refused:
+        assert redis.pipeline(["MULTI", "INCR guarded", "EXEC"]) == [b"OK", b"QUEUED", None]
+        assert redis("GET", "guarded") is None
 
 
 def test_a_swamped_redis_port_closes_refused_connections_unless_they_have_tls(node, monkeypatch):

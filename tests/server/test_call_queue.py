@@ -64,7 +64,7 @@ async def node(request, monkeypatch):
 @pytest.mark.parametrize("load", [1.25, 2, 10])
 @pytest.mark.detects("flooded-ports-refuse")
 async def test_a_flood_is_refused_quickly_while_the_node_and_other_hosts_keep_working(node, load):
-    await node.run(3, load)
+    await node.run(max(3, 1.5 / (load - 1)), load)
     node.served, node.refused = [], []
     for _ in range(20):
         node.call(1, "quiet")
@@ -101,6 +101,22 @@ async def test_any_number_of_callers_that_wait_for_their_answers_is_served(node)
     node.call(1_000)
     await node.run(10, load=1)
     assert node.served[-1][1] > 2 and not node.refused
+
+
+async def test_a_pool_of_callers_that_grows_gradually_is_served(node):
+    await node.run(3, load=1.25)
+    await node.run(5, load=1)
+    assert node.served[-1][1] > 0.6 and not node.refused
+
+
+async def test_without_a_minimum_for_each_turn_calls_wait_for_the_end_of_others():
+    queue = CallQueue(2, calls_per_turn_min=0)
+    calls = [asyncio.create_task(queue.begin("host")) for _ in range(4)]
+    for begun in (2, 3, 4):
+        for _ in range(10):
+            await asyncio.sleep(0)
+        assert sum(call.done() for call in calls) == begun
+        queue.end()
 
 
 async def test_calls_that_never_end_hold_up_no_others():

@@ -2,7 +2,7 @@
 
 Commands take effect in order. Those that arrive together, or while earlier ones run, are started together
 (`pipelines.py`). A command without keys runs alone; later ones are not even accepted, since it may change the session.
-Commands that are started together are one call in the port's `CallQueue`, if they read or write data.
+Commands that are started together are one call in a `CallQueue` of the port, if they read or write data.
 
 Replies that end in the same turn of the event loop are written together. While the client does not read them, no
 further commands are started. Its input is still read up to a limit, because many clients send a whole pipeline before
@@ -13,6 +13,7 @@ import asyncio
 import logging
 import socket
 from collections import deque
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from time import monotonic
@@ -21,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from kvstore.core.errors import KvError, Overloaded
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.gateway.redis import commands as commands  # fills the table
+from kvstore.gateway.redis.commands.multi import watch_unread
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.pipelines import TOGETHER_MIN, Pending, reply_to, run_in_order
 from kvstore.gateway.redis.replies import RedisError, Reply, encode, error_reply
@@ -75,7 +77,6 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, server: "RedisServer") -> None:
         self._server = server
-        self._calls = server.calls
         self._loop = server.runtime.loop
         self._context = Context()
         """Commands must not inherit the deadline of a task that has called `push`."""
@@ -221,10 +222,10 @@ class Connection(asyncio.Protocol):
             return False
         if self._is_output_full or session.multi or session.subscriptions or not session.is_admitted:
             return False
-        if command.shortcut is None or not self._calls.try_begin():
+        if command.shortcut is None or not self._server.calls.try_begin():
             return False
         if not self._start_shortcut(pending := Pending(command, words)):
-            self._calls.end()
+            self._server.calls.end()
             return False
 
         session.server.runtime.sample.on_gateway_call(session.caller.name, session.origin.address)
@@ -309,24 +310,30 @@ class Connection(asyncio.Protocol):
         self._running = count
 
         # Other commands are never refused: without its SELECT or MULTI, the rest of a pipeline would do harm.
-        if not started[0].command.uses_data or self._calls.try_begin():
+        command = started[0].command
+        calls = self._server.queue_of(command)
+        if not command.uses_data or calls.try_begin():
             self._run(started)
         else:
-            self._calls.add(self.session.origin.address, partial(self._resume, started))
+            calls.add(self.session.origin.address, partial(self._resume, started))
 
     def _resume(self, started: list[Pending], may_run: bool) -> None:
         if may_run:
             self._run(started)
             return
 
-        if started[0].command.name == "exec":  # it ends its block, whatever its reply
+        first = started[0]
+        if first.command.name == "exec":  # it ends its block, whatever its reply
             self.session.end_transaction()
+        elif first.command.name == "watch":  # its EXEC may follow in the same pipeline, and must fail
+            with suppress(RedisError):
+                watch_unread(self.session, first.words[1:])
         for pending in started:
             self._finish(pending, FLOODED_REPLY)
 
         # With TLS, the client's next connection would cost a handshake.
         is_idle = not (self._queue or self._parser.parsed or self._parser.buffer or self.session.subscriptions)
-        if is_idle and self._calls.is_swamped() and not self.session.origin.is_encrypted:
+        if is_idle and self._server.queue_of(first.command).is_swamped() and not self.session.origin.is_encrypted:
             self.close()
 
     def _run(self, started: list[Pending]) -> None:
@@ -368,7 +375,7 @@ class Connection(asyncio.Protocol):
 
         self._work = None
         if pending.command.uses_data:
-            self._calls.end()
+            self._server.queue_of(pending.command).end()
 
         parser = self._parser
         if len(self._queue) > 1 or parser.parsed or parser.buffer or self.has_ended or self.transport.is_closing():

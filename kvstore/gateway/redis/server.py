@@ -22,6 +22,7 @@ from kvstore.gateway.redis.execution import KeyTurns
 from kvstore.gateway.redis.replies import ERROR_WORDS, encode
 from kvstore.gateway.redis.scripts import Scripts
 from kvstore.gateway.redis.shared_commits import SharedCommits
+from kvstore.gateway.redis.table import Command
 from kvstore.node.config.schema import split_address
 from kvstore.server.accepting import Listener
 from kvstore.server.call_queue import CallQueue
@@ -31,6 +32,8 @@ from kvstore.server.runtime import NodeRuntime
 NEEDS_TLS: Final = b"-ERR this port accepts only TLS: use rediss://, or redis-cli --tls\r\n"
 RUNNING_MAX = 256
 """Connections whose commands run together at a busy node. Fewer make small batches, more make late replies."""
+SCRIPTS_RUNNING_MAX = 64
+"""The same for scripts, which would otherwise wait unseen for a process or for a busy key."""
 CLOSE_S_MAX: Final = 2.0
 """Seconds for running commands to end when the node stops."""
 
@@ -43,6 +46,7 @@ class RedisServer:
         self.clients = clients
         self.address = address
         self.calls = CallQueue(RUNNING_MAX)
+        self._script_calls = CallQueue(SCRIPTS_RUNNING_MAX, calls_per_turn_min=0)
         self.turns = KeyTurns()
         self.commits = SharedCommits()
         self.scripts = Scripts()
@@ -75,6 +79,9 @@ class RedisServer:
             raise ConfigError(
                 f"listen.redis: cannot listen on {self.address} (is the port in use?): {error}"
             ) from error
+
+    def queue_of(self, command: Command) -> CallQueue:
+        return self._script_calls if command.is_script else self.calls
 
     def _refuse_connection(self, address: str, _: bytes) -> bytes | None:
         if not self.calls.turns_away(address):

@@ -90,13 +90,15 @@ class Command:
     """Whether it has no keys or `Flag.ALONE`. Flags are too slow to be tested for each command."""
     writes: bool = field(init=False)
     uses_data: bool = field(init=False)
+    is_script: bool = field(init=False)
     may_nest: bool = field(init=False)
 
     def __post_init__(self) -> None:
         self.name_words = 1 + self.name.count("|")
         self.is_alone = Flag.ALONE in self.flags or self.keys == NO_KEYS
         self.writes = Flag.WRITE in self.flags
-        self.uses_data = self.writes or Flag.READ in self.flags
+        self.uses_data = self.writes or Flag.READ in self.flags or self.keys != NO_KEYS
+        self.is_script = self.name.startswith("eval")
         self.may_nest = not self.flags & (Flag.NOT_NESTED | Flag.NOT_QUEUED)
 
 

@@ -1,12 +1,13 @@
 """MULTI, EXEC and WATCH. EXEC runs the commands in one serializable transaction, which also reads the watched keys."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from kvstore.data_model.commands import StoredValue
 from kvstore.gateway.redis.execution import count_existing, keys_to_read, read_all, run_in_transaction, run_nested
 from kvstore.gateway.redis.keys import Database, TransactionKeys, check_bytes_read
 from kvstore.gateway.redis.replies import OK, NullArray, RedisError, Reply, encode
-from kvstore.gateway.redis.session import OpenMulti, WatchedKey
+from kvstore.gateway.redis.session import OpenMulti, Session, WatchedKey
 from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, find_command
 from kvstore.transactions.messages import OPERATIONS_MAX
 
@@ -38,17 +39,23 @@ async def unwatch(call: Call) -> Reply:
 async def watch(call: Call, key: bytes, *keys: bytes) -> Reply:
     session = call.session
     database = call.keys.database
-    names = [
-        name for name in dict.fromkeys((key, *keys)) if session.watched.get((database.name, name), UNREAD) == UNREAD
-    ]
-    if len(session.watched) + len(names) > OPERATIONS_MAX:
-        session.watched = {(database.name, key): UNREAD}
-        raise RedisError(f"ERR a connection watches at most {OPERATIONS_MAX} keys; all watches have ended")
-    session.watched.update(((database.name, name), UNREAD) for name in names)
+    names = watch_unread(session, (key, *keys))
     await database.require_leader()
     for name, state in zip(names, await read_all(call.keys, names, _state_of), strict=True):
         session.watched[database.name, name] = state or WatchedKey(False, await _last_timestamp(database, name))
     return OK
+
+
+def watch_unread(session: Session, keys: Sequence[bytes]) -> list[bytes]:
+    """Watch the keys that have no state yet as `UNREAD`, and return them. Raises RedisError."""
+    keyspace = session.keyspace
+    names = [name for name in dict.fromkeys(keys) if session.watched.get((keyspace, name), UNREAD) == UNREAD]
+    if len(session.watched) + len(names) > OPERATIONS_MAX:
+        session.watched = {(keyspace, keys[0]): UNREAD}
+        raise RedisError(f"ERR a connection watches at most {OPERATIONS_MAX} keys; all watches have ended")
+
+    session.watched.update(((keyspace, name), UNREAD) for name in names)
+    return names
 
 
 def _state_of(row: StoredValue | None) -> WatchedKey | None:

@@ -47,7 +47,7 @@ async def _call_from_script(call: Call, words: list[bytes], writes: bool) -> Rep
         entry = find_command(words)
     except RedisError as error:
         return error
-    if entry.name.startswith("eval") or not (entry.flags & (Flag.READ | Flag.WRITE) or entry.name in _WITHOUT_DATA):
+    if entry.is_script or not (entry.flags & (Flag.READ | Flag.WRITE) or entry.name in _WITHOUT_DATA):
         return RedisError(f"ERR '{entry.name}' is not allowed from script")
     if Flag.WRITE in entry.flags and not writes:
         return RedisError("ERR Write commands are not allowed from read-only scripts.")
