@@ -20,35 +20,26 @@ from kvstore.server.grpc_api.late_calls import LateCalls
 QUIET_TURNS: Final = 16
 """Iterations of the event loop without a new call, after which none is taken to wait. Idle ones take microseconds."""
 DELAY_S_MAX: Final = 0.005
+WRITE_FACTOR: Final = 4
+"""Single writes wait so many times as long, because a log entry costs the nodes far more than a step."""
 BACKLOG_S: Final = 0.5
 """gRPC counts as having a backlog for this time after a delay that did not empty its queue."""
 
+_SINGLE_WRITES: Final = frozenset(
+    f"/kvstore.v1.Kv/{name}" for name in ("Put", "Delete", "Update", "Increment", "Expire")
+)
 
-class CallGathering(grpc.aio.ServerInterceptor):
-    """Holds back unary calls while further ones keep arriving."""
 
-    def __init__(self, refusals: Counter) -> None:
-        self._refusals = refusals
+class Gathering:
+    """Holds back calls while further ones keep arriving."""
+
+    def __init__(self, quiet_turns: int, delay_s_max: float) -> None:
+        self._quiet_turns = quiet_turns
+        self._delay_s_max = delay_s_max
         self._backlog_until = -inf
         self._loop = asyncio.get_running_loop()
         self._waiting: list[asyncio.Future[None]] = []
         self._turns_left = 0
-
-    async def intercept_service(
-        self,
-        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
-        handler_call_details: grpc.HandlerCallDetails,
-    ) -> "Handler | None":
-        handler: Any = await continuation(handler_call_details)
-        if handler is None or handler.unary_unary is None:
-            return handler  # type: ignore[no-any-return]
-
-        async def serve(request: Any, context: Context) -> Any:
-            await self.join()
-            return await handler.unary_unary(request, context)
-
-        late_calls = LateCalls(serve, self.has_backlog, self._refusals)
-        return handler._replace(unary_unary=late_calls.serve)  # type: ignore[no-any-return]
 
     def has_backlog(self) -> bool:
         return monotonic() < self._backlog_until
@@ -56,8 +47,8 @@ class CallGathering(grpc.aio.ServerInterceptor):
     def join(self) -> asyncio.Future[None]:
         """Return a future that is done when the call may start."""
         if not self._waiting:
-            self._loop.call_soon(self._on_turn, monotonic() + DELAY_S_MAX)
-        self._turns_left = QUIET_TURNS
+            self._loop.call_soon(self._on_turn, monotonic() + self._delay_s_max)
+        self._turns_left = self._quiet_turns
 
         # Each call has its own future, because gRPC cancels it when the client gives up.
         start = self._loop.create_future()
@@ -75,3 +66,32 @@ class CallGathering(grpc.aio.ServerInterceptor):
         for start in self._waiting:
             resolve(start, None)
         self._waiting.clear()
+
+
+class GatheringInterceptor(grpc.aio.ServerInterceptor):
+    """Gathers unary calls, and refuses the late ones of a flood."""
+
+    def __init__(self, refusals: Counter) -> None:
+        self._refusals = refusals
+        self._writes = Gathering(WRITE_FACTOR * QUIET_TURNS, WRITE_FACTOR * DELAY_S_MAX)
+        self._others = Gathering(QUIET_TURNS, DELAY_S_MAX)
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> "Handler | None":
+        handler: Any = await continuation(handler_call_details)
+        if handler is None or handler.unary_unary is None:
+            return handler  # type: ignore[no-any-return]
+        gathering = self._writes if handler_call_details.method in _SINGLE_WRITES else self._others
+
+        async def serve(request: Any, context: Context) -> Any:
+            await gathering.join()
+            return await handler.unary_unary(request, context)
+
+        late_calls = LateCalls(serve, self._has_backlog, self._refusals)
+        return handler._replace(unary_unary=late_calls.serve)  # type: ignore[no-any-return]
+
+    def _has_backlog(self) -> bool:
+        return self._writes.has_backlog() or self._others.has_backlog()

@@ -2,13 +2,12 @@
 
 import asyncio
 from itertools import count
-from unittest.mock import Mock
 
 import grpc
 import pytest
 
 from kvstore.server.grpc_api import gathering
-from kvstore.server.grpc_api.gathering import DELAY_S_MAX, QUIET_TURNS, CallGathering
+from kvstore.server.grpc_api.gathering import DELAY_S_MAX, QUIET_TURNS, Gathering
 from kvstore.testing import LocalCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1.kv_pb2_grpc import KvStub
@@ -21,7 +20,7 @@ async def turns(number):
 
 async def test_calls_start_together_when_no_more_arrive_even_if_one_was_cancelled(monkeypatch):
     monkeypatch.setattr(gathering, "monotonic", lambda: 0)
-    calls = CallGathering(Mock())
+    calls = Gathering(QUIET_TURNS, DELAY_S_MAX)
     starts = []
     for _ in range(5):
         starts.append(calls.join())
@@ -36,7 +35,7 @@ async def test_calls_start_together_when_no_more_arrive_even_if_one_was_cancelle
 
 async def test_an_endless_stream_of_calls_does_not_hold_back_the_first(monkeypatch):
     monkeypatch.setattr(gathering, "monotonic", count(0, DELAY_S_MAX / 50).__next__)
-    calls = CallGathering(Mock())
+    calls = Gathering(QUIET_TURNS, DELAY_S_MAX)
     first = calls.join()
     for _ in range(52):
         calls.join()

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.server.grpc_api import late_calls
 from kvstore.server.grpc_api.errors import METADATA_KEY
-from kvstore.server.grpc_api.gathering import CallGathering
+from kvstore.server.grpc_api.gathering import Gathering
 from kvstore.server.grpc_api.late_calls import LateCalls
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.real_nodes import running_cluster
@@ -59,7 +59,7 @@ async def test_a_refusal_is_typed_and_writes_nothing(monkeypatch, tmp_path):
     monkeypatch.setattr(late_calls, "NEEDED_FACTOR", 1e12)
     monkeypatch.setattr(late_calls, "NEEDED_S_MAX", inf)
     monkeypatch.setattr(late_calls, "HOPELESS_SHARE_MAX", -1)
-    monkeypatch.setattr(CallGathering, "has_backlog", lambda _: True)
+    monkeypatch.setattr(Gathering, "has_backlog", lambda _: True)
     async with running_cluster(tmp_path, 1) as cluster:
         kv = cluster.kv()
         await kv.Put(pb.PutRequest(key=b"k", value=b"first"))
