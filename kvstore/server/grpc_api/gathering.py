@@ -31,11 +31,11 @@ _SINGLE_WRITES: Final = frozenset(
 
 
 class Gathering:
-    """Holds back calls while further ones keep arriving."""
+    """Holds back calls while further ones keep arriving. `factor` lengthens the waits."""
 
-    def __init__(self, quiet_turns: int, delay_s_max: float) -> None:
-        self._quiet_turns = quiet_turns
-        self._delay_s_max = delay_s_max
+    def __init__(self, factor: int = 1) -> None:
+        self._factor = factor
+        self._last_group_size = 0
         self._backlog_until = -inf
         self._loop = asyncio.get_running_loop()
         self._waiting: list[asyncio.Future[None]] = []
@@ -47,8 +47,11 @@ class Gathering:
     def join(self) -> asyncio.Future[None]:
         """Return a future that is done when the call may start."""
         if not self._waiting:
-            self._loop.call_soon(self._on_turn, monotonic() + self._delay_s_max)
-        self._turns_left = self._quiet_turns
+            self._loop.call_soon(self._on_turn, monotonic() + self._factor * DELAY_S_MAX)
+
+        # A single caller would only lose time.
+        has_other_callers = bool(self._waiting) or self._last_group_size > 1
+        self._turns_left = self._factor * QUIET_TURNS if has_other_callers else QUIET_TURNS
 
         # Each call has its own future, because gRPC cancels it when the client gives up.
         start = self._loop.create_future()
@@ -65,6 +68,7 @@ class Gathering:
             self._backlog_until = monotonic() + BACKLOG_S
         for start in self._waiting:
             resolve(start, None)
+        self._last_group_size = len(self._waiting)
         self._waiting.clear()
 
 
@@ -73,8 +77,8 @@ class GatheringInterceptor(grpc.aio.ServerInterceptor):
 
     def __init__(self, refusals: Counter) -> None:
         self._refusals = refusals
-        self._writes = Gathering(WRITE_FACTOR * QUIET_TURNS, WRITE_FACTOR * DELAY_S_MAX)
-        self._others = Gathering(QUIET_TURNS, DELAY_S_MAX)
+        self._writes = Gathering(WRITE_FACTOR)
+        self._others = Gathering()
 
     async def intercept_service(
         self,

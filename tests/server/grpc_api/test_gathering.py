@@ -20,7 +20,7 @@ async def turns(number):
 
 async def test_calls_start_together_when_no_more_arrive_even_if_one_was_cancelled(monkeypatch):
     monkeypatch.setattr(gathering, "monotonic", lambda: 0)
-    calls = Gathering(QUIET_TURNS, DELAY_S_MAX)
+    calls = Gathering()
     starts = []
     for _ in range(5):
         starts.append(calls.join())
@@ -33,9 +33,20 @@ async def test_calls_start_together_when_no_more_arrive_even_if_one_was_cancelle
     assert not calls.has_backlog()
 
 
+async def test_only_concurrent_writers_wait_longer(monkeypatch):
+    monkeypatch.setattr(gathering, "monotonic", lambda: 0)
+    writes = Gathering(factor=4)
+    for callers, factor in [(1, 1), (2, 4), (1, 4), (1, 1)]:
+        starts = [writes.join() for _ in range(callers)]
+        await turns(factor * QUIET_TURNS - 1)
+        assert not any(start.done() for start in starts)
+        await turns(1)
+        assert all(start.done() for start in starts)
+
+
 async def test_an_endless_stream_of_calls_does_not_hold_back_the_first(monkeypatch):
     monkeypatch.setattr(gathering, "monotonic", count(0, DELAY_S_MAX / 50).__next__)
-    calls = Gathering(QUIET_TURNS, DELAY_S_MAX)
+    calls = Gathering()
     first = calls.join()
     for _ in range(52):
         calls.join()
