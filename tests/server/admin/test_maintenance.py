@@ -44,15 +44,16 @@ async def test_a_scrub_finds_a_flipped_bit_on_a_real_disk_and_the_others_repair_
         assert [(node.node, node.failed, node.damaged) for node in sound] == [(f"n{i}", "", 0) for i in (1, 2, 3)]
         row = value_prefix(data) + b"key"
         await until(lambda: cluster.runtimes["n2"].engine.get(row) is not None, "it was never flushed")
+        intact = cluster.runtimes["n2"].engine.get(row)
         await cluster.stop("n2")
-        rotten = rot(cluster.folder / "n2", row, row + b"\0")
+        rot(cluster.folder / "n2", row, row + b"\0")
         (down,) = (await cluster.admin("n1").Scrub(pb.ScrubRequest(node="n2"), timeout=5)).nodes
         assert down.failed and not down.rows
         await cluster.start("n2")
         await cluster.ready()
         (found,) = (await cluster.admin("n1").Scrub(pb.ScrubRequest(node="n2"), timeout=20)).nodes
         assert (found.failed, found.damaged, found.mending) == ("", 1, 1)
-        await until(lambda: cluster.runtimes["n2"].engine.get(row) not in (None, rotten), "it was never mended")
+        await until(lambda: cluster.runtimes["n2"].engine.get(row) == intact, "it was never mended")
         assert replica(cluster, "n2")[1] == record
         async with refused(errors.InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
             await cluster.admin("n1").Scrub(pb.ScrubRequest(node="n9"))
