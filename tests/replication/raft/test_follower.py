@@ -17,6 +17,12 @@ def led_by_n1() -> RaftCluster:
     return cluster
 
 
+def restart(cluster, *names):
+    for name in names:
+        cluster.crash(name)
+        cluster.start(name)
+
+
 def test_a_follower_knows_how_fresh_it_is_by_its_own_clock() -> None:
     cluster = led_by_n1()
     cluster.nodes[N2].clock_offset += 1_000_000  # its clock is unrelated to those of others
@@ -69,8 +75,27 @@ def test_the_preferred_leader_times_out_first() -> None:
     for seed in range(20):
         cluster = RaftCluster(seed=seed, preferred="n2", watch=RaftInvariants())
         cluster.run(1_500)
+        restart(cluster, "n1", "n2", "n3")
+        cluster.run(1_500)
         won += cluster["n2"].is_leader
     assert won >= 16
+
+
+@pytest.mark.parametrize("late", [(), ("n2",), ("n1", "n3")])
+def test_a_new_group_elects_its_preferred_leader_whichever_replicas_are_created_late(late):
+    for seed in range(20):
+        cluster = RaftCluster(seed=seed, preferred="n2", watch=RaftInvariants())
+        cluster.run(300)
+        restart(cluster, *late)
+        cluster.run(650)
+        assert (cluster["n2"].is_leader, cluster["n2"].term) == (True, 1), seed
+
+
+def test_a_new_group_elects_another_leader_if_the_preferred_one_is_down():
+    cluster = RaftCluster(preferred="n2", watch=RaftInvariants())
+    cluster.crash("n2")
+    cluster.run(1_500)
+    assert cluster["n1"].is_leader or cluster["n3"].is_leader
 
 
 def test_a_damaged_replica_is_the_last_to_campaign() -> None:
