@@ -1,72 +1,31 @@
 """Many scans at once: no step of a node reads all their pages."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
-from kvstore.node import node
 from kvstore.node.leader.group import read_confirmation
 from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT
 from kvstore.node.leader.serving import reads
 from kvstore.node.requests import read_router
 from kvstore.replication.leaderless import peer_requests, range_reads
-from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.sim.cpu import Cpu
 from kvstore.testing import SimCluster
 
 ROWS = {b"key%03d" % number: b"v" for number in range(100)}
+SLOW_READER = Cpu(request_us=10, read_byte_us=2)
 
 
-def scan_at_once(cluster, count, **options):
-    async def scan(db):
-        return {key: value async for key, value in db.scan(**options)}
+def longest_get_s(cluster, cpu, scan, scans_before=0):
+    """Return how long a get in another keyspace takes at most, during 100 scans at the same node."""
 
-    async def run(db):
-        await db.put_many(ROWS)
-        await asyncio.sleep(1)
-        return await asyncio.gather(*(scan(db) for _ in range(count)))
-
-    assert cluster.run(run(cluster.async_client())) == [ROWS] * count
-
-
-@pytest.mark.parametrize(
-    ("mode", "options"),
-    [("leader", {"consistency": "follower"}), ("multileader", {}), ("leaderless", {"read": "one"})],
-)
-def test_pages_beyond_the_effort_of_a_step_wait_for_the_next(mode, options, monkeypatch):
-    for module in (read_router, read_confirmation, reads):
-        monkeypatch.setattr(module, "STEP_EFFORT_MAX", len(ROWS) * ROW_EFFORT)
-    build, efforts = node.Node._build_effects, []
-    monkeypatch.setattr(node.Node, "_build_effects", lambda me, out: efforts.append(out.read_effort) or build(me, out))
-    with SimCluster(3, mode=mode, partitions=1) as cluster:
-        scan_at_once(cluster, 60, **options)
-    assert 1 <= max(efforts) // (len(ROWS) * ROW_EFFORT) <= 2
-
-
-@pytest.mark.parametrize(("window_records", "most"), [(10, 1), (500, 5)])
-def test_a_leaderless_coordinator_fetches_few_large_pages_at_a_time(window_records, most, monkeypatch):
-    monkeypatch.setattr(range_reads, "WINDOW_RECORDS", window_records)
-    step, fetching = LeaderlessReplica.step, []
-    monkeypatch.setattr(
-        LeaderlessReplica, "step", lambda me, *event: fetching.append(len(me.pages._open)) or step(me, *event)
-    )
-    with SimCluster(3, mode="leaderless", partitions=1) as cluster:
-        scan_at_once(cluster, 60)
-    assert max(fetching) == most
-
-
-@pytest.mark.parametrize("seed", [1, 2, 3])
-def test_a_burst_of_leaderless_pages_with_few_large_rows_hardly_delays_another_keyspace(seed):
-    async def scan(db):
-        return [row async for row in db.scan(limit=1)]
-
-    async def longest_get_s(db, quiet):
-        await db.put("key", bytes(100_000))
+    async def run(db, quiet):
         await quiet.get("key")
-        for _ in range(10):  # the node learns the size of a page
+        for _ in range(scans_before):
             await scan(db)
         for machine in cluster._cluster.up():
-            machine.cpu = Cpu()
+            machine.cpu = cpu
 
         burst = asyncio.gather(*(scan(db) for _ in range(100)))
         waits = []
@@ -77,10 +36,44 @@ def test_a_burst_of_leaderless_pages_with_few_large_rows_hardly_delays_another_k
         await burst
         return max(waits)
 
+    cluster.client().create_keyspace("quiet", mode="multileader")
+    cluster.sleep(1)
+    db, other = (cluster.async_client(near=2, timeout=60) for _ in range(2))
+    return cluster.run(run(db, other.keyspace("quiet")))
+
+
+async def scan_all(db, **options):
+    assert {key: value async for key, value in db.scan(**options)} == ROWS
+
+
+@pytest.mark.parametrize(
+    ("mode", "options"),
+    [("leader", {"consistency": "follower"}), ("multileader", {}), ("leaderless", {"read": "one"})],
+)
+def test_a_burst_of_unexpectedly_large_pages_hardly_delays_another_keyspace(mode, options, monkeypatch):
+    for module in (read_router, read_confirmation, reads):
+        monkeypatch.setattr(module, "STEP_EFFORT_MAX", len(ROWS) * ROW_EFFORT)
+    with SimCluster(3, seed=1, mode=mode, partitions=1) as cluster:
+        cluster.client().put_many(ROWS)
+        assert longest_get_s(cluster, SLOW_READER, partial(scan_all, **options)) < 0.1
+
+
+def test_a_burst_of_leaderless_pages_with_many_rows_hardly_delays_another_keyspace(monkeypatch):
+    monkeypatch.setattr(range_reads, "WINDOW_RECORDS", len(ROWS))
+    with SimCluster(3, seed=1, mode="leaderless", partitions=1) as cluster:
+        cluster.client().put_many(ROWS)
+        assert longest_get_s(cluster, SLOW_READER, scan_all) < 0.1
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_a_burst_of_leaderless_pages_with_few_large_rows_hardly_delays_another_keyspace(seed):
+    async def scan(db):
+        return [row async for row in db.scan(limit=1)]
+
     with SimCluster(3, seed=seed, mode="leaderless", partitions=1) as cluster:
-        cluster.client().create_keyspace("quiet", mode="multileader")
-        db, other = (cluster.async_client(near=1, timeout=30) for _ in range(2))
-        assert cluster.run(longest_get_s(db, other.keyspace("quiet"))) < 0.45
+        cluster.client().put("key", bytes(100_000))
+        # The earlier scans show the node the size of a page.
+        assert longest_get_s(cluster, Cpu(), scan, scans_before=10) < 0.45
 
 
 def test_a_page_that_waits_for_a_silent_replica_makes_room(monkeypatch):
@@ -100,13 +93,17 @@ def test_a_page_that_waits_for_a_silent_replica_makes_room(monkeypatch):
 
 
 def test_a_long_round_trip_does_not_limit_the_rate_of_leaderless_pages(monkeypatch):
+    async def scan_at_once(db):
+        await asyncio.gather(*(scan_all(db) for _ in range(60)))
+
     monkeypatch.setattr(range_reads, "WINDOW_RECORDS", 10)
     with SimCluster(3, mode="leaderless", partitions=1) as cluster:
         cluster.slow("n2", 75)
         cluster.slow("n3", 75)
+        cluster.client().put_many(ROWS)
         began = cluster.now
-        scan_at_once(cluster, 60)
-        assert cluster.now - began < 5
+        cluster.run(scan_at_once(cluster.async_client()))
+        assert cluster.now - began < 4
 
 
 def test_a_leader_that_serves_only_reads_and_scans_keeps_its_lease():
