@@ -11,7 +11,13 @@ CONDA_PACKAGES = {
     "valkey-server": "valkey-server",
     "weed": "seaweedfs",
 }
-DEBIAN_PACKAGES = ("chromium", "debootstrap", "strace")
+DEBIAN_PACKAGES = {
+    "chromium": ["chromium"],
+    "debootstrap": ["debootstrap"],
+    "haproxy": ["haproxy"],
+    "protoc-gen-go-grpc": ["golang-go", "golang-google-grpc-dev", "protoc-gen-go", "protoc-gen-go-grpc"],
+    "strace": ["strace"],
+}
 
 
 def provide(program, folder, log):
@@ -25,7 +31,8 @@ def provide(program, folder, log):
     if program in DEBIAN_PACKAGES:
         if os.geteuid() != 0 or not shutil.which("apt-get"):
             return f"install {program}"
-        commands = [["apt-get", "update"], ["apt-get", "install", "--yes", "--no-install-recommends", program]]
+        install = ["apt-get", "install", "--yes", "--no-install-recommends", *DEBIAN_PACKAGES[program]]
+        commands = [["apt-get", "update"], install]
     else:
         if not shutil.which("micromamba"):
             return f"install {program}, or micromamba to fetch it"
