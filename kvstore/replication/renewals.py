@@ -23,12 +23,21 @@ from kvstore.data_model import edits
 from kvstore.data_model.commands import Command
 
 
-def renewed_values(known: Versions, command: Command, timestamp: int, wall: Millis) -> tuple[Sibling, ...]:
+def renewed_values(
+    known: Versions, command: Command, timestamp: int, wall: Millis, is_merged: bool
+) -> tuple[Sibling, ...]:
     """Return the values whose expiry an `Expire` edit changes, each with its new one. Expired values stay expired."""
     edit = edits.decode(command.value)
+    alive = [each for each in known.siblings if each.value is not None and not 0 < each.expires <= wall]
     renewed = []
-    for each in known.siblings:
-        edited = edits.apply_edit(each.value, each.expires, wall, edit, bytes_max=RECORD_BYTES_MAX)
+    for each in alive:
+        # Readers get merged or equal siblings as one value, with the last expiry. If it meets the condition, all do.
+        expiries = [other.expires for other in alive if is_merged or other.value == each.value]
+        last_expiry = max(expiries) if all(expiries) else 0
+        edited = edits.apply_edit(each.value, last_expiry, wall, edit, bytes_max=RECORD_BYTES_MAX)
+        if not edited.result.changed:  # a sibling that the caller has not seen must not prevent a renewal
+            edited = edits.apply_edit(each.value, each.expires, wall, edit, bytes_max=RECORD_BYTES_MAX)
+
         if edited.result.changed:
             is_in_past = edited.value is None
             expires = wall if is_in_past else min(edited.expires, wall + TTL_MS_MAX)

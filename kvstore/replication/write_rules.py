@@ -153,10 +153,10 @@ def exceeds_limits(settings: Settings, known: Versions, after: Versions) -> bool
     return sum(map(len, after.values)) > max(settings.record_bytes_max, sum(map(len, known.values)))
 
 
-def resolve_renewal(proposal: Proposal, sibling: Sibling, wall: Millis) -> Resolution | Refusal:
+def resolve_renewal(proposal: Proposal, sibling: Sibling, wall: Millis, *, is_merged: bool) -> Resolution | Refusal:
     """The `Resolver` of an `Expire` edit of plain values, under all conflict policies. The context does not change."""
     command, context, known = proposal
-    renewed = renewed_values(known, command, sibling.timestamp, wall)
+    renewed = renewed_values(known, command, sibling.timestamp, wall, is_merged)
     if not renewed:
         return Refusal(Status.NOT_FOUND, 0)
 
