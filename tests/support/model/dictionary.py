@@ -6,9 +6,9 @@ A key has a list of values, oldest first. The kinds differ only in this:
    it replaces all.
 2. With a merge function a reader gets the union of the values, which expires with the last of them.
 3. A delete that leaves siblings has a tombstone in leaderless mode, and none in multileader mode. So the resolver `lww`
-   finds either nothing or the newest sibling, and a version from before the delete may or may not hold. For the
-   same reason, multileader mode refuses a new expiry for values whose newest sibling has expired.
-4. Each kind has only the calls of docs/reference/features.md.
+   finds either nothing or the newest sibling, and a version from before the delete may or may not hold.
+4. A new expiry is a new version only in leader mode.
+5. Each kind has only the calls of docs/reference/features.md.
 """
 
 from dataclasses import dataclass, field
@@ -59,6 +59,7 @@ class Entry:
 class Dictionary:
     def __init__(self, kind, keys):
         self.keeps_siblings = kind.policy in ("siblings", "transactions", "merge")
+        self._has_leader = kind.mode == "leader"
         self._merges = kind.policy == "merge"
         self.entries = {key: Entry() for key in keys}
         self.expired = []
@@ -108,6 +109,13 @@ class Dictionary:
         self.delete(key, replaces)
         self.entries[key].values.append(value)
         self.entries[key].newest = value
+
+    def change_expiry(self, key, visible, expiry):
+        if self._has_leader:
+            self.put(key, Value(visible.data, expiry))
+            return
+        for value in self.entries[key].values if self._merges else [visible]:
+            value.expiry = expiry
 
     def delete(self, key, replaces=None):
         entry = self.entries[key]

@@ -414,18 +414,8 @@ async def transaction(run):
 
 async def _change_expiries(run, key, call, new_expiry):
     """Await a call that changes the expiry, and check its result."""
-    entry = run.model.entries[key]
-    newest = entry.newest
-    has_hidden_values = run.has_resolvers and bool(entry.values) and newest not in entry.values
-    try:
-        changed = await call
-    except errors.ConflictError:
-        assert has_hidden_values and run.is_causal, "only a multileader keyspace cannot keep them hidden"
-        return
-
+    changed = await call
     run.expect(changed, _record_expiries(run, key, new_expiry))
-    if has_hidden_values:
-        entry.newest = newest
 
 
 def _record_expiries(run, key, new_expiry):
@@ -434,9 +424,8 @@ def _record_expiries(run, key, new_expiry):
     expiries = [new_expiry(value.expiry) for value in values]
     if all(expiry is None for expiry in expiries):
         return False
-    run.model.delete(key)
     for value, expiry in zip(values, expiries, strict=True):
-        run.model.put(key, Value(value.data, expiry or value.expiry), replaces=())
+        run.model.change_expiry(key, value, expiry or value.expiry)
     return True
 
 
