@@ -162,6 +162,7 @@ def test_a_consumer_recovers_from_a_compacted_feed(mode):
         await pipeline.send(in_order(300, 900))
         for number in range(150):  # the feeds of all modes are limited in bytes
             await pipeline.tags.put(f"filler {number}", bytes(100_000))
+        await asyncio.sleep(10)  # a log is cut after a flush
         for node in pipeline.cluster.nodes:
             pipeline.cluster.stop(node)
             await asyncio.sleep(3)
@@ -172,7 +173,11 @@ def test_a_consumer_recovers_from_a_compacted_feed(mode):
         assert (await pipeline.checkpoint()).compactions >= 1
         await pipeline.check_exact()
 
-    settings = {"raft": {"log_bytes_max": 1 << 20, "log_entries_max": 16}, "multileader": {"log_bytes_max": 1 << 16}}
+    settings = {
+        "raft": {"log_bytes_max": 1 << 20, "log_entries_max": 16},
+        "multileader": {"log_bytes_max": 1 << 16},
+        "leaderless": {"log_bytes_max": 1 << 16},
+    }
     play(scenario, mode=mode, settings=settings)
 
 

@@ -3,6 +3,7 @@
 Delta debugging returns a sufficient and minimal subset.
 """
 
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -17,10 +18,15 @@ from chaos.simulation.run import config_of
 
 
 def _shrinker_of_many_faults() -> Shrinker:
-    """Return the first seed of three nodes that fails early, after dozens of faults. It changes with the code."""
+    """Return the first seed of three nodes that fails early, after many faults. It changes with the code."""
     for seed in (seed for seed in range(100) if config_of(seed, "leader").cluster.nodes == 3):
         shrinker = Shrinker(Case(mode="leader", seed=seed, seconds=4, rule="vote-for-longer-logs"), runs=100)
-        if shrinker.case.check and shrinker.case.seconds < 4 and 30 < len(shrinker.case.actions or ()) < 200:
+        case = shrinker.case
+        if not (case.check and case.seconds < 4 and 15 < len(case.actions or ()) < 200):
+            continue
+
+        # A failure that needs lucky delays vanishes with any change, so it takes far more runs to shrink.
+        if replace(case, random_stream=1).run(ending=False).report.check == case.check:
             return shrinker
     raise AssertionError("no seed fails")
 
