@@ -8,7 +8,17 @@ from chaos.mixed_versions.revisions import ROOT
 PYTEST = (sys.executable, "-m", "pytest", "-q")
 OLDEST_PYTHON = "python3.11"
 NEWEST_PYTHON = "python3.14"
-OTHER_PROGRAMS = ("etcd", "valkey-server", "nginx", "haproxy", "npm", "protoc-gen-go-grpc", "strace")
+OTHER_PROGRAMS = (
+    "etcd",
+    "valkey-server",
+    "nginx",
+    "haproxy",
+    "npm",
+    "go",
+    "protoc-gen-go-grpc",
+    "strace",
+    "docker-compose",
+)
 RELEASED_SUITES = "tests/upgrade/test_released_suites.py"
 IN_OTHER_PARTS = (
     RELEASED_SUITES,

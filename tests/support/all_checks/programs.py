@@ -5,7 +5,9 @@ import shutil
 import subprocess
 
 CONDA_PACKAGES = {
+    "docker-compose": "docker-compose",
     "etcd": "etcd",
+    "go": "go-nocgo",  # that of Debian 12 is too old for the example client
     "nginx": "nginx",
     "npm": "nodejs",
     "valkey-server": "valkey-server",
@@ -15,7 +17,12 @@ DEBIAN_PACKAGES = {
     "chromium": ["chromium"],
     "debootstrap": ["debootstrap"],
     "haproxy": ["haproxy"],
-    "protoc-gen-go-grpc": ["golang-go", "golang-google-grpc-dev", "protoc-gen-go", "protoc-gen-go-grpc"],
+    "protoc-gen-go-grpc": [
+        "golang-google-grpc-dev",
+        "golang-google-protobuf-dev",
+        "protoc-gen-go",
+        "protoc-gen-go-grpc",
+    ],
     "strace": ["strace"],
 }
 
