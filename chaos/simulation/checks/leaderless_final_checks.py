@@ -21,6 +21,7 @@ from kvstore.clocks.causality import Versions
 from kvstore.clocks.encoding import decode, encode, may_expire
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.ids import Millis, NodeId, PartitionId
+from kvstore.crdt.maps import NEVER
 from kvstore.faults.units import MILLI, SECOND
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.causal.merkle_tree import StateTree
@@ -196,12 +197,12 @@ def _is_future_tombstone(record: bytes, wall: Millis) -> bool:
 
 def _without_expiring(records: list[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
     """Yield the records without values that expire. Each leader drops expired values by its own clock, so these may
-    differ at the end.
+    differ at the end. A CRDT without a deadline has the expiry `NEVER`.
     """
     for key, record in records:
         if not may_expire(record):
             yield key, record
-        elif left := [each for each in decode(record).siblings if not each.expires]:
+        elif left := [each for each in decode(record).siblings if each.expires in (0, NEVER)]:
             yield key, encode(build_versions(left))
 
 
