@@ -29,7 +29,7 @@ from kvstore.core.ids import ClientId, Index, NodeId, OperationId, PartitionId
 from kvstore.core.write_status import Status
 from kvstore.crdt.deltas import EMPTY_CONTEXT, without
 from kvstore.crdt.deltas import decode as decode_delta
-from kvstore.crdt.maps import Fields, merged_fields
+from kvstore.crdt.maps import NEVER, Fields, merged_fields
 from kvstore.data_model.commands import decode_results
 from kvstore.faults.units import Micros
 from kvstore.node.effects import Effects
@@ -440,11 +440,12 @@ def _is_as_expected(found: bytes | None, expected: bytes | None) -> bool:
     there = decode(found).siblings if found else ()
     due = decode(expected).siblings if expected else ()
     missing = [each for each in due if each not in there]
-    tombstones = {msgspec.structs.replace(each, value=None, expires=0) for each in due if each.expires}
+    expiring = [each for each in due if each.expires not in (0, NEVER)]
+    tombstones = {msgspec.structs.replace(each, value=None, expires=0) for each in expiring}
     tombstones |= {
         each for each in there if each.value is None and any(each.timestamp <= gone.timestamp for gone in missing)
     }
-    return {*there} <= {*due, *tombstones} and all(each.value is None or each.expires for each in missing)
+    return {*there} <= {*due, *tombstones} and all(each.value is None or each in expiring for each in missing)
 
 
 def _by_key(changes: Iterable[Change]) -> dict[bytes, list[Change]]:
