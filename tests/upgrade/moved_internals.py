@@ -15,7 +15,7 @@ RENAMED = {
     "data_model.commands.StampRun": "data_model.commands.TimestampRun",
     "node.metadata.commands.apply.encode_change": "node.metadata.commands.apply.encode_command",
 }
-REMOVED = ("client.rpc.write_attempts.SLOW_S_MIN", "local.clusters.kept_nodes")
+REMOVED = ("client.rpc.write_attempts.SLOW_S_MIN", "embedded.database.HomeClusterClient", "local.clusters.kept_nodes")
 """Fixtures only replace these."""
 
 

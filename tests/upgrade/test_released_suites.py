@@ -39,6 +39,7 @@ FAKE_CLIENT = "tests/support/cli/fake_client.py"
 FAKE_CLUSTER = re.compile(r"tests\.support\.(client\.(fake_|virtual_client)|cli\.leaderless)")
 DIFFERENCES = tomllib.loads((Path(__file__).parent / "data" / "differences.toml").read_text(encoding="utf-8"))
 
+WITHOUT_NEW_WARNINGS = "import logging; logging.getLogger('kvstore.client.siblings').setLevel('ERROR')"
 START_OF_TODAYS_NODE = """
 import os, pathlib, sys
 if sys.argv[1:3] == ["node", "run"]:
@@ -66,6 +67,10 @@ def test_with_todays_library(version, suite, tree):
     shutil.copy(Path(__file__).with_name("moved_internals.py"), tree)
     with (tree / "tests" / "conftest.py").open("a") as conftest:
         conftest.write(f"import moved_internals\nmoved_internals.install({str(ROOT)!r}, {VERSIONS[version]!r})\n")
+
+    if suite == "manual":
+        # The output of an example includes its log. An entry in differences.toml would hide the rest of its page.
+        (tree / "sitecustomize.py").write_text(WITHOUT_NEW_WARNINGS)
 
     explained = [test for each in DIFFERENCES.values() if version in each["versions"] for test in each["tests"]]
     check_suite(tree, version, LIBRARY_SUITES[suite], explained)
