@@ -4,6 +4,7 @@ A worker ends at once when it is asked to. A live run is a process with child pr
 so that it ends its nodes, and waited for.
 """
 
+import logging
 import os
 import signal
 import subprocess
@@ -194,6 +195,7 @@ def set_up_worker() -> None:
     signal.signal(signal.SIGINT, _ignore_signal)
     # otherwise its child processes would inherit the blocked signal
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+    logging.getLogger("kvstore.client").setLevel(logging.ERROR)  # warnings about injected faults would hide failures
     freeze_memory()
 
 
