@@ -57,7 +57,7 @@ class Version(msgspec.Struct, frozen=True, order=True, gc=False):
         return None
 
     def __str__(self) -> str:
-        return _encode_token(_LAYOUT.pack(_LEADER_MODE, self.timeline, self.group, self.stamp))
+        return token_text(_LAYOUT.pack(_LEADER_MODE, self.timeline, self.group, self.stamp))
 
     @classmethod
     def parse(cls, token: str) -> "Version":
@@ -143,7 +143,7 @@ class CausalVersion(Version, frozen=True, gc=False):
     def __str__(self) -> str:
         head = _KEYED_LAYOUT.pack(_LEADERLESS, self.timeline, self.group, self.stamp, self.key_hash)
         body = head + _with_value_count(self.context, self.value_count)
-        return _encode_token(body + _CHECKSUM.pack(crc32(body)))
+        return token_text(body + _CHECKSUM.pack(crc32(body)))
 
     def check_key(self, hashed: int, key: bytes) -> None:
         """Check that the token is of the key with that hash. Raises InvalidRequest."""
@@ -194,10 +194,6 @@ class CausalVersion(Version, frozen=True, gc=False):
 
     def __gt__(self, other: Version) -> bool:
         return self >= other and not other >= self
-
-
-def _encode_token(packed: bytes) -> str:
-    return token_text(packed)
 
 
 def _unpack(packed: bytes) -> Version | None:

@@ -191,7 +191,6 @@ class _Tasks:
 
     def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains) -> None:
         self._ring = ring
-        self._goal = goal
         self._domains = domains
         self._nodes = goal.receivers(ring)
         changing = final_replicas(ring)

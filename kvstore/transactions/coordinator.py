@@ -28,12 +28,7 @@ from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Result
 from kvstore.data_model.refusals import with_key
 from kvstore.transactions.locks import TransactionId
-from kvstore.transactions.messages import (
-    CommitRequest,
-    Decision,
-    DecisionQuery,
-    PrepareRequest,
-)
+from kvstore.transactions.messages import CommitRequest, Decision, DecisionQuery, PrepareRequest
 
 _WRITTEN = Status.WRITTEN.value
 

@@ -179,7 +179,7 @@ class TransactionCoordinators:
 
         if keyspace.revision <= applied:
             request = AlterKeyspaceRequest(keyspace.id, keyspace.revision, keyspace.settings)
-            self._send(out, InternalRequest(request, _ignore, _ignore_error, out.now.monotonic, on_altered=repeat))
+            self._send(out, InternalRequest(request, _ignore, _ignore, out.now.monotonic, on_altered=repeat))
 
     def _start_queued(self, out: StepOutput) -> None:
         """Start transactions while there is room. Drop those that have expired, unless locks end with them."""
@@ -285,7 +285,7 @@ class TransactionCoordinators:
         forgotten = DecisionForgotten(list(self._forgettable.pop(primary)))
         until = out.now.monotonic  # if it fails, participants get the decision again, and this is repeated
         request = WriteRequest(primary, encode(forgotten), Acks.MAJORITY)
-        self._send(out, InternalRequest(request, _ignore, _ignore_error, until))
+        self._send(out, InternalRequest(request, _ignore, _ignore, until))
 
     # ── internal requests ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -468,9 +468,5 @@ class TransactionCoordinators:
         self._send(out, InternalRequest(query, on_result, on_error, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
 
-def _ignore(out: StepOutput, result: Result, receipt: Receipt) -> None:
-    """Ignore the result."""
-
-
-def _ignore_error(out: StepOutput, error: KvError) -> None:
-    """Ignore the error."""
+def _ignore(*outcome: object) -> None:
+    """Ignore a result or an error."""
