@@ -11,7 +11,7 @@ is to lead only if no other one can. A replica with a damaged state machine need
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId
-from kvstore.replication.raft import append, quiesce
+from kvstore.replication.raft import append, follower, quiesce
 from kvstore.replication.raft.effects import Effects, PreferenceChanged, TransferLeadership
 from kvstore.replication.raft.leader import LeaderState, PendingTransfer, Progress, ProgressState
 from kvstore.replication.raft.messages import TimeoutNow
@@ -36,6 +36,8 @@ def on_preference_changed(replica: "RaftReplica", now: Millis, event: Preference
     replica.drained = event.drained
     if replica.is_leader:
         quiesce.wake(replica, now, out)
+    elif replica.term == 0:
+        follower.reset_election_timer(replica, now)  # a new group learns of the leader zone after its creation
 
 
 def can_lead(replica: "RaftReplica", progress: Progress) -> bool:

@@ -128,3 +128,10 @@ def test_nodes_with_different_settings_warn_and_do_not_pass_leaderships_back_and
 def test_a_zone_without_nodes_is_a_warning():
     with SimCluster(settings={"raft": {"leader_zone": "eu"}}) as cluster:
         assert "the zones of the nodes are z0, z1, z2" in report_of_n1(cluster.client())["warnings"][0]
+
+
+@pytest.mark.parametrize("nodes", [3, 9])
+def test_a_new_cluster_elects_its_first_leaders_in_the_leader_zone(nodes):
+    with SimCluster(nodes, seed=1, settings=IN_Z2) as cluster:
+        cluster.sleep(12)
+        assert set(leaders(cluster.client()).values()) == {1}
