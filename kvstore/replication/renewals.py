@@ -35,7 +35,7 @@ def renewed_values(
         expiries = [other.expires for other in alive if is_merged or other.value == each.value]
         last_expiry = max(expiries) if all(expiries) else 0
         edited = edits.apply_edit(each.value, last_expiry, wall, edit, bytes_max=RECORD_BYTES_MAX)
-        if not edited.result.changed:  # a sibling that the caller has not seen must not prevent a renewal
+        if not edited.result.changed:  # a sibling that lasts longer must not prevent the renewal of this one
             edited = edits.apply_edit(each.value, each.expires, wall, edit, bytes_max=RECORD_BYTES_MAX)
 
         if edited.result.changed:

@@ -16,6 +16,7 @@ from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.crdt_rows import context_to_delete
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, WriteColumns
 from kvstore.client.rpc.routing import Route
+from kvstore.clocks.causality import PartlyExpiring
 from kvstore.clocks.encoding import encode_context
 from kvstore.core.errors import KvError, NotYetAvailable
 from kvstore.core.format_levels import Feature
@@ -68,7 +69,10 @@ async def _change_expiry(
 ) -> EditResult:
     known, _ = await view.read_for_removal(key, deadline, is_renewal=not edit.expires)  # a past time deletes
     result, edited = decide(view, route, key, known, edit)
-    if not result.changed:
+    # The decision is by the last expiry of a merged value. The replica also prolongs the parts that expire before.
+    has_parts = bool(edited) and isinstance(known, PartlyExpiring) and not route.info.merges
+    prolongs = edit.if_later or not (edit.ttl_ms or edit.expires)
+    if not (result.changed or (has_parts and prolongs)):
         return result
 
     if all(each.value is None for each in edited):

@@ -26,20 +26,9 @@ from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec, V
 from kvstore.client.deadlines import Duration
 from kvstore.client.ignored_options import warn_once
-from kvstore.client.keys import (
-    Key,
-    encode_key,
-)
+from kvstore.client.keys import Key, encode_key
 from kvstore.client.method_hints import takes_no_value, with_method_hints
-from kvstore.client.options import (
-    AcksLevel,
-    AsOf,
-    ConflictResolution,
-    ConsistencyLevel,
-    ReplicaCount,
-    Ttl,
-    Undecodable,
-)
+from kvstore.client.options import AcksLevel, AsOf, ConflictResolution, ConsistencyLevel, ReplicaCount, Ttl, Undecodable
 from kvstore.client.recipes.election import AsyncElection
 from kvstore.client.recipes.lease import AsyncLease
 from kvstore.client.recipes.location import Location, durable_location

@@ -412,10 +412,13 @@ async def transaction(run):
 # ── edits and CRDTs ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def _change_expiries(run, key, call, new_expiry):
+async def _change_expiries(run, key, call, new_expiry, *, prolongs=False):
     """Await a call that changes the expiry, and check its result."""
     changed = await call
     run.expect(changed, _record_expiries(run, key, new_expiry))
+    if prolongs and not changed:
+        for part in run.model.entries[key].values:  # of a merged value
+            part.expiry = new_expiry(part.expiry) or part.expiry
 
 
 def _record_expiries(run, key, new_expiry):
@@ -434,7 +437,7 @@ async def expire(run):
     key = run.key()
     ttl = run.ttl() or run.world.ttl_s
     only = run.rng.choice((None, None, "persistent", "expiring", "later", "earlier")) if run.door.has_only else None
-    if any(abs(each.expiry.earliest - run.began - ttl) < 60 for each in run.model.visible(key)):
+    if any(abs(each.expiry.earliest - run.began - ttl) < 60 for each in run.model.entries[key].values):
         only = None  # the comparison would depend on the moment
     run.note(only)
 
@@ -444,7 +447,7 @@ async def expire(run):
         return run.expiry(ttl) if holds.get(only, True) else None
 
     run.needs_room(grows=False)
-    await _change_expiries(run, key, run.door.expire(key, ttl, only=only), new_expiry)
+    await _change_expiries(run, key, run.door.expire(key, ttl, only=only), new_expiry, prolongs=only == "later")
 
 
 @step(1)
@@ -466,7 +469,7 @@ async def expire_at(run):
 async def persist(run):
     key = run.key()
     run.needs_room(grows=False)
-    await _change_expiries(run, key, run.door.persist(key), lambda old: None if old == NEVER else NEVER)
+    await _change_expiries(run, key, run.door.persist(key), lambda old: None if old == NEVER else NEVER, prolongs=True)
 
 
 @step(4, "has_number")
