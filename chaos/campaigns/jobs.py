@@ -126,13 +126,18 @@ class Live:
         with tempfile.TemporaryDirectory(prefix="kvstore-campaign-") as folder:
             file = Path(folder, "recording.jsonl")
             arguments += ["--seed", str(self.seed), "--save-history", str(file)]
-            status, last = _run([sys.executable, "-P", "-m", "chaos", "live", *arguments])
+            status, output = _run([sys.executable, "-P", "-m", "chaos", "live", *arguments])
             recording = _recording(file)
 
-            # Only the recording of a failed run is kept.
-            if status and recording is not None:
+            # Only the files of a failed run are kept. One that could not start has no recording.
+            last = output.strip().rpartition("\n")[2] or "no output"
+            log = self.folder / f"live-{self.mode}-{self.workload}-{self.seed}.log"
+            if status:
                 self.folder.mkdir(parents=True, exist_ok=True)
-                saved = self.folder / f"live-{self.mode}-{self.workload}-{self.seed}.jsonl"
+                log.write_text(output, "utf-8")
+                last = f"{last}; its output: {log}"
+            if status and recording is not None:
+                saved = log.with_suffix(".jsonl")
                 saved.write_bytes(file.read_bytes())
                 last = f"{last}; its recording: {saved}"
 
@@ -155,7 +160,7 @@ Job = Seed | ShrinkJob | Live
 
 
 def _run(command: list[str]) -> tuple[int, str]:
-    """Run a command, and return its exit status and last line. If this process is terminated, end the command and
+    """Run a command, and return its exit status and output. If this process is terminated, end the command and
     its nodes.
     """
     signal.signal(signal.SIGTERM, _on_terminate)
@@ -174,8 +179,7 @@ def _run(command: list[str]) -> tuple[int, str]:
         raise
     finally:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    lines = output.strip().splitlines()
-    return process.returncode, lines[-1] if lines else "no output"
+    return process.returncode, output
 
 
 def _recording(file: Path) -> Recording | None:

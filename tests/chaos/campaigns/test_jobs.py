@@ -23,3 +23,5 @@ def test_a_live_run_is_counted(tmp_path: Path) -> None:
 def test_a_run_that_cannot_start_is_inconclusive(tmp_path: Path) -> None:
     outcome = Live("leader", "no such thing", "kill", 1, 2, tmp_path).apply()
     assert outcome.unknown_reason and not outcome.violation
+    (log,) = tmp_path.iterdir()
+    assert str(log) in outcome.unknown_reason and "no such thing" in log.read_text()
