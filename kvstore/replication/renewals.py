@@ -24,7 +24,7 @@ from kvstore.data_model.commands import Command
 
 
 def renewed_values(
-    known: Versions, command: Command, timestamp: int, wall: Millis, is_merged: bool
+    known: Versions, command: Command, timestamp: int, wall: Millis, is_merged: bool = False
 ) -> tuple[Sibling, ...]:
     """Return the values whose expiry an `Expire` edit changes, each with its new one. Expired values stay expired."""
     edit = edits.decode(command.value)
