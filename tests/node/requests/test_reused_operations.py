@@ -66,6 +66,7 @@ def test_replicas_that_accept_one_id_independently_keep_all_writes(mode):
         db = cluster.client()
         partition_id = db.where("k").group
         writes = [numbered(1), numbered(2), numbered(3, b"other")]
+        db.put("other", b"0")  # only a key with a record can seem to have replaced a write
         cluster.sleep(3)
         cluster.partition(["n1"], ["n2"])
         for node, batch in zip(cluster.nodes, writes, strict=True):
@@ -73,7 +74,7 @@ def test_replicas_that_accept_one_id_independently_keep_all_writes(mode):
         cluster.heal()
         cluster.sleep(10)
         assert sorted(each.value for each in db.read("k").siblings) == [b"1", b"2"]
-        assert db.get("other") == b"3"
+        assert sorted(each.value for each in db.read("other").siblings) == [b"0", b"3"]
 
 
 def test_no_fingerprint_enters_a_log_below_its_level(monkeypatch):

@@ -267,6 +267,7 @@ def test_a_new_replica_remembers_no_operation_whose_record_it_lacks():
     cluster.write("n1", b"k", b"v", needed=1)
     cluster.run(100)
     assert cluster.is_confirmed()
+    assert len(cluster.tables["n2"].operations) == len(cluster.tables["n2"].rows) == 1
     cluster.misses = None
     cluster.run(400)
     assert values(cluster, "n2") == [b"v"]
