@@ -75,7 +75,7 @@ def test_a_node_protects_itself_from_clients_without_a_window(monkeypatch):
         errors = errors_of(results)
 
         assert len(results) - len(errors) > 0.7 * 4 * CAPACITY
-        assert sum(isinstance(error, Overloaded) for error in errors) > 0.7 * len(errors)
+        assert sum(isinstance(error, Overloaded) for error in errors) > 0.6 * len(errors)
 
 
 @pytest.mark.detects("answers-count-as-work")

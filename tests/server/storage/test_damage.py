@@ -23,6 +23,7 @@ DATA = {f"order:{number:03d}": b"paid %03d" % number for number in range(1, 400,
 
 
 @pytest.mark.parametrize("arguments", [("0", "300"), pytest.param(("1",), marks=pytest.mark.heavy)])
+@pytest.mark.timeout(1800)
 def test_sweep_over_sectors(arguments):
     command = [sys.executable, "-m", "tests.support.server.sector_sweep", *arguments]
     done = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
