@@ -81,9 +81,12 @@ class MutantSession:
         self._obstacles.clear()
         with RULES[name].broken() as usage:
             failed = self._first_failure(tests)
-        if usage.problem or not failed:
+        if not failed:
             return Detection(name, message="; ".join([usage.problem or "its tests pass", *self._obstacles]))
+
         message = f"{type(self._error).__name__}: {self._error}"
+        if usage.problem:  # the test may have failed before it came to the patch, as by a timeout
+            return Detection(name, message=f"{usage.problem}; {failed} raises {message}")
         if _is_inconclusive(self._error):
             return Detection(name, message=f"the patch may be out of date: {failed} raises {message}")
         return Detection(name, None, failed, message)

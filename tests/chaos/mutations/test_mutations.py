@@ -35,6 +35,7 @@ for name, target, replacement in [
     ("stale", "answer", lambda: os.renamed),
     ("fatal", "answer", lambda: os._exit(1)),
     ("red", "answer", lambda: 41),
+    ("unreached", "unused", lambda: None),
 ]:
     command.RULES[name] = Rule(name, "A rule.", replace_with(sys.modules[__name__], target, replacement))
 markers.ROOT = markers.Path.cwd()
@@ -43,7 +44,7 @@ command.mutants()
 TESTS = """
 import __main__ as product, contextlib, pytest
 
-MARK("red")
+MARK("red", "unreached")
 def test_that_always_fails():
     assert product.answer() == 0
 
@@ -81,7 +82,8 @@ def test_only_a_failure_that_the_patch_causes_is_a_detection(tmp_path):
     assert "out of date: AttributeError" in lines["stale"]
     assert "without a result" in lines["fatal"]
     assert "also fails with the rule intact" in lines["red"]
-    assert lines["invalid:"].startswith("5 of 6")
+    assert "never called: unused; tests/test_answer.py::test_that_always_fails raises" in lines["unreached"]
+    assert lines["invalid:"].startswith("6 of 7")
     assert "| wrong | A rule. | tests/test_answer.py::test_answer |" in (cache / "results.md").read_text()
     assert Results(cache).seeds == {"harmless": 7}
     assert run("--missing", "wrong", "harmless").keys() == {"harmless", "invalid:"}
