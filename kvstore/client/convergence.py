@@ -18,6 +18,8 @@ from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.text_format import format_count
 from kvstore.v1 import admin_pb2 as pb
 
+SETTLE_TIMEOUT_S: Final = 90.0
+"""Long enough for two rounds of anti-entropy, which repairs what no hint covers."""
 POLL_INTERVAL_S: Final = 0.2
 STATUS_TIMEOUT_S: Final = 5.0
 _REASONS_SHOWN: Final = 3

@@ -80,18 +80,6 @@ print(*sys.modules)
     assert "grpc" in loaded(script)
 
 
-def test_the_client_loads_administration_and_queues_on_demand():
-    script = """
-import sys, kvstore
-rare = ["aio.access_admin", "aio.cluster_admin", "cluster_view", "convergence", "recipes.mirror", "recipes.queue"]
-with kvstore.Client("kv://127.0.0.1:1") as db:
-    assert not {f"kvstore.client.{name}" for name in rare} & sys.modules.keys()
-    assert isinstance(db.queue("mails"), kvstore.Queue)
-print(*sys.modules)
-"""
-    assert "kvstore" in loaded(script)
-
-
 @pytest.mark.parametrize("line", ["", "-k get scan", "--help get", "help get", "-c"])
 def test_other_lines_are_not_taken_for_short_commands(line):
     assert not is_short_command(line.split())

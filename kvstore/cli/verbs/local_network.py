@@ -55,7 +55,7 @@ def heal(context: Context, parsed: Parsed) -> CliResult:
     if not parsed.flag("wait"):
         return DoneResult(message=message, facts={"sides": []})
 
-    from kvstore.client.options import SETTLE_TIMEOUT_S
+    from kvstore.client.convergence import SETTLE_TIMEOUT_S
 
     stopped = [node for node in cluster.nodes if cluster.state(node) != "up"]
     # The default connection may lead to another cluster than the one that was healed.

@@ -32,14 +32,14 @@ from kvstore.client.options import AcksLevel, AsOf, ConflictResolution, Consiste
 from kvstore.client.recipes.election import AsyncElection
 from kvstore.client.recipes.lease import AsyncLease
 from kvstore.client.recipes.location import Location, durable_location
+from kvstore.client.recipes.mirror import AsyncMirror
+from kvstore.client.recipes.queue import AsyncQueue
 from kvstore.client.rpc.session_state import SessionTracker
 
-if TYPE_CHECKING:  # the methods import these, so that a short program starts sooner
+if TYPE_CHECKING:
     from kvstore.client.aio.documents import AsyncDocuments
     from kvstore.client.aio.parameters import AsyncParameters
     from kvstore.client.aio.session import AsyncSession
-    from kvstore.client.recipes.mirror import AsyncMirror
-    from kvstore.client.recipes.queue import AsyncQueue
 
 W = TypeVar("W")
 D = TypeVar("D")
@@ -147,7 +147,7 @@ class AsyncSpace(AsyncDataSpace[V]):
 
     def queue(
         self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1, time_limit: Ttl | None = None
-    ) -> "AsyncQueue[V]":
+    ) -> AsyncQueue[V]:
         """Return a job queue that is stored below `name/`. It needs a keyspace with a leader.
 
             await db.queue("mails").put(b"ada@example.org", delay="5m")
@@ -156,8 +156,6 @@ class AsyncSpace(AsyncDataSpace[V]):
         renews its job, at most for `time_limit`. After an exception a job waits for `backoff`, which doubles each time.
         When it has used up its `attempts`, it becomes a dead letter.
         """
-        from kvstore.client.recipes.queue import AsyncQueue
-
         jobs = self._view.below(encode_key(name) + b"/", self._view.codec)
         return AsyncQueue(AsyncSpace(jobs), durable_location(jobs, "queues"), visibility, attempts, backoff, time_limit)
 
@@ -252,7 +250,7 @@ class AsyncSpace(AsyncDataSpace[V]):
             group=group,
         )
 
-    def mirror(self, prefix: str | bytes = "", *, local_expiry: bool = False) -> "AsyncMirror[V]":
+    def mirror(self, prefix: str | bytes = "", *, local_expiry: bool = False) -> AsyncMirror[V]:
         """Return a local, read-only mapping of the keys with a prefix, which a watch keeps current.
 
             async with db.mirror("config/") as config:
@@ -264,8 +262,6 @@ class AsyncSpace(AsyncDataSpace[V]):
         While it cannot reach the cluster it keeps all keys, because they may have been renewed. With
         `local_expiry=True` it drops them at their expiry time by the local clock, which suits sessions and permissions.
         """
-        from kvstore.client.recipes.mirror import AsyncMirror
-
         return AsyncMirror(Location(self._view), prefix, local_expiry)
 
     # --- other views --------------------------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ from kvstore.client.keys import Key
 from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import AcksLevel, AsOf, ConflictResolution, ConsistencyLevel, ReplicaCount, Ttl, Undecodable
 from kvstore.client.recipes.location import Location
+from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.sync.conflicts import Conflicts
 from kvstore.client.sync.crdt_values import Counter, Flag, Map, Maximum, Minimum, MultiRegister, Register, Set
 from kvstore.client.sync.data_space import DataSpace
@@ -17,14 +18,14 @@ from kvstore.client.sync.election import Election
 from kvstore.client.sync.exclusive_runner import exclusive
 from kvstore.client.sync.lease import Lease
 from kvstore.client.sync.lock import Lock
+from kvstore.client.sync.mirror import Mirror
+from kvstore.client.sync.queue import Queue
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.watch import Watch
 
 if TYPE_CHECKING:
     from kvstore.client.sync.documents import Documents
-    from kvstore.client.sync.mirror import Mirror
     from kvstore.client.sync.parameters import Parameters
-    from kvstore.client.sync.queue import Queue
     from kvstore.client.sync.session import Session
 W = TypeVar("W")
 D = TypeVar("D")
@@ -122,7 +123,7 @@ class Space(DataSpace[V], SpaceHandle[V]):
 
     def queue(
         self, name: Key, *, visibility: Ttl = 30, attempts: int = 5, backoff: Ttl = 1, time_limit: Ttl | None = None
-    ) -> "Queue[V]":
+    ) -> Queue[V]:
         """Return a job queue that is stored below `name/`. It needs a keyspace with a leader.
 
             db.queue("mails").put(b"ada@example.org", delay="5m")
@@ -131,8 +132,6 @@ class Space(DataSpace[V], SpaceHandle[V]):
         renews its job, at most for `time_limit`. After an exception a job waits for `backoff`, which doubles each time.
         When it has used up its `attempts`, it becomes a dead letter.
         """
-        from kvstore.client.sync.queue import Queue
-
         return Queue(
             self._inner.queue(name, visibility=visibility, attempts=attempts, backoff=backoff, time_limit=time_limit),
             self._thread,
@@ -241,7 +240,7 @@ class Space(DataSpace[V], SpaceHandle[V]):
             self._thread,
         )
 
-    def mirror(self, prefix: str | bytes = "", *, local_expiry: bool = False) -> "Mirror[V]":
+    def mirror(self, prefix: str | bytes = "", *, local_expiry: bool = False) -> Mirror[V]:
         """Return a local, read-only mapping of the keys with a prefix, which a watch keeps current.
 
             with db.mirror("config/") as config:
@@ -253,9 +252,6 @@ class Space(DataSpace[V], SpaceHandle[V]):
         While it cannot reach the cluster it keeps all keys, because they may have been renewed. With
         `local_expiry=True` it drops them at their expiry time by the local clock, which suits sessions and permissions.
         """
-        from kvstore.client.recipes.mirror import AsyncMirror
-        from kvstore.client.sync.mirror import Mirror
-
         return Mirror(
             self._thread.run(AsyncMirror(Location(self._inner._view), prefix, local_expiry).begin_early()), self._thread
         )
