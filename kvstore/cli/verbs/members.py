@@ -366,6 +366,7 @@ COMMANDS = (
         options=(Option("all", kind=ArgumentType.FLAG, help="also nodes that have left"),),
         about="joining: catches up, has no replicas yet. leaving: its replicas move away. drained: leads nothing.\n"
         "dead: declared lost; its replicas are being replaced. gone: has left. Voters elect the metadata leader.\n"
+        "The column leads counts Raft groups, whereas that of kvstore status counts partitions.\n"
         "A node joins with kvstore node run --config FILE --join HOST:PORT, or with kvstore local add.",
     ),
     _verb(
