@@ -18,6 +18,7 @@ DEBIAN_PACKAGES = {
     "debootstrap": ["debootstrap"],
     "haproxy": ["haproxy"],
     "protoc-gen-go-grpc": [
+        "golang-github-golang-protobuf-1-5-dev",  # apt would choose 1.3, which cannot decode the generated messages
         "golang-google-grpc-dev",
         "golang-google-protobuf-dev",
         "protoc-gen-go",
