@@ -63,7 +63,8 @@ def _summary_of_workers(rows: Mapping[tuple[str, str], Row]) -> str:
     margin = max(margin_of(row) for row in rows.values() if row.store in README_ROWS)
     certainty = f"uncertain by up to {margin * 100:.0f} %" if math.isfinite(margin) else "from very few rounds"
     remarks = (
-        f"The ratios are {certainty}. They include the work of the clients. For a put in leader mode, the servers need "
+        f"Each ratio is the median of paired rounds. On this machine it is {certainty}. The clients share the cores, "
+        "so a cheaper client raises the rate. For a put in leader mode, the servers need "
         f"{rows['put', OURS].node_cpu_us_per_op:,.0f} µs of CPU time, "
         f"and etcd's need {rows['put', REFERENCE].node_cpu_us_per_op:,.0f}."
     )
