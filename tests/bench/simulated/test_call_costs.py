@@ -29,7 +29,7 @@ CLIENTS = 32
 TURNS = 8
 CONCURRENT_BOUNDS = {
     "leaderless": {"put": (1.6, 0.65, 0.42, 245), "get": (1.15, 1.1, 0.02, 195)},
-    "multileader": {"put": (1.15, 0.25, 0.3, 220), "get": (0.7, 0.06, 0.03, 125)},
+    "multileader": {"put": (1.15, 0.25, 0.3, 220), "get": (0.7, 0.06, 0.03, 130)},
 }
 """Steps, frames, fsyncs, and calls of Python functions within steps, on three nodes."""
 

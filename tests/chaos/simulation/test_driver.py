@@ -40,7 +40,7 @@ def test_a_workload_passes_under_the_invariants(mode, workload):
 
 
 def test_a_weak_publication_is_found_and_the_run_goes_on():
-    verdicts = verdicts_of("leaderless", "append", broken="publications-reach-a-majority", seed=2)
+    verdicts = verdicts_of("leaderless", "append", broken="publications-reach-a-majority")
     assert verdicts[intent_invariants.CHECK].answer is Answer.INVALID
     assert verdicts[run.CHECK_SERVING].answer is Answer.VALID
 

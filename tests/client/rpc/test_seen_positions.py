@@ -239,9 +239,9 @@ def test_a_delete_does_not_miss_the_own_causal_commit_at_a_crashed_leader(cluste
     client = cluster.client()
     client.create_keyspace("claims", mode="multileader", partitions=1)
     db = client.keyspace("claims")
-    first_leader = db.write("probe", b"v", if_absent=True, level="causal").receipt.node
-    cluster.partition([first_leader])
-    db.put("claim", b"ann", if_absent=True, level="causal")
+    cluster.sleep(1)
+    cluster.partition([1], [2], [3])
+    first_leader = db.write("claim", b"ann", if_absent=True, level="causal").receipt.node
     cluster.kill(first_leader)
     cluster.heal()
     with pytest.raises(NotReady, match=f"when {first_leader} is back"):

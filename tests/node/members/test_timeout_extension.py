@@ -85,7 +85,12 @@ def test_the_longest_extension_delays_only_the_failover_after_a_silent_failure(c
         machine.node.liveness.extension.extend(machine.clock.instant(machine.now).monotonic, 60_000)
 
     began = cluster.now
-    getattr(cluster, fault)(leader.name)
+    cluster.pause(leader.name)
+    if fault == "kill":
+        cluster.sleep(0.01)  # its last frames arrive
+        cluster.kill(leader.name)
+        for peer in cluster._cluster.up():  # a simulated kill is a power cut, which only some peers notice
+            leader._network.reset(leader.name, peer.name)
     db.put("key", b"again")
     assert cluster.now - began < seconds
 
