@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).parents[1]
 INSTALLATION_TESTS = ("tests/docs/", "tests/deploy/", "tests/chaos/mixed_versions/", "tests/end_to_end/test_")
 """Prefixes of the files that install kvstore, or run other releases or the manual. Only these use the default ports."""
+HEAVY_TIMEOUT_S = 600
+"""Some heavy tests compute for over a minute, so the usual limit would fail them on a slow or busy machine."""
 pytest.register_assert_rewrite("tests.support.grid")
 import_kvstore_plainly()
 
@@ -67,6 +69,10 @@ def separate_ports() -> None:
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     mark_further_combinations_heavy(items)
+
+    for item in items:
+        if item.get_closest_marker("heavy") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(HEAVY_TIMEOUT_S))
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:

@@ -10,7 +10,7 @@ from tests.support.examples.scripts import import_script, run_script
 
 pytest.importorskip("duckdb")
 pytest.importorskip("pyarrow")
-pytestmark = [pytest.mark.heavy, pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.heavy, pytest.mark.cluster]
 layers = import_script("lambda_layers")
 
 

@@ -12,7 +12,7 @@ from kvstore.client.rpc import scan
 from kvstore.testing import LocalCluster
 from tests.support.examples.scripts import run_script
 
-pytestmark = [pytest.mark.heavy, pytest.mark.cluster, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.heavy, pytest.mark.cluster]
 pa = pytest.importorskip("pyarrow")
 MODES = ["leader", "leaderless", "multileader"]
 

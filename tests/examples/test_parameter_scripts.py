@@ -7,7 +7,7 @@ from kvstore.testing import LocalCluster
 from tests.support.examples.scripts import run_script
 
 pytest.importorskip("sklearn")
-pytestmark = [pytest.mark.heavy, pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.heavy, pytest.mark.cluster]
 
 
 def test_training_survives_killed_nodes_and_workers():

@@ -11,11 +11,8 @@ from chaos.demo import command, script
 from chaos.runner import run
 from kvstore.core.errors import NotReady
 
-NEEDS_MINUTES = 600  # for a machine that is busy; alone it takes less than one
-
 
 @pytest.mark.cluster
-@pytest.mark.timeout(NEEDS_MINUTES)
 @pytest.mark.heavy
 def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Uses shorter faults than the real demo; elections and catching up take as long as usual."""

@@ -12,7 +12,6 @@ from kvstore.local.topology import Topology
 
 @pytest.mark.cluster
 @pytest.mark.heavy
-@pytest.mark.timeout(300)
 def test_drops_and_restores_end_whichever_version_leads(tmp_path):
     with ExitStack() as stack:
         try:

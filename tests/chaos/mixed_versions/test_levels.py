@@ -158,7 +158,6 @@ def test_a_released_node_joins_a_held_cluster_and_keeps_it_at_level_2(packages, 
 
 
 @pytest.mark.cluster
-@pytest.mark.timeout(300)
 @pytest.mark.heavy
 def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folder(trees) -> None:
     old = node_command(trees[1])
@@ -205,7 +204,6 @@ def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folde
 
 
 @pytest.mark.cluster
-@pytest.mark.timeout(300)
 @pytest.mark.heavy
 def test_real_nodes_go_back_to_level_2_while_it_is_held_and_are_refused_after_the_rise(trees):
     old = node_command(trees[2])

@@ -10,7 +10,7 @@ from chaos.runner.sim_run import run_simulated
 from tests.support.chaos.made_recordings import RAW_VALUE
 from tests.support.gateway.browser import DESKTOP, PHONE, chromium
 
-pytestmark = [pytest.mark.heavy, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.heavy]
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,6 @@ def _shrinker_of_many_faults() -> Shrinker:
 
 
 @pytest.mark.heavy
-@pytest.mark.timeout(600)
 def test_most_faults_of_a_failing_seed_are_removed(tmp_path: Path) -> None:
     shrinker = _shrinker_of_many_faults()
     case = shrinker.shrink()

@@ -16,7 +16,7 @@ from kvstore.v1 import kv_pb2, kv_pb2_grpc
 from tests.support.client.schedules import TIMEOUT_S, eventually
 from tests.support.client.split_watches import both_modes
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
 
 
 def by_client(cluster, cursor, **options):

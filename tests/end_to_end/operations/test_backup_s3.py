@@ -12,7 +12,7 @@ from tests.support.client.backups import restored
 from tests.support.client.schedules import eventually
 from tests.support.client.storage_servers import SECRET, seaweed
 
-pytestmark = [pytest.mark.heavy, pytest.mark.cluster, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.heavy, pytest.mark.cluster]
 
 
 @pytest.fixture(scope="module")

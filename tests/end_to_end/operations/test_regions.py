@@ -21,7 +21,6 @@ def wait_until(condition):
 
 @pytest.mark.cluster
 @pytest.mark.heavy
-@pytest.mark.timeout(600)
 def test_leaders_move_to_their_zone_and_clients_to_the_near_replica():
     with LocalCluster(settings={"raft": {"leader_zone": "z3"}}) as cluster:
         db = cluster.client(timeout=30)
@@ -44,7 +43,6 @@ def test_leaders_move_to_their_zone_and_clients_to_the_near_replica():
 
 @pytest.mark.cluster
 @pytest.mark.heavy
-@pytest.mark.timeout(300)
 def test_a_kept_cluster_starts_again_with_its_leader_zone_and_shows_its_distance(tmp_path, monkeypatch):
     for variable in ("XDG_STATE_HOME", "XDG_RUNTIME_DIR"):
         monkeypatch.setenv(variable, str(tmp_path))

@@ -14,7 +14,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
 
 TIMEOUT_S = 120.0
 

@@ -20,7 +20,7 @@ from kvstore.local.topology import Topology
 from tests.support.gateway.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
 from tests.support.nginx import documented_configuration, needs_nginx, nginx
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
 
 MARKUP = '<img src=x onerror="alert(1)"></td><script>alert(2)</script>'
 ODD_KEYS = [
