@@ -1,11 +1,14 @@
 """`tests/all.sh` leaves out no suite, continues an earlier call, and tells a failure from a part that could not run."""
 
+import subprocess
+
 import pytest
 import yaml
 from click.testing import CliRunner
 
 from chaos.mixed_versions.revisions import ROOT
 from tests.support.all_checks import __main__ as command
+from tests.support.all_checks import runs
 from tests.support.all_checks.parts import IN_OTHER_PARTS, Part, all_parts
 
 
@@ -54,6 +57,28 @@ def test_a_part_is_repeated_until_it_has_passed_on_the_present_code(run):
     assert run(parts, "other", "--table", code="second").exit_code == 3
     assert started("other", code="second") == ["other"]
     assert run(parts, "misspelt").exit_code == 2
+
+
+def test_ctrl_c_ends_the_run_with_the_table(run, monkeypatch):
+    def interrupted(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(runs, "_execute", interrupted)
+    result = run([Part("a", shell(":")), Part("b", shell(":"))])
+    assert result.exit_code == 3 and "2 not run" in result.stdout and "b: running" not in result.stderr
+
+
+def test_a_file_that_git_does_not_track_changes_the_code(monkeypatch, tmp_path):
+    monkeypatch.setattr(runs, "ROOT", tmp_path)
+    git = ["git", "-C", tmp_path, "-c", "user.name=Ada", "-c", "user.email=ada@example.org", "-c", "commit.gpgsign=no"]
+    subprocess.run([*git, "init", "-q"], check=True)
+    subprocess.run([*git, "commit", "-q", "--allow-empty", "-m", "first"], check=True)
+
+    codes = {runs.current_code()}
+    for text in ("assert 1", "assert 0"):
+        (tmp_path / "test_new.py").write_text(text)
+        codes.add(runs.current_code())
+    assert len(codes) == 3
 
 
 def test_each_script_is_a_part_and_each_part_runs_weekly():

@@ -2,6 +2,7 @@
 
 import sys
 from collections import Counter
+from contextlib import suppress
 
 import click
 
@@ -28,10 +29,11 @@ def main(names, only_table, campaign_minutes):
     runs = Runs(FOLDER, code)
     parts = _choose(all_parts(FOLDER / "mutants" / code, campaign_minutes), names)
 
-    for part in parts:
-        if not only_table and not runs.has_passed(part):
-            click.echo(f"{part.name}: running, see {runs.log_of(part)}", err=True)
-            click.echo(f"{part.name}: {runs.run(part).outcome}", err=True)
+    with suppress(KeyboardInterrupt):  # Ctrl-C is no failure, and the table shows what is left
+        for part in parts:
+            if not only_table and not runs.has_passed(part):
+                click.echo(f"{part.name}: running, see {runs.log_of(part)}", err=True)
+                click.echo(f"{part.name}: {runs.run(part).outcome}", err=True)
 
     rows = [_row(part, runs.result_of(part), code) for part in parts]
     counts = Counter(dict.fromkeys((PASSED, FAILED, COULD_NOT_RUN), 0))

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import re
 import subprocess
 import time
@@ -31,6 +32,13 @@ def current_code():
 
     commit = git("rev-parse", "--short", "HEAD").decode().strip()
     changes = git("diff", "HEAD", "--", ":!chaos/campaigns/totals.json")
+
+    # pytest also runs the files that git does not track yet.
+    untracked = git("ls-files", "-z", "--others", "--exclude-standard").split(b"\0")[:-1]
+    for name in untracked:
+        file = ROOT / os.fsdecode(name)
+        changes += name + (file.read_bytes() if file.is_file() else b"")
+
     return f"{commit}+{hashlib.sha256(changes).hexdigest()[:6]}" if changes else commit
 
 
