@@ -2,6 +2,7 @@
 
 from chaos.mutations.patching import Rule, replace_with
 from kvstore.client.aio.transaction import AsyncTransactionSpace
+from kvstore.client.sync import loop_thread
 from kvstore.client.transactions import attempt, lock_turn
 
 RULES = (
@@ -24,5 +25,10 @@ RULES = (
         "waiting-requests-are-repeated",
         "A client that waits for a lock repeats its request, which may have been lost.",
         replace_with(lock_turn, "REPEAT_S", 3600.0),
+    ),
+    Rule(
+        "waiting-calls-handle-signals",
+        "A synchronous call that waits lets Python handle a signal that has not interrupted it.",
+        replace_with(loop_thread, "SIGNAL_CHECK_S", 3600.0),
     ),
 )

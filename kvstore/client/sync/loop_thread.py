@@ -36,6 +36,8 @@ can be opened again; but the collector may run it while its thread holds a lock 
 """
 REST_S_MAX = 1.0
 """Seconds for which a closing loop waits for its remaining tasks, before and again after it cancels them."""
+SIGNAL_CHECK_S = 0.25
+"""Seconds after which a waiting caller wakes, so that Python can run the handler of a signal that it has missed."""
 
 
 class Runner(Protocol):
@@ -184,8 +186,12 @@ class _RunningLoop:
             return
         if self._is_ending:  # the loop may have run its last callback
             self.thread.join(None)
-        else:
+        elif isinstance(call.done, SocketSignal):
             call.done.acquire()
+        else:
+            # A signal does not interrupt the wait if it has arrived just before, or at another thread.
+            while not call.done.acquire(timeout=SIGNAL_CHECK_S):
+                pass
 
     def _start(self, call: _CoroutineCall[T]) -> None:
         if self._is_ending:  # the loop might stop before the task has ended

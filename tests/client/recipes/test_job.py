@@ -4,10 +4,13 @@ import asyncio
 import signal
 import subprocess
 import sys
+import threading
+import time
 from contextlib import suppress
 
 import pytest
 
+import kvstore
 from kvstore import JobCounts
 from kvstore.core import errors
 from kvstore.testing import LocalCluster, SimCluster
@@ -250,3 +253,20 @@ def test_real_workers_end_at_signals_and_leave_nothing_behind():
         assert db.queue("q").counts() == JobCounts(ready=1)
         run_worker(finish, lambda worker: worker.terminate())
         assert not list(db.scan())
+
+
+@pytest.mark.detects("waiting-calls-handle-signals")
+def test_a_worker_stops_at_a_signal_that_does_not_interrupt_its_wait(tmp_path):
+    """A signal at another thread has the same effect as one that arrives just before the wait."""
+    with kvstore.open(tmp_path) as db:
+        queue = db.queue("q")
+        previous = signal.signal(signal.SIGUSR1, lambda *_: queue.stop())
+        sender = threading.Timer(0.2, signal.raise_signal, [signal.SIGUSR1])
+        began = time.monotonic()
+        try:
+            sender.start()
+            assert queue.take(timeout=20) is None
+        finally:
+            sender.join()
+            signal.signal(signal.SIGUSR1, previous)
+        assert time.monotonic() - began < 19
