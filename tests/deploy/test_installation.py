@@ -144,7 +144,8 @@ mkdir -p /run/upper /run/work /run/systemd/system
 mount -t overlay none -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
 mount -t tmpfs none /var
 mount -t tmpfs none /srv
-(cd /; env -i setpriv --reuid 12000 --regid 12000 --clear-groups {shlex.quote(sys.executable)} -c 'import kvstore')
+# Another account must be able to run this Python. `env` starts it, since setpriv itself still has root's capabilities.
+(cd /; setpriv --reuid 12000 --regid 12000 --clear-groups env -i {shlex.quote(sys.executable)} -c 'import kvstore')
 """
 INSTALL = """
 from pathlib import Path
