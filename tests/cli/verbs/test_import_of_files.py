@@ -8,10 +8,39 @@ import pytest
 import kvstore
 from tests.support.cli.fake_client import CommandLine, CommandRun
 from tests.support.cli.real_client import command_line_on
-from tests.support.outside_data import OUTSIDE_DATA
 
-FAULTY = OUTSIDE_DATA.parent / "faults" / "files"
 HEADER_NOTE = "there is no header with key and value, so the first row was taken as data"
+FILES = {
+    "array.json": '[\n  {"key": "user:1", "value": "Ada"},\n  {"key": "user:2", "value": "Eve"}\n]\n',
+    "blank-first-line.csv": "\nkey,value\nuser:1,Ada\n",
+    "bom.jsonl": '\ufeff{"key": "fr:hello", "value": "Bonjour"}\r\n{"key": "en:bye", "value": "Goodbye"}\r\n',
+    "columns-swapped.csv": "value,key\nAda,user:1\nGrace,user:2\n",
+    "decimals.jsonl": (
+        '{"key": "price", "value": {"eur": 19.90, "rate": 0.1234567890123456789}}\n{"key": "total", "value": 1.10}\n'
+    ),
+    "excel-decimal-comma.csv": "key;value\r\nsensor:1;21,5\r\nsensor:2;3,25\r\n",
+    "excel-semicolons.csv": "key;value\r\nuser:1;Ada\r\n",
+    "excel-sep-line.csv": "sep=;\r\nkey;value\r\nuser:1;Ada\r\n",
+    "excel-utf8-bom.csv": "\ufeffkey,value\r\nfr:hello,Bonjour à tous\r\n",
+    "extra-column.csv": "key,value,ttl\nsession:1,tok,3600\n",
+    "header-capitals.csv": "Key,Value\nuser:1,Ada\n",
+    "one-bad-expiry.jsonl": (
+        '{"key": "a", "value": "1"}\n'
+        '{"key": "b", "value": "1", "expires": "9999-12-31T00:00:00Z"}\n'
+        '{"key": "c", "value": "1"}\n'
+    ),
+    "one-big-value.jsonl": (
+        '{"key": "a", "value": "1"}\n{"key": "b", "value": "' + "x" * 101 + '"}\n{"key": "c", "value": "1"}\n'
+    ),
+    "open-quote.csv": 'key,value\nuser:3,"Grace\nuser:1,Ada\nuser:2,Eve\n',
+    "other-header.csv": "from,to\n/a,/b\n",
+    "pandas-index.csv": ",key,value\n0,user:1,Ada\n",
+    "space-after-comma.csv": "key, value\nuser:1, Ada\nuser:2, Eve\n",
+    "table.tsv": "key\tvalue\nuser:1\tAda\n",
+    "ttl-ignored.jsonl": (
+        '{"key": "session:1", "value": "tok", "ttl": 3600}\n{"key": "session:2", "value": "tok", "ttl": "1h"}\n'
+    ),
+}
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +64,6 @@ def found(db: kvstore.Client, keyspace: str = "default") -> dict[str, str]:
     return {key.decode(): value.decode() for key, value in db.keyspace(keyspace).scan()}
 
 
-@pytest.mark.skipif(not FAULTY.exists(), reason="needs KVSTORE_TEST_DATA")
 @pytest.mark.parametrize(
     ("name", "expected", "code", "message"),
     [
@@ -61,10 +89,13 @@ def found(db: kvstore.Client, keyspace: str = "default") -> dict[str, str]:
     ],
 )
 def test_files_that_were_misread(
-    line: CommandLine, db: kvstore.Client, name: str, expected: dict[str, str], code: int, message: str
+    line: CommandLine, db: kvstore.Client, tmp_path: Path, name: str, expected: dict[str, str], code: int, message: str
 ) -> None:
+    file = tmp_path / name
+    file.write_bytes(FILES[name].encode())
+
     for _ in range(2):  # importing again changes nothing
-        run = line("import", str(FAULTY / name), "-k", "small")
+        run = line("import", str(file), "-k", "small")
         assert (found(db, "small"), run.code) == (expected, code)
         assert run.err.startswith(message) and run.err.count("\n") == bool(message)
     if name == "ttl-ignored.jsonl":
