@@ -39,7 +39,7 @@ HOPS_MAX = 3
 RECENT_MAX = 1_024
 """Number of requests of each peer that are recognized if their frame arrives again."""
 HELD_MS_MAX = 2_000
-"""How long requests and answers of a peer wait for the first heartbeat of its process."""
+"""How long requests and answers of a peer wait for a heartbeat that lets this node accept them."""
 FEED_WAIT_MS_MAX = 8_000
 FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
 """How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
@@ -117,7 +117,7 @@ class Forwards:
         self.refuses_writes = False
         """Whether this node is about to be removed, after which it would get no answer (`members/node_reports.py`)."""
         self.held: deque[_HeldMessage] = deque(maxlen=RECENT_MAX)
-        """Messages that wait for the first heartbeat of their sender's process."""
+        """Messages that wait until their sender's process is accepted."""
 
     # ── from this node to peers ──
 
@@ -270,11 +270,11 @@ class Forwards:
     # ── from peers to this node ──
 
     def hold(self, now: Millis, frame: FrameArrived) -> None:
-        """Keep the requests and answers in a frame that came before the first heartbeat of its sender's process.
+        """Keep the requests and answers in a frame whose sender is not accepted now. They are not sent again.
 
-        That happens after either node has started. Unlike the messages of replica sets, these are not sent again.
+        Its first heartbeat may be on the way, or a late heartbeat may have made its disk look like an older copy.
         """
-        if frame.boot not in (0, self._liveness.peers[frame.sender].boot):
+        if frame.boot:  # without it, a later process of the sender would release them
             forwarded = (message for _, message in frame.messages if isinstance(message, Forward | ForwardReply))
             self.held.extend(_HeldMessage(now, frame.sender, frame.boot, message) for message in forwarded)
 

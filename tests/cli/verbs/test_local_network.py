@@ -16,7 +16,6 @@ pytestmark = pytest.mark.cluster
 @pytest.fixture(scope="module")
 def cluster():
     with LocalCluster(3) as cluster:
-        cluster.client(timeout=60).create_keyspace("carts", mode="leaderless", partitions=1)  # before any fault
         yield cluster
 
 
@@ -47,6 +46,7 @@ def test_faults_add_up_until_heal(local, cluster):
 
 def test_with_repair_paused_a_replica_stays_stale_until_it_is_read(local, cluster):
     db = cluster.client(timeout=60)
+    db.create_keyspace("carts", mode="leaderless", partitions=1)
     db.route_to(node="n1")
     carts = db.keyspace("carts").with_options(read="all")
     first = carts.with_options(write="all").put("cart", b"milk")

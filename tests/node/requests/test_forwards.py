@@ -1,4 +1,4 @@
-"""Forwarded requests around the start of a node, whose first frames may come before its first heartbeat."""
+"""Forwarded requests that arrive while a node does not accept their sender, as before its first heartbeat."""
 
 import pytest
 
@@ -61,3 +61,14 @@ def test_an_answer_is_delivered_after_the_first_heartbeat_of_its_sender():
     assert request_id not in cluster.answers
     cluster.step("n1", [heartbeat(cluster, "n2", "n1")])
     assert cluster.answers[request_id] == AdminResult()
+
+
+@pytest.mark.detects("forwards-wait-for-the-first-heartbeat")
+def test_a_request_survives_a_late_heartbeat_that_makes_its_sender_look_rolled_back():
+    cluster = SteppedCluster()
+    late = heartbeat(cluster, "n2", "n1")
+    cluster.run(1_500)
+
+    assert answered(cluster, late, frame(cluster, "n2", Forward(7, 60_000, PlanRequest(ShowPlan())))) == []
+    assert answered(cluster, late) == [], "its disk still looks like an older copy"
+    assert answered(cluster, heartbeat(cluster, "n2", "n1")) == [7]
