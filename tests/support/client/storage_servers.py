@@ -134,6 +134,7 @@ class Seaweed:
             files = s3fs.S3FileSystem(endpoint_url=self.endpoint)
             files.makedirs("backups", exist_ok=True)
             files.pipe_file("backups/probe", b"1")
+            files.pipe_file("backups/probes/second", b"1")  # a new server may delay this write for 20 s
             return True
         return False
 
