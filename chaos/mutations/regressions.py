@@ -179,6 +179,11 @@ RULES: Final = (
         wrap_with(limits, "others_have_all", _read_damaged_places),
     ),
     Rule(
+        "older-disks-count-as-lost",
+        "A node counts as a complete copy until it notices that its disk is an older one.",
+        replace_with(limits, "_is_known_as_older_copy", return_false),
+    ),
+    Rule(
         "founders-may-recover",
         "A founder that its peers do not know yet recovers, although its disk is intact.",
         wrap_with(Invariants, "started", _distrust_founders),

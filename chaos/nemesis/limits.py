@@ -16,6 +16,8 @@ from chaos.simulation.checks.multileader_disk_state import others_have_applied_a
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId, ReplicaSetId
 from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.node import Node
+from kvstore.node.storage.rollback import is_rolled_back
 from kvstore.partitioning.nodes import MembershipState
 from kvstore.partitioning.ring import Ring
 from kvstore.sim.cluster import Simulator
@@ -103,6 +105,8 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
         return True
     if machine.node is None or not machine.node.identity.founded or ring is None:
         return False
+    if _is_known_as_older_copy(cluster, machine.node):
+        return False  # its replicas look complete, but it gives them up at the next heartbeat of that peer
 
     # The machine's own metadata may be behind, so that of the most advanced node counts.
     replicas = machine.node.replicas
@@ -127,6 +131,16 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
         if host is None or host.raft.recovery is not None or not _is_voter(machine, host.id):
             return False
     return True
+
+
+def _is_known_as_older_copy(cluster: Simulator, node: Node) -> bool:
+    """Return whether a running peer can prove that the disk of a node is an older copy."""
+    for other in cluster.machines.values():
+        peer = None if other.node is None else other.node.liveness.peers.get(node.identity.me)
+        seen = None if peer is None else peer.disks.get(node.identity.incarnation)
+        if seen is not None and is_rolled_back(node.disk_history, seen):
+            return True
+    return False
 
 
 def _is_voter(machine: Machine, replica_set_id: ReplicaSetId) -> bool:

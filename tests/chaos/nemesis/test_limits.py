@@ -1,8 +1,10 @@
 """Fault limits: one bad disk at a time, and bits flip on one machine only."""
 
+import pytest
+
 from chaos.nemesis.limits import FaultLimits, has_all_replicas
 from kvstore.data_model.commands import Command, Kind, batch_of, encode
-from kvstore.faults import BitRot, Crash, Mend, Restart, WipeDisk, isolated
+from kvstore.faults import BitRot, CopyDisk, Crash, Mend, Restart, RestoreDisk, WipeDisk, isolated
 from kvstore.faults.units import SECOND
 from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure, Request, WriteRequest
 from kvstore.partitioning.keyspaces import Settings
@@ -31,6 +33,31 @@ def test_no_second_disk_is_lost_before_the_first_has_recovered() -> None:
     assert not limits.may_wipe(second)
     assert cluster.run_for(30 * SECOND, lambda: has_all_replicas(cluster, cluster.machines[first]))
     assert limits.may_wipe(second)
+
+
+@pytest.mark.detects("older-disks-count-as-lost")
+def test_an_older_copy_counts_as_a_lost_disk_before_its_node_notices() -> None:
+    cluster = formed()
+    limits = FaultLimits(cluster)
+    first, second, _ = cluster.names
+    machine = cluster.machines[first]
+    cluster.run_for(SECOND)
+    cluster.inject(CopyDisk(first))
+    partition_id = cluster.ring.partition_of("default", b"k").id
+    put = WriteRequest(partition_id, encode(batch_of(7, 0, [Command(1, Kind.PUT.value, b"k", b"v")])))
+    machine.request(cluster.new_request_id(), put, 10_000, lambda _: None)
+    assert cluster.run_for(30 * SECOND, lambda: limits.may_restore(first))
+
+    cut = isolated(first, cluster.names)
+    for fault in (cut, RestoreDisk(first), Restart((first,))):
+        cluster.inject(fault)
+    cluster.run_for(SECOND)
+    assert machine.node is not None and machine.incarnation == machine.copy.incarnation, "it has not noticed"
+    assert not limits.may_wipe(second)
+
+    cluster.inject(Mend(cut))
+    assert cluster.run_for(30 * SECOND, lambda: limits.may_wipe(second))
+    assert machine.incarnation != machine.copy.incarnation
 
 
 def test_bits_flip_on_one_machine_whose_disk_alone_may_then_be_lost() -> None:
