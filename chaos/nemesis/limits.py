@@ -56,8 +56,7 @@ class FaultLimits:
         machine = self._cluster.machines[node]
         if machine.copy is None or not self.may_wipe(node):
             return False
-        incarnation = machine.copy.incarnation
-        copy = DiskHistory(machine.copy.engine, incarnation, boot=0)
+        copy = DiskHistory(machine.copy.engine, machine.copy.incarnation, boot=0)
         if machine not in self._cluster.in_service():
             return False
         for other in self._cluster.in_service():
@@ -65,9 +64,7 @@ class FaultLimits:
                 continue
             if other.node is None or other.paused or self._cluster.network.is_cut(other.name, node):
                 return False
-            peer = other.node.liveness.peers.get(node)
-            seen = None if peer is None else peer.disks.get(incarnation)
-            if seen is None or not copy.is_refuted_by(seen.boot, seen.write_sequence):
+            if not _proves_older_copy(other.node, node, copy):
                 return False
         return True
 
@@ -135,12 +132,15 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
 
 def _is_known_as_older_copy(cluster: Simulator, node: Node) -> bool:
     """Return whether a running peer can prove that the disk of a node is an older copy."""
-    for other in cluster.machines.values():
-        peer = None if other.node is None else other.node.liveness.peers.get(node.identity.me)
-        seen = None if peer is None else peer.disks.get(node.identity.incarnation)
-        if seen is not None and is_rolled_back(node.disk_history, seen):
-            return True
-    return False
+    running = (machine.node for machine in cluster.machines.values() if machine.node is not None)
+    return any(_proves_older_copy(other, node.identity.me, node.disk_history) for other in running)
+
+
+def _proves_older_copy(other: Node, owner: NodeId, disk: DiskHistory) -> bool:
+    """Return whether another node has seen a later state of the owner's disk."""
+    peer = other.liveness.peers.get(owner)
+    seen = None if peer is None else peer.disks.get(disk.incarnation)
+    return seen is not None and is_rolled_back(disk, seen)
 
 
 def _is_voter(machine: Machine, replica_set_id: ReplicaSetId) -> bool:
