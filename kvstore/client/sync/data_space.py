@@ -619,6 +619,7 @@ class DataSpace(EditableSpace[V]):
         *,
         start: str | bytes = "",
         end: str | bytes = "",
+        after: str | bytes | None = None,
         limit: int | None = None,
         keys_only: Literal[False] = False,
         consistency: ConsistencyLevel | None = None,
@@ -636,6 +637,7 @@ class DataSpace(EditableSpace[V]):
         *,
         start: str | bytes = "",
         end: str | bytes = "",
+        after: str | bytes | None = None,
         limit: int | None = None,
         keys_only: Literal[True],
         consistency: ConsistencyLevel | None = None,
@@ -652,6 +654,7 @@ class DataSpace(EditableSpace[V]):
         *,
         start: str | bytes = "",
         end: str | bytes = "",
+        after: str | bytes | None = None,
         limit: int | None = None,
         keys_only: bool = False,
         consistency: ConsistencyLevel | None = None,
@@ -666,6 +669,10 @@ class DataSpace(EditableSpace[V]):
 
             for key, value in db.scan("user:"): ...
             for key in db.scan(start="a", end="b", limit=100, keys_only=True): ...
+            for key, value in db.scan("user:", after="user:17", limit=20): ...
+
+        `after` leaves out all keys up to this one, which need not exist. Pass the last key of one result to get the
+        next. `limit=0` means no limit, as `None` does, and logs a warning.
 
         The result covers all partitions. Further pages are fetched while the first one is processed. `timeout` applies
         to each page, not to the whole scan. A scan is not a snapshot: it may or may not include concurrent writes. With
@@ -684,7 +691,9 @@ class DataSpace(EditableSpace[V]):
             as_of=as_of,
             resolver=resolver,
         )
-        scan = self._inner._view.open_scan(self._inner._view.range_of(prefix, start, end, limit, keys_only), options)
+        scan = self._inner._view.open_scan(
+            self._inner._view.range_of(prefix, start, end, limit, keys_only, after), options
+        )
         if keys_only:
             return self._iterate(scan, self._inner._view.key_of)
         return self._iterate(scan, lambda row: self._inner._view.pair_of(scan, row))
@@ -695,6 +704,7 @@ class DataSpace(EditableSpace[V]):
         *,
         start: str | bytes = "",
         end: str | bytes = "",
+        after: str | bytes | None = None,
         limit: int | None = None,
         consistency: ConsistencyLevel | None = None,
         read: ReplicaCount | None = None,
@@ -713,7 +723,7 @@ class DataSpace(EditableSpace[V]):
             as_of=as_of,
             resolver="raise",
         )
-        scan = self._inner._view.open_scan(self._inner._view.range_of(prefix, start, end, limit, False), options)
+        scan = self._inner._view.open_scan(self._inner._view.range_of(prefix, start, end, limit, False, after), options)
         return self._iterate(scan, lambda row: self._inner._view.record(scan.route, *row))
 
     def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> Iterator[T]:

@@ -169,6 +169,7 @@ class TransactionSpace(EditableSpace[V], TransactionItems[V]):
         *,
         start: str | bytes = "",
         end: str | bytes = "",
+        after: str | bytes | None = None,
         limit: int | None = None,
         keys_only: Literal[False] = False,
     ) -> Iterator[tuple[bytes, V]]: ...
@@ -180,6 +181,7 @@ class TransactionSpace(EditableSpace[V], TransactionItems[V]):
         *,
         start: str | bytes = "",
         end: str | bytes = "",
+        after: str | bytes | None = None,
         limit: int | None = None,
         keys_only: Literal[True],
     ) -> Iterator[bytes]: ...
@@ -190,6 +192,7 @@ class TransactionSpace(EditableSpace[V], TransactionItems[V]):
         *,
         start: str | bytes = "",
         end: str | bytes = "",
+        after: str | bytes | None = None,
         limit: int | None = None,
         keys_only: bool = False,
     ) -> Iterator[Any]:
@@ -197,10 +200,12 @@ class TransactionSpace(EditableSpace[V], TransactionItems[V]):
 
             for key, value in tx.scan("user:"): ...
 
+        `after` leaves out all keys up to this one, which need not exist.
+
         The result is a snapshot that includes the transaction's own writes so far. At level `serializable` the commit
         fails if another client has added, changed or removed keys in the scanned range (no phantoms).
         """
-        scan = self._thread.run(self._inner.begin_scan(prefix, start, end, limit))
+        scan = self._thread.run(self._inner.begin_scan(prefix, start, end, limit, after))
         try:
             while rows := self._thread.run(scan.chunk()):
                 for row in rows:

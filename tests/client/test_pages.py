@@ -1,0 +1,60 @@
+"""Pages: `scan(after=…, limit=…)` continues behind a key, in every mode and in transactions."""
+
+import pytest
+
+from kvstore.client.ignored_options import warn_once
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.testing import SimCluster
+
+LONGEST = b"t:".ljust(KEY_BYTES_MAX, b"m")
+KEYS = [b"t:", b"t:a", b"t:a\0", b"t:a\0\0", b"t:ab", LONGEST, b"t:z", b"t:\xff"]
+
+
+@pytest.fixture(scope="module")
+def db():
+    with SimCluster(3, seed=1) as cluster:
+        client = cluster.client()
+        for mode in ("leader", "multileader", "leaderless"):
+            client.create_keyspace(mode, mode=mode)
+            client.keyspace(mode).put_many(dict.fromkeys([b"s", *KEYS, b"u"], b"value"))
+        cluster.sleep(2)
+        yield client
+
+
+def check_pages(space):
+    for position, key in enumerate(KEYS):
+        assert list(space.scan("t:", after=key, limit=2, keys_only=True)) == KEYS[position + 1 : position + 3]
+
+    assert [key for key, _ in space.scan("t:", after="a")] == KEYS, "a key before the prefix widens nothing"
+    assert list(space.scan("t:", after="tz")) == []
+    assert list(space.scan(start="t:ab", end="t:z", after="t:a", keys_only=True)) == [b"t:ab", LONGEST]
+    assert list(space.scan("t:", after=LONGEST * 9, keys_only=True)) == KEYS[-2:]
+    assert list(space.space("t:").scan(after="n", keys_only=True)) == [b"z", b"\xff"]
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
+def test_a_scan_continues_behind_a_key(db, mode):
+    space = db.keyspace(mode)
+    check_pages(space)
+    assert [record.key for record in space.scan_records("t:", after="t:n")] == KEYS[-2:]
+
+
+@pytest.mark.parametrize("strategy", ["optimistic", "pessimistic"])
+def test_so_does_a_scan_in_a_transaction(db, strategy):
+    with db.keyspace("leader").transaction(strategy=strategy) as tx:
+        assert list(tx.scan("t:", after=LONGEST, keys_only=True)) == KEYS[-2:]
+        check_pages(tx)
+        tx.put("u", b"value")
+
+
+def test_after_must_be_a_key(db):
+    with pytest.raises(InvalidRequest, match="str or bytes"):
+        db.scan(after=17)
+
+
+def test_a_limit_of_zero_returns_all_keys_and_says_so_once(db, caplog):
+    warn_once.cache_clear()
+    for _ in range(2):
+        assert list(db.keyspace("leader").scan("t:", limit=0, keys_only=True)) == KEYS
+    assert caplog.text.count("limit=0 returns all keys") == 1
