@@ -117,6 +117,11 @@ RULES = (
         combine(replace_with(lease, "on_reply", _trust_recovering), replace_with(lease, "on_lost_disk", do_nothing)),
     ),
     Rule(
+        "recovered-counts-from-disk",
+        "A leader counts or promotes a recovered replica only when the end of its recovery is on its disk.",
+        replace_with(lease, "has_waited_for_disk", return_true),
+    ),
+    Rule(
         "recovery-waits-for-entries",
         "A recovering replica votes only after it has all entries.",
         replace_with(recovery, "finish_if_caught_up", _recover_at_once),

@@ -10,6 +10,10 @@ become a voter again it must
     log is on disk up to that index, under that same leader, the replica is a voter again; this is on disk before it
     acknowledges anything as one.
 
+The leader counts it again only after such an acknowledgement. Its other replies do not wait for the disk, so a power
+cut could still make it RECOVERING again. If the leader had promoted it by then, the new voters might lack a majority,
+and without a leader it would never recover.
+
 Why this is safe, with 2f + 1 voters, this replica R among them, and at most f of them recovering at any time:
 
 *Votes.* A candidate persists its term before it requests votes. So every vote that R gave to another voter was in a

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.data_model.log_entries import HardState, LogPosition
-from kvstore.replication.raft.effects import Effects, Received, TimePassed
+from kvstore.replication.raft.effects import Effects, PeerDown, Received, TimePassed
 from kvstore.replication.raft.messages import (
     AppendReply,
     Heartbeat,
@@ -277,6 +277,63 @@ def test_replies_as_a_voter_wait_until_the_voter_status_is_on_disk() -> None:
     cluster.sync("n3")
     cluster.settle()
     assert not cluster["n1"].followers()[1].recovering
+
+
+def recovered_in_memory() -> RaftCluster:
+    """n4 is to replace n2, and n3 has lost its disk. The learner n4 has recovered, but its slow disk lacks that."""
+    laws = RaftInvariants()
+    cluster = RaftCluster(["n1", "n2", "n3", "n4"], voters=3, watch=laws)
+    cluster.elect("n1")
+    laws.disk_lost(N3)
+    cluster.wipe("n3")
+    cluster.step("n1", PeerDown(N3))
+
+    cluster.change("n1", "n4:learner")
+    learner = cluster.nodes[NodeId("n4")]
+    learner.holds_disk = True
+    while learner.alive.recovery is not None:
+        cluster.sync("n4", 1)
+        cluster.run(1)
+    assert learner.disk.voter_status is VoterStatus.RECOVERING
+    return cluster
+
+
+@pytest.mark.detects("recovered-counts-from-disk")
+def test_a_power_cut_after_a_promotion_leaves_the_new_voters_a_majority() -> None:
+    cluster = recovered_in_memory()
+    cluster.run(300)
+
+    promotion = cluster.change("n1", "n4:voter n2:removed", joint=True)
+    cluster.settle()
+    for name in cluster.names:
+        cluster.crash(name)
+        cluster.start(name)
+    cluster.nodes[NodeId("n4")].holds_disk = False
+    cluster.run(5_000)
+
+    assert any(cluster[name].is_leader for name in cluster.names), cluster.describe()
+    assert all(cluster[name].recovery is None for name in cluster.names), cluster.describe()
+    assert promotion.refused
+
+
+def test_an_idle_group_promotes_a_learner_once_its_recovery_is_on_disk() -> None:
+    cluster = recovered_in_memory()
+    cluster.run(2_000)
+    assert cluster.change("n1", "n4:voter n2:removed", joint=True).refused
+
+    cluster.sync("n4")
+    cluster.settle()
+    assert cluster.change("n1", "n4:voter n2:removed", joint=True).accepted
+
+
+@pytest.mark.detects("recovered-counts-from-disk")
+def test_a_rejection_does_not_end_the_recovery_for_the_leader() -> None:
+    cluster = recovered_in_memory()
+    cluster.run(300)
+
+    rejection = AppendReply(Term(1), Index(2), cluster.clock(cluster.nodes[N1]), Millis(1), rejected=Index(3))
+    receive(cluster, "n4", rejection, to="n1")
+    assert cluster["n1"].followers()[-1].recovering
 
 
 def test_a_single_voter_recovers_without_queries() -> None:
