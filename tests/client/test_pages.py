@@ -5,6 +5,8 @@ import pytest
 from kvstore.client.ignored_options import warn_once
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.node.node import Node
+from kvstore.node.requests.messages import PageFound
 from kvstore.testing import SimCluster
 
 LONGEST = b"t:".ljust(KEY_BYTES_MAX, b"m")
@@ -58,3 +60,20 @@ def test_a_limit_of_zero_returns_all_keys_and_says_so_once(db, caplog):
     for _ in range(2):
         assert list(db.keyspace("leader").scan("t:", limit=0, keys_only=True)) == KEYS
     assert caplog.text.count("limit=0 returns all keys") == 1
+
+
+@pytest.mark.parametrize(("value_bytes", "limit"), [(100_000, 10), (10_000, 100)])
+def test_a_leader_sends_only_the_rows_of_a_short_scan_of_large_values(db, monkeypatch, value_bytes, limit):
+    space = db.space(f"large/{limit}/")
+    rows = {b"%03d" % number: bytes(value_bytes) for number in range(4 * limit)}
+    space.put_many(rows)
+    sent = []
+
+    def step(node, now, events, plain=Node.step):
+        effects = plain(node, now, events)
+        sent.extend(len(answer.rows) for _, answer in effects.replies if isinstance(answer, PageFound))
+        return effects
+
+    monkeypatch.setattr(Node, "step", step)
+    assert list(space.scan(after="001", limit=limit)) == list(rows.items())[2 : 2 + limit]
+    assert len(sent) == 2 and sum(sent) < 1.1 * limit * value_bytes
