@@ -65,7 +65,7 @@ async def test_a_cluster_reaches_level_3_with_all_its_data(name, end, folder, mo
             monkeypatch.setattr(HandOverCoordinator, "_may_begin", may_begin)
             await until(lambda: not any(single_groups(cluster)), "the migration has not ended")
             assert await db.get_many(LAST_KEYS) == last
-            await until(lambda: all(each.node.ring.level == 7 for each in cluster.runtimes.values()), "no rise")
+            await until(lambda: all(each.node.ring.level == 8 for each in cluster.runtimes.values()), "no rise")
             if end == "killed" and name in ("2c0d979", "57729df9-level-2"):
                 await split_everything(db)
         await asyncio.to_thread(find_everything, url, facts)

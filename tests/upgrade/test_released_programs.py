@@ -195,7 +195,7 @@ def test_an_embedded_database_stays_readable_until_its_level_is_released(old, re
     old.run(opening + "assert dict(own.keyspace('carts').scan()) == ROWS")
     with kvstore.open(tmp_path) as own:
         own.hold_level(False)
-        assert wait_until(lambda: level_of(own) == 7, 60)
+        assert wait_until(lambda: level_of(own) == 8, 60)
         own.alter_keyspace("carts", partitions=2)
         assert dict(own.keyspace("carts").scan()) == ROWS
-    assert "is of format 7" in old.error_of(opening + "pass")
+    assert "is of format 8" in old.error_of(opening + "pass")

@@ -20,11 +20,11 @@ from xml.etree import ElementTree
 import pytest
 
 from chaos.mixed_versions.revisions import ROOT, checkout
-from tests.support.releases import LEVEL_5, LEVEL_6, LEVEL_7
+from tests.support.releases import LEVEL_6, LEVEL_7, VERSION_0_8
 
 pytestmark = [pytest.mark.heavy, pytest.mark.cluster, pytest.mark.timeout(3600)]
 
-VERSIONS = {"0.5": LEVEL_5, "0.6": LEVEL_6, "0.7": LEVEL_7}
+VERSIONS = {"0.6": LEVEL_6, "0.7": LEVEL_7, "0.8": VERSION_0_8}
 PACKAGES = ("kvstore", "chaos", "bench", "cluster", "proto")
 MANUAL = ["docs/test_docs.py", "docs/test_tour.py"]
 LIBRARY_SUITES = {

@@ -14,6 +14,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.status.document import OfflineLeaderStatus
 from kvstore.partitioning.ring import Ring
 from kvstore.replication.multileader.offline_leaders import OfflineLink
+from kvstore.replication.multileader.older_forms import needs_conversion
 from kvstore.replication.multileader.replica import MultileaderReplica
 
 
@@ -77,7 +78,8 @@ def held_keyspace_warnings(ring: Ring | None) -> Iterator[str]:
         return
 
     for keyspace in ring.keyspaces:
-        if older := [each.name for each in keyspace.offline_leaders if each.level < ring.level]:
+        behind = [each for each in keyspace.offline_leaders if each.level < ring.level]
+        if older := [each.name for each in behind if needs_conversion(each.level)]:
             yield (
                 f"keyspace {quoted(keyspace.name)} keeps the rules of an older version for expiry and deleted "
                 f"counters, because of its offline leaders: upgrade {format_names(older)}, or use "

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import Context, Versions, covers
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
-from kvstore.core import format_levels
 from kvstore.core.format_levels import Feature
 from kvstore.crdt import counter_resets, deltas
 from kvstore.crdt.data_types import EMPTY_STORE, Dot
@@ -55,7 +54,7 @@ def is_converted(change_set: bytes) -> bool:
 
 
 def needs_conversion(level: int) -> bool:
-    return level < format_levels.NEWEST_LEVEL
+    return not Feature.CRDT_DEADLINES.is_at(level)  # later levels have the same records
 
 
 def _can_read(level: int, needed: int) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 import kvstore
 from chaos.mixed_versions.package import Package
-from chaos.mixed_versions.revisions import RELEASES, node_command
+from chaos.mixed_versions.revisions import LEVELS, node_command
 from kvstore.core.errors import NotReady, NotYetAvailable, WrongMode
 from kvstore.local.cluster import NODE_COMMAND, ProcessCluster
 from kvstore.local.process import wait_until
@@ -28,8 +28,8 @@ ROWS = {b"key:%d" % number: b"value" for number in range(20)}
 
 @pytest.fixture(scope="module")
 def trees():
-    """The releases by their levels."""
-    return {level: released_tree(release) for level, release in enumerate(RELEASES, 1)}
+    """The last release of each level."""
+    return {level: released_tree(release) for release, level in LEVELS.items()}
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +52,7 @@ def check_keyspaces(db):
         assert dict(db.keyspace(mode).scan()) == ROWS
 
 
-@pytest.mark.parametrize("level", heavy_after(3, [6, 1, 2, 3, 4, 5]))
+@pytest.mark.parametrize("level", heavy_after(3, [7, 1, 2, 3, 4, 5, 6]))
 def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], ["n1"])
     versions.hold_level = True
@@ -66,7 +66,7 @@ def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(packages
 
 
 @pytest.mark.detects("held-level-does-not-rise")
-@pytest.mark.parametrize("level", heavy_after(3, [6, 1, 2, 3, 4, 5]))
+@pytest.mark.parametrize("level", heavy_after(3, [7, 1, 2, 3, 4, 5, 6]))
 def test_a_held_cluster_goes_back_with_what_the_new_version_has_written(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], ["n3"])
     with SimCluster() as cluster:
@@ -82,7 +82,7 @@ def test_a_held_cluster_goes_back_with_what_the_new_version_has_written(packages
 
 
 @pytest.mark.detects("level-waits-for-all-nodes")
-@pytest.mark.parametrize("level", heavy_after(3, [6, 1, 2, 3, 4, 5]))
+@pytest.mark.parametrize("level", heavy_after(3, [7, 1, 2, 3, 4, 5, 6]))
 def test_the_level_rises_after_the_last_old_node(packages, level, monkeypatch):
     versions = SimulatedVersions(monkeypatch, packages[level], NODES)
     with SimCluster(seed=11) as cluster:
@@ -91,13 +91,13 @@ def test_the_level_rises_after_the_last_old_node(packages, level, monkeypatch):
             assert simulated_formats(cluster) == {level}
             db.put(node, b"written before its upgrade")
             versions.upgrade(cluster, node)
-        assert simulated_formats(cluster) == {7}
+        assert simulated_formats(cluster) == {8}
         assert [db.get(node) for node in NODES] == [b"written before its upgrade"] * 3
 
         versions.old.add("n3")
         cluster.kill("n3")
         cluster.wipe("n3")
-        refusal = "a log entry" if level == 1 else "a record needs format level 7"
+        refusal = "a log entry" if level == 1 else "a record needs format level 8"
         with pytest.raises(NodeFailed, match=f"n3: VersionSkew: {refusal}"):
             cluster.start("n3")
             cluster.sleep(10)
@@ -154,7 +154,7 @@ def test_a_released_node_joins_a_held_cluster_and_keeps_it_at_level_2(packages, 
         cluster.sleep(2)
         assert simulated_formats(cluster) == {2}
         versions.upgrade(cluster, "n2")
-        assert simulated_formats(cluster) == {7}
+        assert simulated_formats(cluster) == {8}
 
 
 @pytest.mark.cluster
@@ -191,12 +191,12 @@ def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folde
         db.put("key", b"value", if_version=version)
         with db.watch(prefix="key", since=cursor) as events:
             assert {next(events).value, next(events).value} == {b"before the upgrade", b"value"}
-        assert formats(cluster) == [7, 7, 7]
+        assert formats(cluster) == [8, 8, 8]
 
         cluster.stop(3)
         rows = cluster.data_path(3) / ENGINE_FOLDER / DATA_FILE
         before = rows.read_bytes()
-        with pytest.raises(NotReady, match="format 7, this version of kvstore knows 1: the data was made by a newer"):
+        with pytest.raises(NotReady, match="format 8, this version of kvstore knows 1: the data was made by a newer"):
             cluster.start(3, command=old)
         assert rows.read_bytes() == before
         cluster.start(3, command=NODE_COMMAND)
@@ -220,14 +220,14 @@ def test_real_nodes_go_back_to_level_2_while_it_is_held_and_are_refused_after_th
         roll(cluster, NODE_COMMAND)
         assert formats(cluster) == [2, 2, 2]
         db.hold_level(False)
-        assert wait_until(lambda: levels(db) == [7, 7, 7], 60)
+        assert wait_until(lambda: levels(db) == [8, 8, 8], 60)
         db.alter_keyspace("multileader", partitions=4)
         check_keyspaces(db)
 
-        with pytest.raises(NotReady, match="n4 reads only format level 2, the cluster has level 7"):
+        with pytest.raises(NotReady, match="n4 reads only format level 2, the cluster has level 8"):
             cluster.add_node()
         cluster.stop(3)
-        with pytest.raises(NotReady, match="format 7, this version of kvstore knows 2: the data was made by a newer"):
+        with pytest.raises(NotReady, match="format 8, this version of kvstore knows 2: the data was made by a newer"):
             cluster.start(3, command=old)
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from chaos.mixed_versions.nodes import mixed_nodes
 from chaos.mixed_versions.package import Package, Unknown
-from chaos.mixed_versions.revisions import RELEASES
+from chaos.mixed_versions.revisions import LEVELS, RELEASES
 from kvstore.node.effects import Event, RequestsAbandoned
 from kvstore.node.node import Node
 from kvstore.testing import SimCluster
@@ -70,5 +70,4 @@ def test_nothing_is_lost_while_nodes_change_their_version(package: Package, rele
                 cluster.start(node)
                 assert db.get_many(KEYS) == dict.fromkeys(KEYS, b"%d" % turn)
         assert versions == {"ours": 5, "other": 4}
-        level = RELEASES.index(release) + 1
-        assert {machine.format_level for machine in cluster._cluster.machines.values()} == {level}
+        assert {machine.format_level for machine in cluster._cluster.machines.values()} == {LEVELS[release]}

@@ -108,7 +108,7 @@ def test_a_released_cluster_is_locked_node_by_node_under_writes(tmp_path):
         cluster_files.save(cluster.folder, record)
         with writing(root, acknowledged) as writer, kvstore.connect(root, timeout=TIMEOUT_S) as db:
             roll(cluster, writer, lambda text, _: text.replace("transitional = true\n", ""))
-            wait_until(lambda: status_of(record.nodes[0].http, ca=ca)["format_level"]["level"] == 7)
+            wait_until(lambda: status_of(record.nodes[0].http, ca=ca)["format_level"]["level"] == 8)
             db.access.add_user("root", "a long password", roles=["root"])
             db.access.enable()
             assert not (cluster.data_path(1) / PROTECTED_FILE).exists()
