@@ -736,7 +736,7 @@ class Reply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., results: _Optional[bytes] = ..., versions: _Optional[bytes] = ..., page: _Optional[_Union[PageReply, _Mapping]] = ..., outcome: _Optional[bytes] = ..., feed: _Optional[_Union[FeedReply, _Mapping]] = ...) -> None: ...
 
 class Write(_message.Message):
-    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms", "to_first_leader", "quota_exemptions", "bulk_calls", "bulk_keys", "only_node")
+    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms", "to_first_leader", "quota_exemptions", "bulk_calls", "bulk_keys", "only_node", "never_waits")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     ACKS_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
@@ -751,6 +751,7 @@ class Write(_message.Message):
     BULK_CALLS_FIELD_NUMBER: _ClassVar[int]
     BULK_KEYS_FIELD_NUMBER: _ClassVar[int]
     ONLY_NODE_FIELD_NUMBER: _ClassVar[int]
+    NEVER_WAITS_FIELD_NUMBER: _ClassVar[int]
     commands: bytes
     acks: Acks
     write_quorum: int
@@ -765,7 +766,8 @@ class Write(_message.Message):
     bulk_calls: int
     bulk_keys: int
     only_node: str
-    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ..., to_first_leader: _Optional[bool] = ..., quota_exemptions: _Optional[_Iterable[str]] = ..., bulk_calls: _Optional[int] = ..., bulk_keys: _Optional[int] = ..., only_node: _Optional[str] = ...) -> None: ...
+    never_waits: bool
+    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ..., to_first_leader: _Optional[bool] = ..., quota_exemptions: _Optional[_Iterable[str]] = ..., bulk_calls: _Optional[int] = ..., bulk_keys: _Optional[int] = ..., only_node: _Optional[str] = ..., never_waits: _Optional[bool] = ...) -> None: ...
 
 class Read(_message.Message):
     __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible", "to_first_leader", "digests", "is_validated")

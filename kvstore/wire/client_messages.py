@@ -52,6 +52,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 write.bulk_calls,
                 write.bulk_keys,
                 write.only_node,
+                write.never_waits,
             )
 
         case "read":
@@ -134,6 +135,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.quota_exemptions.extend(request.quota_exemptions)
             call.write.bulk_calls = request.bulk_calls
             call.write.bulk_keys = request.bulk_keys
+            call.write.never_waits = request.never_waits
 
         case ReadRequest():
             call.read.SetInParent()

@@ -10,6 +10,7 @@ from kvstore.client.recipes.election import AsyncElection
 from kvstore.client.recipes.held_job import HeldJob
 from kvstore.client.recipes.job_store import TIMESTAMPS_PER_S, Claim, Entry, JobStore
 from kvstore.client.recipes.mirror_state import MirrorState
+from kvstore.client.transactions.requests import TransactionEnd
 
 Method = Callable[..., Any]
 
@@ -24,6 +25,14 @@ async def _delete_newer_unchecked(self: AsyncTransactionSpace[Any], key: Any, ve
     route = await self._view.route(self._view.deadline(None))
     del self._attempt.read_write_set.checks[route, self._view.stored_key(key)]
     return True
+
+
+def _waiting_for_locks(fill: Method) -> Method:
+    def broken(self: TransactionEnd, call: Any) -> None:
+        fill(self, call)
+        call.write.never_waits = False
+
+    return broken
 
 
 async def _claim_without_transaction(self: JobStore, entry: Entry) -> Claim | None:
@@ -69,6 +78,11 @@ RULES = (
         "jobs-are-taken-atomically",
         "A worker reads and renames the key of a job in one transaction.",
         replace_with(JobStore, "claim", _claim_without_transaction),
+    ),
+    Rule(
+        "taking-a-job-never-waits",
+        "A worker does not wait for a job that a transaction has locked, but takes the next one.",
+        wrap_with(TransactionEnd, "fill", _waiting_for_locks),
     ),
     Rule(
         "taken-jobs-stay-stored",

@@ -152,7 +152,9 @@ class JobSearch:
         return claim
 
     async def _scan(self, tried: set[Entry], is_contended: bool) -> None:
-        entries = [entry for entry in await self._store.first_entries(SCAN_KEYS) if entry not in tried]
+        # The jobs that were tried are still there if they are locked, and one transaction may have locked many.
+        first_entries = await self._store.first_entries(SCAN_KEYS + len(tried))
+        entries = [entry for entry in first_entries if entry not in tried]
         now = await self._store.now() if entries else 0
         due = [entry for entry in entries if entry.due <= now]
 

@@ -17,7 +17,7 @@ from datetime import timedelta
 from math import inf
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, attempt_of
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.options import Ttl
 from kvstore.client.recipes.location import Location
@@ -152,9 +152,10 @@ class JobStore:
     async def claim(self, entry: Entry) -> Claim | None:
         """Take a due job; None if it is gone or had no attempt left.
 
-        Raises TransactionConflict if another worker takes it at the same time.
+        Raises TransactionConflict if another worker takes it at the same time, or has locked it.
         """
         async with self.transaction() as tx:
+            attempt_of(tx).never_waits = True  # the lock may be that of a dead worker, and other jobs are due
             data = await tx.get(entry.key)
             if data is None:
                 return None

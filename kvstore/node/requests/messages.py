@@ -118,6 +118,8 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     """The batches of the application in a spanning write, and their keys. They only count as load."""
     only_node: str = ""
     """Leaderless and multi-leader: the only replica that may execute it (`replication/attempts.py`); empty: any."""
+    never_waits: bool = False
+    """Whether a transaction in one partition is aborted if it would have to wait for a lock."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):

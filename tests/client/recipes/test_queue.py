@@ -9,6 +9,7 @@ import kvstore
 from kvstore import JobCounts, codecs
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.deadlines import clocks
+from kvstore.client.recipes import job_search
 from kvstore.client.recipes.job_store import JobStore
 from kvstore.core import errors
 from kvstore.testing import SimCluster
@@ -112,9 +113,11 @@ def test_the_transaction_of_a_late_worker_fails(db, level):
         late.finish(tx=tx)
 
 
-def test_a_job_that_a_dead_worker_has_locked_blocks_no_other(cluster):
-    """That holds if taking the job moves its key to another partition. A commit in a single one waits for the lock."""
-    cluster.client().create_keyspace("jobs", partitions=64)
+@pytest.mark.detects("taking-a-job-never-waits")
+@pytest.mark.parametrize("acks", ["majority", "all"])
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_a_job_that_a_dead_worker_has_locked_blocks_no_other(cluster, partitions, acks):
+    cluster.client().create_keyspace("jobs", partitions=partitions, acks=acks)
     db = cluster.client().keyspace("jobs").space(codec=codecs.json)
     queue = db.queue("q", visibility=1)
     queue.put("locked")
@@ -127,6 +130,18 @@ def test_a_job_that_a_dead_worker_has_locked_blocks_no_other(cluster):
     assert cluster.now - began < 1
     cluster.sleep(6)
     assert queue.take(timeout=3).value == "locked"
+
+
+def test_more_locked_jobs_than_one_scan_returns_block_no_other(cluster, db, monkeypatch):
+    monkeypatch.setattr(job_search, "SCAN_KEYS", 4)
+    queue = db.queue("q", visibility=1)
+    queue.put_many(range(6))
+    tx = db.transaction(strategy="pessimistic", timeout=8)
+    for job in [queue.take() for _ in range(6)]:
+        job.finish(tx=tx)
+    cluster.sleep(2)
+    queue.put("free")
+    assert drain(queue) == ["free"]
 
 
 def test_a_worker_keeps_its_job_after_an_extension_without_a_response(db, monkeypatch):

@@ -181,7 +181,13 @@ class LeaderPartition(LeaderPartitionReads):
             self.raft_group.queues.add_writing(self)
             return
 
-        # Transactions have locked keys of the batch. If only some, its client may prefer to send the others apart.
+        # Transactions have locked keys of the batch. The client of a commit may have other work that it can do.
+        if request.never_waits and isinstance(batch, PrepareRequest):
+            self.release(out, TransactionId(batch.client, batch.sequence))
+            self.abort(out, request_id, batch, acks)
+            return
+
+        # If only some keys are locked, its client may prefer to send the others apart.
         if request.divisible and isinstance(batch, PLAIN_BATCHES) and not batch.atomic:
             are_locked = self.are_locked(batch.keys)
             if not all(are_locked):
