@@ -20,6 +20,7 @@ ADVICE: Final = {
     "no leader": ("An election takes seconds. If this stays, check the network between the nodes.", ""),
     "are recovering": ("The node copies them from the other nodes. Keep those running.", ""),
     "is overloaded": ("Slow the busiest clients down, or add nodes.", "kvstore top"),
+    "has expired on": ("The node gets no new connections. Renew it before any node restarts.", ""),
     "clock is": ("Synchronize the clock of this machine.", ""),
     "merge function": ("Give all nodes the same merge.functions, and restart this one.", "kvstore merge list"),
     "waiting for the founding": ("Start all nodes of cluster.nodes once.", ""),

@@ -263,3 +263,5 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The version of kvstore that the node runs. Simulated nodes have none."""
     busiest: Busiest | None = None
     """Only administrators get it."""
+    has_expired_certificate: bool = False
+    """Whether clients and peers refuse new connections to the node, because its certificate or a CA has expired."""

@@ -69,10 +69,13 @@ class Health:
         self._splits = splits
         self._damage = damage
         self._refused_peers = refused_peers
+        self.expired_certificates: list[str] = []
+        """A problem for each. The server updates them."""
 
     def problems(self) -> list[str]:
         """Return all present problems; none if the node is healthy."""
         return [
+            *self.expired_certificates,
             *self._incidents(),
             *self._missing_members(),
             *self._recovering_replicas(),

@@ -1,7 +1,8 @@
 """Answers "may this node stop now?": whether every replica set with a replica on it keeps its quorum without it (pure).
 
 The answer comes from the ring and the status reports of all nodes. Another replica counts only if its node answers, has
-all its data, can write to its disk and is not far behind. The answer reserves nothing, so ask for one node at a time.
+all its data, can write to its disk and is not far behind. Its certificate must not have expired either: it keeps its
+links then, but a node that restarts gets no new one. The answer reserves nothing, so ask for one node at a time.
 
 The name of a machine stands for all its nodes. With `node.processes`, that is the name of the first node.
 """
@@ -57,6 +58,8 @@ def _faults(ring: Ring, reports: Sequence[Report], failing_disks: Collection[str
     faults = {name: "is far behind" for report in answered.values() for name in _far_behind(report)}
     faults |= dict.fromkeys(failing_disks, "cannot write to its disk")
     faults |= {name: "is not ready" for name, report in answered.items() if not report["ready"]}
+    expired = [name for name, report in answered.items() if report.get("has_expired_certificate")]
+    faults |= dict.fromkeys(expired, "has an expired certificate")
     return faults | {name: "does not answer" for name in ring.nodes if name not in answered}
 
 

@@ -31,6 +31,7 @@ RELOAD_INTERVAL_S = 1.0
 LOG_INTERVAL_S: Final = 10.0
 """Seconds for which one cause of refused connections is logged only once."""
 DAY_S: Final = 86_400
+_NAMES: Final = {"node": "the certificate of this node", "ca": "the certificate of the CA"}
 
 
 class NodeTls:
@@ -182,10 +183,15 @@ class NodeTls:
             yield self._grpc_problem
         if self._reload_error:
             yield f"the former certificates stay in use: {self._reload_error}"
-        for kind, name in (("node", "the certificate of this node"), ("ca", "the certificate of the CA")):
-            end = self.certificates.expiry[kind]
-            if (left_s := end - time.time()) < self.config.expiry_warning_days * DAY_S:
-                yield f"{name} {'expires' if left_s > 0 else 'has expired'} on {_date(end)}: renew it"
+        for kind, end in self.certificates.expiry.items():
+            if 0 < end - time.time() < self.config.expiry_warning_days * DAY_S:
+                yield f"{_NAMES[kind]} expires on {_date(end)}: renew it"
+
+    def expired(self) -> Iterator[str]:
+        """Yield a problem for each expired certificate. Clients and peers then refuse new connections."""
+        for kind, end in self.certificates.expiry.items() if self.certificates is not None else ():
+            if end <= time.time():
+                yield f"{_NAMES[kind]} has expired on {_date(end)}: renew it"
 
     async def close(self) -> None:
         if self._task is not None:

@@ -16,7 +16,7 @@ from tests.support.server.real_nodes import running_cluster
 FOLLOWER = {"node": "b", "recovering": False, "pace": "replicate", "match": 0}
 
 
-def obstacles(node="a", *, silent="", unready="", failing="", group=(), on_machine_d="", **settings):
+def obstacles(node="a", *, silent="", unready="", failing="", expired="", group=(), on_machine_d="", **settings):
     """Five nodes vote on the metadata, and a, b and c have the keyspace."""
     keyspace = Keyspace(
         id=1, settings=Settings("k", partitions=1, **settings), partitions=(Partition(1, tuple("abc")),)
@@ -24,7 +24,11 @@ def obstacles(node="a", *, silent="", unready="", failing="", group=(), on_machi
     nodes = tuple(NodeInfo(name, machine="d" if name in on_machine_d else "") for name in "abcde")
     ring = Metadata(epoch=1, nodes=nodes, keyspaces=KeyspaceTable([keyspace])).ring()
     groups = [{"commit": 0, "followers": [], **dict(group)}]
-    reports = [{"node": name, "ready": name not in unready, "groups": groups} for name in "abcde" if name not in silent]
+    reports = [
+        {"node": name, "ready": name not in unready, "has_expired_certificate": name in expired, "groups": groups}
+        for name in "abcde"
+        if name not in silent
+    ]
     return stop_obstacles(node, ring, reports, failing)
 
 
@@ -34,6 +38,7 @@ def obstacles(node="a", *, silent="", unready="", failing="", group=(), on_machi
         ({"silent": "b"}, "does not answer"),
         ({"unready": "b"}, "is not ready"),
         ({"failing": "b"}, "cannot write to its disk"),
+        ({"expired": "b"}, "has an expired certificate"),
         ({"group": {"commit": LAG_MAX + 1, "followers": [FOLLOWER]}}, "is far behind"),
         ({"group": {"followers": [FOLLOWER | {"pace": "snapshot"}]}}, "is far behind"),
         ({"group": {"lag": {"b": LAG_MAX + 1}}}, "is far behind"),

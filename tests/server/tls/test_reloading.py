@@ -98,3 +98,20 @@ async def test_status_and_metrics_show_the_expiry(cluster, authority):
             "kvstore_tls_expiry_timestamp_seconds", {"certificate": kind}
         )
         assert round((end - time.time()) / 86_400) == days
+
+
+@pytest.mark.parametrize(("kind", "name"), [("node", "this node"), ("ca", "the CA")])
+async def test_an_expired_certificate_is_a_problem_until_it_is_renewed(cluster, authority, caplog, kind, name):
+    def report():
+        return cluster.one.node.status.report(cluster.one.clock.now())
+
+    await until(lambda: report().healthy, "the node did not start")
+    cluster.one.tls.certificates.expiry[kind] = time.time() - 1
+    await until(lambda: not report().healthy, "the node stays healthy")
+    (problem,) = report().problems
+    assert problem.startswith(f"the certificate of {name} has expired on ") and caplog.text.count(problem) == 1
+    assert report().has_expired_certificate and not report().warnings
+
+    await change(cluster, cluster.one.tls.config.cert, content_of(authority.node("renewed")))
+    await until(lambda: report().healthy, "the problem stays")
+    assert not report().has_expired_certificate
