@@ -10,8 +10,8 @@ from kvstore.testing import SimCluster
 NODES = ("n1", "n2", "n3")
 
 
-def reports_after_cutting(links):
-    with SimCluster(3, seed=1) as cluster:
+def reports_after_cutting(links, nodes=3):
+    with SimCluster(nodes, seed=1) as cluster:
         cluster.inject(Partition("links", tuple(links)))
         cluster.sleep(5)
         return cluster.client().status().nodes
@@ -51,3 +51,25 @@ def test_a_node_that_only_the_client_hears_is_cut_off_and_not_to_be_replaced(nod
     assert [each.id for each in view.nodes if each.is_cut_off] == [node]
     assert [(each.node, each.command) for each in view.outages] == [(node, "")]
     assert view.without_leader == 0
+
+
+@pytest.mark.parametrize(("other", "closed"), [("n1", "n2"), ("n2", "n1")])
+def test_of_two_nodes_the_one_behind_a_closed_peer_port_is_named(other, closed):
+    view = combine_reports(reports_after_cutting([(other, closed)], nodes=2), False)
+    assert (view.up, view.outages) == (2, ())
+    assert named_links(view) == {(closed, f"gets no messages from {other}")}
+
+
+@pytest.mark.parametrize("added", [1, 2])
+def test_a_node_that_leads_alone_is_not_blamed_for_new_nodes_that_it_cannot_reach(added):
+    with SimCluster(1, seed=1) as cluster:
+        new = [cluster.add_node() for _ in range(added)]
+        cluster.inject(Partition("links", tuple(("n1", node) for node in new)))
+        cluster.sleep(5)
+        db = cluster.client()
+        db.put("key", b"served")
+        view = combine_reports(db.status().nodes, False)
+
+    assert (view.up, view.keyspaces, view.outages) == (1 + added, 1, ())
+    assert {partition.leader for partition in view.partitions} == {"n1"}
+    assert named_links(view) == {(node, "gets no messages from n1") for node in new}
