@@ -133,13 +133,16 @@ def scrub(context: Context, parsed: Parsed) -> CliResult:
     damaged = sum(node.damaged for node in found)
     read = sum(node.rows for node in found)
 
-    found_damage = f"{damaged:,} damaged" if damaged else "no damage found"
-    message = f"{format_count(read, 'row')} read, {found_damage}"
+    # A node that was not read may have ended because of damage, so only a complete scrub can say that there is none.
+    findings = [f"{damaged:,} damaged"] if damaged else []
+    if failed:
+        findings.append(f"{format_count(len(failed), 'node')} NOT READ")
+    message = f"{format_count(read, 'row')} read, {', '.join(findings) or 'no damage found'}"
     blocks: list[StyledLine | TableResult] = [
         TableResult(columns=SCRUB_COLUMNS, rows=rows, one="node", many="nodes"),
         StyledLine(),
     ]
-    blocks.append(StyledLine(message, "bad" if damaged else "good"))
+    blocks.append(StyledLine(message, "bad" if findings else "good"))
 
     mending = sum(node.mending for node in found)
     if mending:
@@ -150,6 +153,10 @@ def scrub(context: Context, parsed: Parsed) -> CliResult:
         advice = "kvstore node verify DIR lists them at a stopped node; delete the keys that cannot be read"
         blocks.append(StyledLine(f"  {format_count(damaged - mending, 'row')} cannot be restored: {advice}", "warn"))
     blocks += [StyledLine(f"  {node.node}: {node.failed}", "warn") for node in failed]
+    if failed:
+        blocks.append(
+            StyledLine("  damage that cannot be repaired ends a node: read the log of one that is down", "warn")
+        )
 
     document = {
         "complete": not failed,

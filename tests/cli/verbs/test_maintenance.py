@@ -86,6 +86,13 @@ def test_damage_and_nodes_that_are_down(kvstore: CommandLine) -> None:
     assert (document["complete"], document["damaged"], document["nodes"][2]["rows"]) == (False, 2, None)
 
 
+def test_an_incomplete_scrub_does_not_say_that_there_is_no_damage(kvstore: CommandLine) -> None:
+    kvstore.client.store.scrubbings = [node("n1"), node("n2", "the connection to n2 was lost before it answered")]
+    run = kvstore("cluster", "scrub", "-o", "table")
+    assert run.code == 5 and " rows read, 1 node NOT READ\n" in run.text and "read the log" in run.text
+    assert "no damage found" not in run.text
+
+
 def test_damaged_rows_without_a_copy_are_not_said_to_be_restored(kvstore: CommandLine) -> None:
     kvstore.client.store.scrubbings = [ScrubResult(node="n1", failed="", rows=9, bytes=99, damaged=2, mending=0, ms=3)]
     text = kvstore("cluster", "scrub", "-o", "table").text
