@@ -51,7 +51,7 @@ _AFTER_ERROR: Final = {"finish": "retry", "commit": "rollback", "send": "discard
 _SCANS: Final = frozenset({"scan", "scan_records"})
 _READS: Final = _SCANS | frozenset(
     {"get", "get_many", "get_for_update", "read", "read_many", "exists", "history", "value", "contains", "find"}
-    | {"info", "where", "replicas", "partitions", "outcome", "counts", "leader", "wait_lost"}
+    | {"info", "where", "replicas", "partitions", "outcome", "counts", "leader", "wait_lost", "page"}
 )
 _ANSWERS: Final = (NotFound, PreconditionFailed, TransactionConflict, LockHeld)
 ROWS_SHOWN: Final = 2

@@ -8,8 +8,9 @@ There is one exception: codecs without a type (`json` and `msgpack(Any)`) return
 `typed_json(T)` and `msgpack(T)` return the type T.
 
 These two raise CodecError if a field would not come back unchanged, such as a `SecretStr` or an undeclared subclass.
-Declare subclasses in a union, such as `CardPayment | Payment`. A pydantic model is stored in its JSON form, so its
-excluded fields and private attributes are lost.
+Declare subclasses in a union, such as `CardPayment | Payment`. That needs msgspec structs with `tag=True`, or pydantic
+models throughout; plain dataclasses cannot form a union. A pydantic model is stored in its JSON form, so its excluded
+fields and private attributes are lost.
 
     written                                     json             msgpack(Any)     with a type
     str, bool, None, list, dict[str, …]         the same         the same         the same
@@ -199,7 +200,10 @@ def _check_unchanged(written: Any, read: Any, kind: Any) -> None:
     if field := next(undeclared_fields(written, read), None):
         raise ValueError(f"{field} is not declared and would be lost. Add the field to the type, or leave it out")
     if change := change_of(written, read, kind):
-        raise ValueError(f"{change}. Declare each subclass in a union, and let each field be read as it is written")
+        raise ValueError(
+            f"{change}. Let each field be read as it is written. A subclass must be declared in a union, which plain "
+            "dataclasses cannot form: use msgspec structs with tag=True, or pydantic models throughout"
+        )
 
 
 def _dump_checked_model(value: Any) -> Any:

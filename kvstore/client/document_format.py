@@ -24,6 +24,7 @@ from msgspec.inspect import (
     TypedDictType,
     UnionType,
 )
+from msgspec.structs import replace
 
 from kvstore.client.codecs import Codec, json
 from kvstore.client.pydantic_models import dump_model, type_info, with_model_fields
@@ -64,11 +65,29 @@ class Index(Struct, forbid_unknown_fields=True):
         return self.ready and (term in terms_of(self.default) or term not in terms_of(default))
 
 
+class Field(Struct):
+    """A field of a type of documents."""
+
+    path: str
+    """Its stored name, behind those of the objects around it."""
+    default: Any = []
+    """The JSON value of documents that lack it. `[]` matches nothing."""
+    type: Type | None = None
+    owner: Any = None
+    """The class that declares the field, under `name`."""
+    name: str = ""
+
+
 def terms_of(value: Any) -> list[bytes]:
     """Return the hash of a JSON value, or of each element of a list. Objects and inner lists have none."""
     scalars = (each for each in _elements(value) if not isinstance(each, list | dict))
-    texts = (json.encode(int(each) if type(each) is float and each.is_integer() else each) for each in scalars)
+    texts = (json.encode(indexed_form(each)) for each in scalars)
     return [blake2b(text, digest_size=16).hexdigest().encode() for text in texts]
+
+
+def indexed_form(value: Any) -> Any:
+    """Return a JSON value as an index sees it: 1.0 is 1."""
+    return int(value) if type(value) is float and value.is_integer() else value
 
 
 def stored_terms(data: bytes | None, field: str, default: Any) -> list[bytes]:
@@ -102,16 +121,16 @@ def _elements(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
-def stored_path(info: Type, path: str) -> str | None:
-    """Return a path such as `user.email` with the stored names of its fields; None if the type has no such field."""
+def field_at(info: Type, path: str) -> Field | None:
+    """Return the field at a path such as `user.email`; None if the type has no such field."""
     info = with_model_fields(info)
     match info:
         case AnyType() | DictType(value_type=AnyType()):
-            return path
+            return Field(path)
         case Metadata(type=inner) | CollectionType(item_type=inner):
-            return stored_path(inner, path)
+            return field_at(inner, path)
         case UnionType(types=types):
-            return next(filter(None, (stored_path(each, path) for each in types)), None)
+            return next(filter(None, (field_at(each, path) for each in types)), None)
 
     first, dot, rest = path.partition(".")
     fields = {each.name: (each.encode_name, each.type) for each in getattr(info, "fields", ())}
@@ -122,9 +141,9 @@ def stored_path(info: Type, path: str) -> str | None:
 
     name, inner = fields[first]
     if not dot:
-        return str(name)
-    below = stored_path(inner, rest)
-    return f"{name}.{below}" if below else None
+        return Field(str(name), type=inner, owner=getattr(info, "cls", None), name=first)
+    below = field_at(inner, rest)
+    return replace(below, path=f"{name}.{below.path}") if below else None
 
 
 def fields_of(kind: Any) -> dict[str, tuple[str, Any]]:

@@ -5,11 +5,22 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, return_true, wrap_with
 from kvstore.client import document_format
-from kvstore.client.aio import documents
+from kvstore.client.aio import document_search, documents
+from kvstore.client.aio.view import view_of
 
 
 def _as_for_reads(read_catalog: Callable[..., Any]) -> Callable[..., Any]:
     return lambda tx, for_write=False: read_catalog(tx)
+
+
+def _unconditional(replace: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, tx, key, data, ttl, expected: replace(self, tx, key, data, ttl, documents._ANY)
+
+
+async def _keys_outside(tx: Any, source: Any, after: bytes | None, limit: int | None) -> list[bytes]:
+    view = view_of(tx)
+    ranges = (view.range_of(prefix, "", "", limit, True, prefix + (after or b"")) for prefix in source.prefixes)
+    return await document_search._listed_keys(tx, [view.open_scan(what, view.options) for what in ranges], source)
 
 
 RULES = (
@@ -37,5 +48,15 @@ RULES = (
         "index-entries-outlive-documents",
         "The index entries of a document expire later than the document.",
         replace_with(documents, "EXPIRY_MARGIN_MS", 0),
+    ),
+    Rule(
+        "updates-of-documents-are-repeated",
+        "`update` begins again if another task of its transaction has written the document meanwhile.",
+        wrap_with(documents.AsyncDocuments, "_replace", _unconditional),
+    ),
+    Rule(
+        "pages-of-documents-are-validated",
+        "The keys of `find` and `page` are read in the transaction; only the choice of an index is made outside.",
+        replace_with(document_search, "_keys_of", _keys_outside),
     ),
 )

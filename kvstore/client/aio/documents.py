@@ -8,33 +8,45 @@ The client maintains these keys with transactions (`client/document_format.py`):
 """
 
 from asyncio import Lock, gather
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from msgspec.inspect import type_info
+from msgspec.structs import replace
 
 from kvstore.client import codecs
 from kvstore.client import document_format as form
-from kvstore.client.aio.transaction import AsyncTransactionSpace, attempt_of
+from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.document_search import STEP_KEYS, Tx, Wanted, search
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, attempt_of
 from kvstore.client.aio.view import KeyspaceView, view_of
-from kvstore.client.document_format import CATALOG, DOCUMENTS, Index, as_json, stored_terms, terms_of
+from kvstore.client.document_format import CATALOG, DOCUMENTS, Field, Index, stored_terms, terms_of
+from kvstore.client.field_forms import stored_forms
 from kvstore.client.ignored_options import warn_once
-from kvstore.client.keys import Key, encode_key
-from kvstore.client.options import ConsistencyLevel, TransactionLevel, TransactionStrategy, Ttl
-from kvstore.client.pydantic_models import is_model, json_value_of
+from kvstore.client.keys import Key, encode_key, encode_key_part
+from kvstore.client.options import ConsistencyLevel, TransactionLevel, TransactionStrategy, Ttl, check_limit
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.transactions.nesting import as_plain_call
-from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError, WrongMode
+from kvstore.core.errors import (
+    CodecError,
+    DuplicateValue,
+    InvalidRequest,
+    KeyTooLarge,
+    PreconditionFailed,
+    TransactionError,
+    WrongMode,
+)
 from kvstore.core.format_levels import Feature
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.data_model.commands import Command, Kind
 
 V = TypeVar("V")
 T = TypeVar("T")
-Tx = AsyncTransactionSpace[bytes]
-STEP_KEYS = 200
 EXPIRY_MARGIN_MS = 120_000  # entries outlive their document: its ttl starts at the commit, and clocks differ
 _CATALOG_CODEC = codecs.typed_json(dict[str, Index])
+_ANY = object()
 
 
 class _Space(Protocol):
@@ -81,31 +93,64 @@ class AsyncDocuments(Generic[V]):
         data = await self._read(lambda tx: tx.get(DOCUMENTS + encode_key(key)))
         return None if data is None else self._decode(encode_key(key), data)
 
-    async def put(self, key: Key, document: V, *, ttl: Ttl | None = None) -> None:
-        """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue."""
+    async def put(self, key: Key, document: V, *, if_absent: bool = False, ttl: Ttl | None = None) -> None:
+        """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue.
+
+        With `if_absent=True` it raises PreconditionFailed if the key has a document, which is in `error.current`. That
+        error does not fail a transaction.
+        """
+        await self._put(encode_key(key), document, ttl, None if if_absent else _ANY)
+
+    async def update(self, key: Key, change: Callable[[V | None], V], *, ttl: Ttl | None = None) -> V:
+        """Read a document, change it, and `put` the result, in one transaction. Returns the new document.
+
+            await tickets.update("17", lambda ticket: replace(ticket, status="closed"))
+
+        `change` gets None if the key has no document. It may be called several times, so it should have no side
+        effects; its exceptions are passed on. As with `put`, the former expiry is replaced.
+        """
         name = encode_key(key)
-        data = self._codec.encode(document)
-        if len(name) > (limit := KEY_BYTES_MAX - len(self._view.prefix) - form.ENTRY_BYTES):
-            raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(name)}", key=name)
-        await self._write(name, data, ttl)
+
+        async def work(tx: AsyncTransaction[bytes]) -> V:
+            return await tx.documents(b"", self._kind).update(name, change, ttl=ttl)
+
+        if not isinstance(self._space, AsyncTransactionSpace):
+            with as_plain_call():
+                return await AsyncDataSpace(self._view).run_transaction(work)
+
+        while True:  # it repeats only if another task of this transaction has written the document meanwhile
+            old = await self._read_for_update(name)
+            document = change(None if old is None else self._decode(name, old))
+            with suppress(PreconditionFailed):
+                await self._put(name, document, ttl, old)
+                return document
 
     async def delete(self, key: Key) -> bool:
         """Delete a document and its index entries. Returns whether it existed."""
-        return await self._write(encode_key(key), None, None)
+        return await self._write(encode_key(key), None, None, _ANY)
 
     async def find(self, /, **fields: Any) -> dict[bytes, V]:
-        """Return the documents that have all these values, by key, as of one instant. One field needs an index."""
-        if is_model(self._kind):
-            fields = json_value_of(fields)
-        if any(isinstance(as_json(value), list | dict) for value in fields.values()):
-            raise InvalidRequest("find compares single values, not lists or objects: pass one element of a list")
-        wanted = [(terms_of(as_json(value))[0], *self._field(name)) for name, value in fields.items()]
+        """Return the documents that have all these values, by key, as of one instant. One field needs an index.
 
-        async def find(tx: Tx) -> list[tuple[bytes, bytes]]:
-            async with _lock_of(tx):
-                return await _find(tx, wanted)
+        Of several indexes it uses the most selective one. A value passes through the validators and the serializer of
+        its field. A `Decimal` also matches with other trailing zeros, up to eight places.
+        """
+        return await self._search(fields, None, None)
 
-        return {key: self._decode(key, data) for key, data in await self._read(find)}
+    async def page(
+        self, where: dict[str, Any] | None = None, *, after: Key | None = None, limit: int = 100
+    ) -> dict[bytes, V]:
+        """Return the first `limit` documents behind the key `after`, in the order of their keys, as of one instant.
+
+            page = await tickets.page({"status": "open"}, after=last_key, limit=20)
+
+        `where` has fields and values as for `find`; without it, all documents count. Only the last page has fewer than
+        `limit` documents. Without `where`, or with one indexed field, the cost does not grow with the collection.
+        """
+        if where is not None and not isinstance(where, Mapping):
+            raise InvalidRequest(f'where must be a dict, such as {{"status": "open"}}, got {type(where).__name__}')
+        check_limit(limit)
+        return await self._search(where or None, None if after is None else encode_key_part(after), limit)
 
     async def create_index(self, field: str, *, unique: bool = False, rebuild: bool = False) -> None:
         """Index a field, also in existing documents, while writers continue. A finished index is left as it is, unless
@@ -114,7 +159,8 @@ class AsyncDocuments(Generic[V]):
         A path such as `user.email` names a field of a nested object, or of each object in a list.
         """
         index_id = f"{form.PATHS_PREFIX}{self._view.runtime.rng.getrandbits(60):015x}"
-        new = Index(*self._field(field), bool(unique), index_id)
+        indexed = self._field(field)
+        new = Index(indexed.path, indexed.default, bool(unique), index_id)
         index = await self._change_catalog(lambda catalog: catalog.setdefault(new.field, new))
         if index.unique != new.unique:
             raise InvalidRequest(f"{field!r} has an index with unique={index.unique}: drop it first")
@@ -130,7 +176,7 @@ class AsyncDocuments(Generic[V]):
 
     async def drop_index(self, field: str) -> None:
         """Remove an index, if it exists, and then its entries."""
-        if index := await self._change_catalog(lambda catalog: catalog.pop(self._field(field)[0], None)):
+        if index := await self._change_catalog(lambda catalog: catalog.pop(self._field(field).path, None)):
             await self._space_for_indexes().delete_range(index.entry(b""))
 
     def _decode(self, key: bytes, data: bytes) -> V:
@@ -139,38 +185,73 @@ class AsyncDocuments(Generic[V]):
         except CodecError as error:
             raise codecs.unreadable_value(key, error) from None
 
-    def _field(self, name: str) -> tuple[str, Any]:
-        """Return the stored name or path of a field, and its default. Nested fields have none."""
+    def _field(self, name: str) -> Field:
+        """Return the field with this name or path. Nested fields have no default."""
         if isinstance(name, str):
+            field = form.field_at(type_info(self._kind), name)
             if name in self._fields:
-                return self._fields[name]
-            if (path := form.stored_path(type_info(self._kind), name)) or not self._fields:
-                return path or name, []
+                path, default = self._fields[name]
+                return replace(field or Field(path), path=path, default=default)
+            if field or not self._fields:
+                return field or Field(name)
         raise InvalidRequest(f"{name!r} is not the name of a field of {self._codec!r}")
+
+    def _wanted(self, name: str, value: Any) -> Wanted:
+        field = self._field(name)
+        return Wanted(field.path, field.default, frozenset(terms_of(stored_forms(self._kind, field, value))))
+
+    async def _search(self, where: Mapping[str, Any] | None, after: bytes | None, limit: int | None) -> dict[bytes, V]:
+        wanted = None if where is None else [self._wanted(name, value) for name, value in where.items()]
+
+        async def work(tx: Tx) -> list[tuple[bytes, bytes]]:
+            async with _lock_of(tx):
+                catalog = await _catalog(tx)
+                return [] if limit == 0 else await search(tx, catalog, wanted, after, limit)
+
+        return {key: self._decode(key, data) for key, data in await self._read(work)}
+
+    async def _read_for_update(self, key: bytes) -> bytes | None:
+        assert isinstance(self._space, AsyncTransactionSpace), "only a transaction keeps what it has read"
+        await _catalog(self._space, for_write=True)  # all writers lock the catalog before their document
+        return await self._space.get_for_update(DOCUMENTS + key)
 
     async def _read(self, work: Callable[[Tx], Awaitable[T]]) -> T:
         if isinstance(self._space, AsyncTransactionSpace):
             return await work(self._space)
         return await self._space.run_transaction(work, strategy="optimistic", level="snapshot")
 
-    async def _write(self, key: bytes, data: bytes | None, ttl: Ttl | None) -> bool:
+    async def _put(self, key: bytes, document: V, ttl: Ttl | None, expected: object) -> None:
+        data = self._codec.encode(document)
+        if len(key) > (limit := KEY_BYTES_MAX - len(self._view.prefix) - form.ENTRY_BYTES):
+            raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(key)}", key=key)
+        await self._write(key, data, ttl, expected)
+
+    async def _write(self, key: bytes, data: bytes | None, ttl: Ttl | None, expected: object) -> bool:
         if not isinstance(self._space, AsyncTransactionSpace):
             with as_plain_call():
-                return await self._space.run_transaction(self._replace, key, data, ttl)
+                return await self._space.run_transaction(self._replace, key, data, ttl, expected)
 
         attempt = attempt_of(self._space)
         async with _lock_of(self._space):
             try:
-                return await self._replace(self._space, key, data, ttl)
+                return await self._replace(self._space, key, data, ttl, expected)
+            except PreconditionFailed:  # nothing is written yet
+                raise
             except BaseException:  # the application may catch this, but must not commit a part of the write
                 if attempt.is_open:
                     attempt.fail(TransactionError("the write of a document failed, and with it the transaction"))
                 raise
 
-    async def _replace(self, tx: Tx, key: bytes, data: bytes | None, ttl: Ttl | None) -> bool:
-        """Write a document, or delete it if `data` is None, with its index entries. Return whether it existed."""
+    async def _replace(self, tx: Tx, key: bytes, data: bytes | None, ttl: Ttl | None, expected: object) -> bool:
+        """Write a document, or delete it if `data` is None, with its index entries. Return whether it existed.
+
+        Raises PreconditionFailed unless the stored data is `expected`, which may be None or `_ANY`.
+        """
         catalog = await _catalog(tx, for_write=True)
         old = await tx.get_for_update(DOCUMENTS + key)
+        if expected is not _ANY and old != expected:
+            current = (await tx.read(DOCUMENTS + key)).decoded(partial(self._decode, key), key)
+            raise PreconditionFailed(f"the document {key!r} exists; nothing was written", key=key, current=current)
 
         for index in catalog.values():
             for term in stored_terms(old, index.field, index.default):
@@ -276,31 +357,3 @@ async def _put(tx: Tx, key: bytes, value: bytes, expires: int) -> None:
     data = view.encode_checked(value, stored, route)
     kind = Kind.PUT_UNTIL if expires or Feature.EDITS.is_at(view.runtime.cluster_map.level) else Kind.PUT
     await attempt_of(tx).write(route, Command(0, kind, stored, data, ttl_ms=expires), deadline)
-
-
-async def _find(tx: Tx, wanted: list[tuple[bytes, str, Any]]) -> list[tuple[bytes, bytes]]:
-    """Return the documents that match each term, field and default. An entry may be stale, so they are checked."""
-    catalog = await _catalog(tx)
-    indexed = [(catalog[field], term, default) for term, field, default in wanted if field in catalog]
-    usable = [(index, term) for index, term, default in indexed if index.has_all(term, default)]
-    if not usable:
-        raise InvalidRequest("no field has a finished index: call create_index (after drop_index for a new default)")
-
-    # A unique term is preferred, because it has at most one document.
-    index, term = max(usable, key=lambda each: each[0].is_unique(each[1]))
-    if index.is_unique(term):
-        holder = await tx.get(index.entry(term))
-        keys = [holder] if holder else []
-    else:
-        keys = [key async for _, key in tx.scan(index.entry(term))]
-
-    found = list[Any]()
-    for first in range(0, len(keys), STEP_KEYS):
-        some = keys[first : first + STEP_KEYS]
-        documents = await gather(*(tx.get(DOCUMENTS + key) for key in some))
-        found += zip(some, documents, strict=True)
-
-    def matches(data: bytes | None) -> bool:
-        return all(term in stored_terms(data, field, default) for term, field, default in wanted)
-
-    return [(key, data) for key, data in found if matches(data)]

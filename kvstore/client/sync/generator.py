@@ -135,6 +135,10 @@ def expression(code: str) -> ast.expr:
     return ast.parse(code, mode="eval").body
 
 
+def first_name(code: str) -> str:
+    return re.split(r"\W", code)[0]
+
+
 def return_type(function: Function) -> str:
     return ast.unparse(function.returns).strip("'") if function.returns else ""
 
@@ -161,12 +165,18 @@ class BodyTranslator(ast.NodeTransformer):
     def __init__(self, owner: "ClassTranslator", method: Function) -> None:
         self._owner = owner
         self._parameters = {each.arg for each in ast.walk(method) if isinstance(each, ast.arg)}
+        self._wrapped = set(NAMES)
+        """The classes and parameters that become synchronous, and with them all calls on them."""
+        for each in ast.walk(method):
+            if isinstance(each, ast.arg) and each.annotation and first_name(ast.unparse(each.annotation)) in NAMES:
+                self._wrapped.add(each.arg)
 
     def visit_Await(self, node: ast.Await) -> ast.AST:
         assert isinstance(node.value, ast.Call), f"only calls can be awaited here: {ast.unparse(node)}"
         called = ast.unparse(node.value.func)
         call: ast.expr = self.visit(node.value)
-        if called in self._parameters or called.removeprefix("self.") in self._owner.methods:
+        is_own = called.removeprefix("self.") in self._owner.methods
+        if is_own or called in self._parameters or first_name(called) in self._wrapped:
             return call
         return expression(self._owner.run(called.removeprefix("self."), ast.unparse(call)))
 
@@ -246,7 +256,7 @@ class ClassTranslator:
             call = self.run(method.name, call)
         elif method.name == "close":
             call = "self._thread.post(self._inner.close)"
-        wrapper = NAMES.get(re.split(r"\W", return_type(method))[0])
+        wrapper = NAMES.get(first_name(return_type(method)))
         if method.name == "_join":  # the same transaction, so the same runner
             return f"{wrapper}(self._inner._join(inner_of({arguments})), runner_of({arguments}, self._thread))"
         if wrapper in EXCLUSIVE:
