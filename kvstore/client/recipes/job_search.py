@@ -139,20 +139,25 @@ class JobSearch:
             await self._scan(tried, is_contended=False)
 
         claim = None
-        while claim is None and self._candidates:
+        has_met_lock = False
+        while self._candidates:
             entry = self._candidates.popleft()
             with suppress(TransactionConflict):
                 claim = await delivery.claim(entry)
-            if claim is None:
-                tried.add(entry)
-                # A job without attempts left has become a dead letter, which is no sign of another worker.
-                await self._scan(tried, is_contended=entry.attempts < self._store.attempts)
+            if claim is not None:
+                break
+
+            tried.add(entry)
+            if has_met_lock and self._candidates:
+                continue  # one transaction may have locked many jobs, and a scan after each would find the same ones
+            # A job without attempts left has become a dead letter, which is no sign of another worker.
+            has_met_lock = await self._scan(tried, is_contended=entry.attempts < self._store.attempts)
 
         self._retries.on_success()
         return claim
 
-    async def _scan(self, tried: set[Entry], is_contended: bool) -> None:
-        # The jobs that were tried are still there if they are locked, and one transaction may have locked many.
+    async def _scan(self, tried: set[Entry], is_contended: bool) -> bool:
+        """Find the candidates. Return whether a job that was tried is still there, as it is if it is locked."""
         first_entries = await self._store.first_entries(SCAN_KEYS + len(tried))
         entries = [entry for entry in first_entries if entry not in tried]
         now = await self._store.now() if entries else 0
@@ -161,3 +166,4 @@ class JobSearch:
         first = self._runtime.rng.randrange(len(due)) if due and is_contended else 0
         self._candidates = deque(due[first:])
         self._scanned_at = self._clock()
+        return len(entries) < len(first_entries)
