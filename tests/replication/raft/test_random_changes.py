@@ -7,6 +7,7 @@ import sys
 from collections import Counter
 from contextlib import suppress
 
+from kvstore.replication.raft import membership
 from kvstore.replication.raft.configuration import Configuration, Membership, RefusedChangeError
 from kvstore.replication.raft.configuration_log import ConfigurationLog, decode_configuration
 from kvstore.replication.raft.effects import ChangeRequested, Damaged, PeerDown, PreferenceChanged
@@ -35,8 +36,14 @@ class RandomChanges(RandomRun):
             for name in self.rng.sample(self.cluster.names, self.rng.choice((2, 3, 6) if joint else (1, 1, 2)))
         )
         with suppress(RefusedChangeError):
-            if self._survives(present.enter_joint(changes) if joint else present.simple(changes)):
+            changed = present.enter_joint(changes) if joint else present.simple(changes)
+            if self._survives(changed) or not self._has_unnoticed_loss(node.alive):
                 self.cluster.step(node.name, ChangeRequested(changes, joint))
+
+    def _has_unnoticed_loss(self, leader):
+        """Return whether the leader counts on a member that has lost its disk or state, and cannot know it."""
+        counted = [node for name, node in self.cluster.nodes.items() if membership.has_caught_up(leader, name)]
+        return any(not node.replica or node.replica.recovery or node.replica.damaged for node in counted)
 
     def _new_membership(self, is_member):
         return self.rng.choices(list(Membership), (6, 1, 1) if is_member else (1, 6, 1))[0]
