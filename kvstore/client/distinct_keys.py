@@ -36,6 +36,16 @@ class DistinctKeys:
         rows = ((_prefix_of(keyspace) + key, label) for keyspace, key, label in keys)
         self._change("REPLACE INTO keys VALUES (?, ?)", rows)
 
+    def has(self, keyspace: str, key: bytes) -> bool:
+        found = self._db.execute("SELECT 1 FROM keys WHERE key = ?", [_prefix_of(keyspace) + key])
+        return found.fetchone() is not None
+
+    def labelled(self, count_max: int) -> list[tuple[str, bytes]]:
+        """Return the first keys that have a label, each after its keyspace."""
+        rows = self._db.execute("SELECT key FROM keys WHERE label NOTNULL ORDER BY key LIMIT ?", [count_max])
+        parts = (cell.partition(b"\0") for (cell,) in rows)
+        return [(keyspace.decode(), key) for keyspace, _, key in parts]
+
     def count_labels(self) -> dict[str, int]:
         return dict(self._db.execute("SELECT label, count(*) FROM keys WHERE label NOTNULL GROUP BY label"))
 

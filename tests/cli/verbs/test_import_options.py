@@ -45,3 +45,25 @@ def test_a_key_column_that_does_not_exist_is_refused(file):
     line = CommandLine()
     done = line("import", "-", "--key-column", "id", stdin=file)
     assert done.code == 1 and " id" in done.err and not line.client.rows
+
+
+@pytest.mark.parametrize("batch_keys", [2, 100])
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_if_absent_writes_the_keys_without_a_value_and_names_those_that_differ(mode, batch_keys, monkeypatch):
+    monkeypatch.setattr(import_keys, "BATCH_KEYS", batch_keys)
+    lines = "twice,first same,new deleted,new expired,new other,new same,old other,newer twice,last"
+    with SimCluster(nodes=1, mode=mode) as cluster:
+        db = cluster.client()
+        db.put_many(dict.fromkeys(["same", "other", "deleted"], b"old"))
+        db.delete("deleted")
+        db.put("expired", b"old", ttl=0.01)
+        cluster.sleep(0.02)
+
+        table = "\n".join(["key,value", *lines.split()]).encode()
+        done = command_line_on(db)("import", "-", "--if-absent", "-o", "json", stdin=table)
+
+        written = {b"deleted": b"new", b"expired": b"new", b"twice": b"last"}
+        assert dict(db.scan()) == {b"same": b"old", b"other": b"old", **written}
+    facts = json.loads(done.text)
+    assert [facts[name] for name in ("imported", "kept", "differing", "repeated")] == [3, 2, 1, 1]
+    assert "kept other," in done.err and "same" not in done.err
