@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.backup import blocks, pages, restore, retention, take
+from kvstore.client.backup import blocks, pages, predecessor, restore, retention, take
 from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.in_place import InPlaceDestination
@@ -21,8 +21,13 @@ from kvstore.node.backup.service import BackupService
 from kvstore.node.pending_writes import PendingWrites
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.server.admin.backup import BackupApi
+from kvstore.server.admin.timestamp_floor import TimestampFloor
 
 Function = Callable[..., Any]
+
+
+async def _skip(*arguments: Any) -> None:
+    pass
 
 
 def _at_own_timestamps(in_entry: Function) -> Function:
@@ -176,6 +181,16 @@ RULES = (
         "switches-name-the-id",
         "A restore replaces only the keyspace that it has examined.",
         replace_with(Keyspace, "has_had_id", lambda self, number: True),
+    ),
+    Rule(
+        "switches-pass-on-timestamps",
+        "A keyspace gives out higher fencing tokens than the one that it has replaced.",
+        replace_with(TimestampFloor, "pass_on", _skip),
+    ),
+    Rule(
+        "switches-pass-on-groups",
+        "The consumer groups of a replaced keyspace get every write after the switch.",
+        replace_with(predecessor, "store_group_starts", _skip),
     ),
     Rule(
         "prune-keeps-ancestors",

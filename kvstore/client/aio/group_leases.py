@@ -4,6 +4,7 @@ The state is stored in the keyspace `watch-groups`, which is created on first us
 
     KEYSPACE_ID/GROUP/member/CONSUMER  exists while the consumer runs, and for a lease after that
     KEYSPACE_ID/GROUP/partition/ID     PartitionLease: the owner of the partition and its position
+    KEYSPACE_ID/GROUP/start/ID         PartitionLease: where the partition was when its keyspace replaced another one
 
 The partitions are assigned in turn to the consumers in the order of their names. So all consumers compute the same
 assignment, and owners release partitions when a consumer joins. `PartitionAssignment.renew` is one round of this. An
@@ -13,19 +14,24 @@ the partition by then. Clocks of different machines are never compared.
 
 A split gives the keyspace a new id and new partitions. Until a new partition has a row, the row of its parent counts in
 its place. So it is claimed when the parent's owner has released it or is dead, and begins at the parent's position.
+
+A `start` counts in the same way, except for a consumer that wants a snapshot: it begins with the restored keys.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
 
+from kvstore.client import codecs
 from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.options import Options
 from kvstore.client.recipes.renewal import complete_all
 from kvstore.client.records import Record
 from kvstore.client.rpc.connection_pool import find_route
+from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
@@ -33,7 +39,7 @@ from kvstore.clocks.versions import Version
 from kvstore.core.errors import PreconditionFailed
 from kvstore.core.ids import PartitionId
 from kvstore.core.ranges import range_after
-from kvstore.data_model.change_feed import ByPartition, Positions
+from kvstore.data_model.change_feed import ByPartition, Positions, by_partition
 from kvstore.data_model.watch_groups import WATCH_GROUPS, parse_state_key
 
 SCANNED: Final = "/scanned"
@@ -93,6 +99,19 @@ async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float
     return sorted(name.decode(errors="replace") for name in names)
 
 
+async def store_group_starts(runtime: ClientRuntime, route: Route, groups: Iterable[str], timeout_s: float) -> None:
+    """Let groups that have no positions in a keyspace begin at its present ones. Raises KvError."""
+    polls = LongPolls(runtime, route, route.partition_ids, b"", is_key=False, outage_s=timeout_s)
+    leases = {
+        partition_id: PartitionLease("", [(node, at) for (_, node), at in positions.items()], timeline=route.timeline)
+        for partition_id, positions in by_partition(await polls.current_positions()).items()
+    }
+    for group in groups:
+        prefix = f"{route.info.id}/{group}/start/".encode()
+        rows = AsyncDataSpace(KeyspaceView(runtime, WATCH_GROUPS, prefix, codecs.raw, Options(timeout_s=timeout_s)))
+        await complete_all(rows.put(str(number), msgspec.msgpack.encode(lease)) for number, lease in leases.items())
+
+
 class PartitionAssignment:
     """The partitions that one consumer, named `me`, owns.
 
@@ -112,7 +131,10 @@ class PartitionAssignment:
         handled: Callable[[], ByPartition],
         here: Callable[[PartitionId], Awaitable[Positions]],
         after_recovery: Callable[[PartitionId], Awaitable[Positions]],
+        *,
+        wants_snapshot: bool,
     ) -> None:
+        self._inherited_kinds = ("partition",) if wants_snapshot else ("start", "partition")
         self._rows_of = rows_of
         self._rows = rows_of(route.info.id)
         self._route = route
@@ -143,7 +165,7 @@ class PartitionAssignment:
         found = await _read_rows(self._rows)
         records = {partition_id: found.get(f"partition/{partition_id}") for partition_id in self._partition_ids}
         leases = records | await self._inherited_rows(
-            [partition_id for partition_id in self._partition_ids if records[partition_id] is None]
+            [partition_id for partition_id in self._partition_ids if records[partition_id] is None], found
         )
 
         # Each consumer deals the partitions out among the sorted members, so all that see the same members agree.
@@ -213,15 +235,20 @@ class PartitionAssignment:
         """Store where a new group begins in the partition of another consumer, which may claim it only later."""
         await self._write(partition_id, "", await self._start_position(partition_id), None)
 
-    async def _inherited_rows(self, partition_ids: list[PartitionId]) -> dict[PartitionId, Record[bytes]]:
-        """Return for each of these partitions the row of its latest ancestor that has one."""
+    async def _inherited_rows(
+        self, partition_ids: list[PartitionId], own_rows: dict[str, Record[bytes]]
+    ) -> dict[PartitionId, Record[bytes]]:
+        """Return for each of these partitions its start, or the row of its latest ancestor that has one."""
+        ancestors = self._route.ancestors if partition_ids else ()
+        generations = [*[await _read_rows(self._rows_of(each.id)) for each in ancestors], own_rows]
+
         inherited = {}
-        for generation, ancestor in enumerate(self._route.ancestors if partition_ids else ()):
-            found = await _read_rows(self._rows_of(ancestor.id))
-            for partition_id in partition_ids:
-                parent = self._route.former_partition_ids(partition_id)[generation]
-                if (record := found.get(f"partition/{parent}")) is not None:
-                    inherited[partition_id] = record
+        for partition_id in partition_ids:
+            lineage = [*self._route.former_partition_ids(partition_id), partition_id]
+            for found, number in zip(generations, lineage, strict=True):
+                for kind in self._inherited_kinds:
+                    if (record := found.get(f"{kind}/{number}")) is not None:
+                        inherited[partition_id] = record
         return inherited
 
     def pop_overdue(self) -> set[PartitionId]:

@@ -136,6 +136,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             handled=self._positions_to_store,
             here=partial(self._start_position, polls),
             after_recovery=partial(self._present_position, polls) if self._snapshot else polls.oldest_positions,
+            wants_snapshot=self._snapshot,
         )
 
     async def _join(self, claims: PartitionAssignment) -> bool:

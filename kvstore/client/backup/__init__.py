@@ -26,4 +26,5 @@ log does not reach back that far, it reads the pages again and stores the rows t
     prune.py      removes old backups            retention.py  decides which ones
     markers.py    announces a running backup     schedule.py   sets the schedule, a value of `schedule_state.py`
     room.py       disk space for a restore       destination.py  its hidden keyspaces; `in_place.py` for older clusters
+    predecessor.py  what a restored keyspace inherits from the one that it replaces
 """

@@ -23,6 +23,7 @@ from kvstore.client.backup.intents import records_by_partition, with_actor
 from kvstore.client.backup.loaders import LOADERS
 from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Setting
 from kvstore.client.backup.pages import Row
+from kvstore.client.backup.predecessor import Predecessor
 from kvstore.client.backup.replay import expiry_of, rows_at
 from kvstore.client.backup.results import (
     BackupProgress,
@@ -248,6 +249,7 @@ class RestoreRun:
         self._calls = Calls(runtime, options.patience_s)
         self._names = {each.id: options.rename or each.name for each in selection.keyspaces}
         self._warnings = list(selection.manifest.warnings)
+        self._predecessors = {name: Predecessor(self._calls, name, self._warnings) for name in self._names.values()}
         self._layers: dict[tuple[int, int], list[Layer]] = {}
         self._last_settings: dict[str, dict[str, Setting]] = {}
         self._altering = Lock()
@@ -301,6 +303,8 @@ class RestoreRun:
             await self._create_and_fill(requests)
             for name, settings in self._last_settings.items():
                 await self._destination.alter(name, settings)
+            for name, predecessor in self._predecessors.items():
+                await predecessor.pass_on(self._destination.route(name))
             await self._destination.publish()
             users = await self._restore_users()
         except BaseException as error:
@@ -323,7 +327,9 @@ class RestoreRun:
                 raise BackupError(info.problems[0])
         await self._try_merge_functions(requests)
         for name in names:
+            await self._predecessors[name].before_drop()
             await self._destination.drop_present(name)
+            self._predecessors[name].after_drop()
 
     def _remedy(self, error: KvError) -> str:
         """Return the last sentence of an error, if there is more to say."""

@@ -264,6 +264,8 @@ class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
     group: PartitionId
     node: str
     closes: int = 0
+    is_from_cluster: bool = False
+    """Whether a node derived `closes` from a log of this cluster. It is then accepted however far ahead it is."""
 
 
 class BackupPageRequest(msgspec.Struct, frozen=True, gc=False):

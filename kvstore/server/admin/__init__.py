@@ -11,5 +11,6 @@ maintenance.py     requests that query several nodes and combine their answers
 stop_check.py      whether a node may stop without the loss of a quorum
 backup.py          passes the calls of backups and restores to their replicas
 restore.py         switches to the keyspaces that a restore has filled
+timestamp_floor.py lets a restored keyspace continue the fencing tokens of the replaced one
 recovery.py        the recovery from a disaster
 """

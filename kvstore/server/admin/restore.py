@@ -10,10 +10,13 @@ the only record that a two-phase commit has succeeded. So each replaced keyspace
 1. The keyspace whose logs decide its transactions is found (`decider_of`).
 2. That keyspace is flagged as dropping, so that it decides no more transactions of other keyspaces.
 3. Its earlier decisions must reach their participants. If they may not have, the call fails and says why.
+
+The new keyspace also continues the timestamps of the replaced one, which are fencing tokens (`timestamp_floor.py`).
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -26,6 +29,7 @@ from kvstore.node.requests.messages import Request
 from kvstore.partitioning.ring import Ring
 from kvstore.server.admin.drop_keyspace import DropPreparation
 from kvstore.server.admin.maintenance import NodeHandle, now
+from kvstore.server.admin.timestamp_floor import TimestampFloor
 from kvstore.v1 import admin_pb2 as pb
 
 
@@ -44,6 +48,7 @@ async def switch_keyspaces(
     switches = _decode(request)
 
     preparations: dict[str, DropPreparation] = {}
+    floors: list[TimestampFloor] = []
     for switch in switches:
         replaced = replaced_by(ring.keyspaces, switch)
         if replaced is None:
@@ -51,13 +56,21 @@ async def switch_keyspaces(
         decider = ring.keyspaces.decider_of(replaced)
         if decider.settings.mode == "leader":  # the other modes have no two-phase commits
             preparations[switch.name] = DropPreparation(host, decider, commit, ends_at)
+        heir = ring.keyspaces.by_any_id(switch.staged)
+        if heir is not None and heir.settings.mode == replaced.settings.mode == "leader":
+            floors.append(TimestampFloor(host, replaced, heir, ends_at))
 
+    began = now()
     try:
         revisions = {name: await preparation.set_flag() for name, preparation in preparations.items()}
 
         obstacles = await asyncio.gather(*(each.wait_for_decisions() for each in preparations.values()))
         if obstacle := next(filter(None, obstacles), ""):
             raise ChangeIncomplete(f"{obstacle}, or first drop it with force (--force)")
+
+        # The replaced keyspaces give out tokens until the commit, which is shorter than all the steps so far.
+        lead_s = 2 * (now() - began)
+        await asyncio.gather(*(each.pass_on(lead_s) for each in floors))
 
         # Removing a flag changes the revision, so a switch with the flagged revision is safe whenever it commits.
         prepared = tuple(replace(switch, revision=revisions.get(switch.name)) for switch in switches)
@@ -68,6 +81,9 @@ async def switch_keyspaces(
         for preparation in preparations.values():
             await preparation.clear_flag()
         raise
+
+    with suppress(KvError):  # the keyspaces are switched in any case
+        await asyncio.gather(*(each.raise_if_overtaken() for each in floors))
 
 
 def _decode(request: pb.SwitchKeyspacesRequest) -> list[KeyspaceSwitch]:

@@ -1,0 +1,87 @@
+"""What a keyspace inherits from the one whose name it takes, in a restore or a `keyspace copy --replace`.
+
+Its consumer groups get a start in the new keyspace before the switch, so they miss no write after it. The node that
+makes the switch passes on the fencing tokens (`server/admin/timestamp_floor.py`), except after a drop.
+"""
+
+from typing import Final
+
+from kvstore.client.aio.group_leases import consumer_groups, store_group_starts
+from kvstore.client.backup.calls import Calls, run_all
+from kvstore.client.rpc.routing import Route
+from kvstore.clocks.hybrid_clock import timestamp_at
+from kvstore.core.errors import ClockTooFarAhead, KvError, UnknownKeyspace
+from kvstore.core.ids import Millis, PartitionId
+from kvstore.v1 import admin_pb2 as pb
+
+MARKS_AT_ONCE: Final = 32
+TIMEOUT_S_MAX: Final = 10.0
+"""For what a restore can do without. It may be the remedy for a cluster in which other keyspaces are unavailable."""
+
+
+class Predecessor:
+    """The keyspace that has a name now, if any. What cannot be passed on is added to `warnings`."""
+
+    def __init__(self, calls: Calls, name: str, warnings: list[str]) -> None:
+        self._calls = calls
+        self._runtime = calls.runtime
+        self._name = name
+        self._warnings = warnings
+        self._groups: set[str] = set()
+        self._latest = 0
+        """Its largest timestamp before it was dropped."""
+        self._read_at = self._dropped_at = 0.0
+
+    @property
+    def _deadline(self) -> float:
+        return self._runtime.clock() + min(self._calls.patience_s, TIMEOUT_S_MAX)
+
+    async def before_drop(self) -> None:
+        """Read what is passed on, because the keyspace will be gone when its heir is complete."""
+        await self._read_groups()
+        route = self._runtime.cluster_map.route(self._name)
+        if route.info.mode == "leader":
+            self._read_at = self._runtime.clock()
+            self._latest = max(await self._marks(route, closes=0))
+
+    def after_drop(self) -> None:
+        self._dropped_at = self._runtime.clock()
+
+    async def pass_on(self, heir: Route) -> None:
+        """Prepare a keyspace that has all its keys, and is about to take the name. Raises KvError."""
+        await self._read_groups()
+        if self._groups:
+            await store_group_starts(self._runtime, heir, self._groups, self._calls.patience_s)
+
+        if self._latest and heir.info.mode == "leader":
+            served_ms = Millis(int((self._dropped_at - self._read_at) * 1000) + 1)
+            floor = self._latest + timestamp_at(served_ms)
+            try:
+                if min(await self._marks(heir, closes=0)) <= floor:
+                    await self._marks(heir, closes=floor)
+            except ClockTooFarAhead as error:
+                self._warnings.append(f"{self._name}: fencing tokens may be lower than those before: {error}")
+
+    async def _read_groups(self) -> None:
+        if self._runtime.cluster_map.id_of(self._name) is None:
+            return
+        try:
+            self._groups.update(await consumer_groups(self._runtime, self._name, self._deadline))
+        except UnknownKeyspace:
+            pass  # another client has dropped it
+        except KvError as error:
+            self._warnings.append(
+                f"{self._name}: any consumer groups begin when they next start, so start them before the writers. "
+                f"They could not be listed: {error}"
+            )
+
+    async def _marks(self, route: Route, closes: int) -> list[int]:
+        """Return the present timestamp of each partition. Its later writes get timestamps above `closes`."""
+        timestamps = []
+
+        async def mark(partition_id: PartitionId) -> None:
+            reply = await self._calls.at_any(pb.BackupMarkRequest(group=partition_id, closes=closes))
+            timestamps.append(reply.stamp)
+
+        await run_all(mark, route.partition_ids, MARKS_AT_ONCE)
+        return timestamps
