@@ -1,10 +1,12 @@
 """Accepts a resolver of the values alone, such as `max`, beside one of the key and the values."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sized
 from dataclasses import dataclass
+from enum import IntEnum
+from functools import partial
 from inspect import Signature, isbuiltin, signature
 from types import FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.transactions.callers import current_caller, line_of
@@ -24,10 +26,19 @@ class _WithoutKey:
         return self.function(values)
 
 
-class _WatchedValues(list[Any]):
-    """Notes in `uses` what a function does with values, but not with a key. It may slice either."""
+class _Use(IntEnum):
+    """How clearly a function has taken an argument for the values."""
 
-    def __init__(self, values: list[Any], uses: set[str]) -> None:
+    NONE = 0
+    AMBIGUOUS = 1
+    """It has done what fits a key as well, such as `len`."""
+    CERTAIN = 2
+
+
+class _WatchedValues(list[Any]):
+    """Notes in `uses` what a function does with the values. It may slice them, or a key."""
+
+    def __init__(self, values: list[Any], uses: set[_Use]) -> None:
         super().__init__(values)
         self.uses = uses
 
@@ -40,34 +51,70 @@ class _WatchedValues(list[Any]):
     def __getitem__(self, index: Any) -> Any:
         if isinstance(index, slice):
             return _WatchedValues(super().__getitem__(index), self.uses)
-        self.uses.add("item")
+        self.uses.add(_Use.CERTAIN)
         return super().__getitem__(index)
 
     def __getattribute__(self, name: str) -> Any:
-        if name in ("sort", "pop", "copy"):
-            self.uses.add(name)
+        if name in ("sort", "pop", "copy", "index", "count", "remove"):
+            self.uses.add(_Use.AMBIGUOUS if name in ("index", "count") else _Use.CERTAIN)
         return super().__getattribute__(name)
+
+    def __contains__(self, value: object) -> bool:
+        is_found = super().__contains__(value)
+        self.uses.add(_Use.CERTAIN if is_found else _Use.AMBIGUOUS)
+        return is_found
+
+    def __add__(self, other: list[Any]) -> list[Any]:
+        return [*self] + other if isinstance(other, list) else NotImplemented  # noqa: RUF005
+
+    def __len__(self) -> int:
+        self.uses.add(_Use.AMBIGUOUS)
+        return super().__len__()
+
+    def __bool__(self) -> bool:
+        """`if option:` shows nothing."""
+        return super().__len__() > 0
+
+
+class _Trial(NamedTuple):
+    """The outcome of calling a resolver in one of its forms."""
+
+    use: _Use
+    result: Any = None
+    error: Exception | None = None
+
+    @classmethod
+    def of(cls, function: ValuesResolver, values: list[Any]) -> "_Trial":
+        uses = {_Use.NONE}
+        try:
+            result = function(_WatchedValues(values, uses))
+        except Exception as error:
+            return cls(max(uses), error=error)
+        if isinstance(result, _WatchedValues):
+            return cls(max(*uses, _Use.AMBIGUOUS), list(result))
+        return cls(max(uses), result)
 
 
 @dataclass(frozen=True, slots=True)
 class _EitherForm:
-    """Released programs have both `(cart_id, carts=None)` and `(carts, limit=None)`. Only a call tells them apart."""
+    """Released programs have both `(cart_id, carts=None)` and `(carts, limit=None)`. Only a call tells them apart.
+
+    No list sees all its uses. So a result for the values alone stands, unless the other form shows that it reads them.
+    """
 
     function: Callable[..., Any]
 
     def __call__(self, key: bytes, values: list[Any]) -> Any:
-        watched = _WatchedValues(values, set())
-        try:
-            result = self.function(watched)
-        except Exception:
-            if watched.uses:
-                raise
-        else:
-            if isinstance(result, _WatchedValues):
-                return list(result)
-            if watched.uses:
-                return result
-        return self.function(key, values)
+        chosen = alone = _Trial.of(self.function, values)
+        if alone.use is not _Use.CERTAIN:
+            with_key = _Trial.of(partial(self.function, key), values)
+            contradicts_result = with_key.error is not None and alone.use is not _Use.NONE
+            if alone.error is not None or (with_key.use > alone.use and not contradicts_result):
+                chosen = with_key
+
+        if chosen.error is not None:
+            raise chosen.error
+        return chosen.result
 
 
 def with_key_argument(function: Callable[..., Any]) -> Resolver:
@@ -103,12 +150,16 @@ def _with_optional_second(function: Callable[..., Any], parameters: Signature) -
     names_key = "key" in first.name or first.name in ("k", "_")
     if second.default is second.empty or names_key or second.name in ("values", "siblings"):
         return function
-    if first.name == "values" or isinstance(second.default, int | float | str | bytes) or callable(second.default):
+
+    # The values would have an empty default.
+    is_filled = isinstance(second.default, Sized) and len(second.default) > 0
+    is_option = is_filled or isinstance(second.default, int | float | str | bytes) or callable(second.default)
+    if first.name == "values" or is_option:
         return _WithoutKey(function)
 
     warn_once(
         f"{line_of(current_caller())}: the resolver ({first.name}, {second.name}=…) gets only the values, and the "
-        "key too if it reads none of them: declare it as (key, values), or as (values, *, option)"
+        "key too if only then it reads them: declare it as (key, values), or as (values, *, option)"
     )
     return _EitherForm(function)
 

@@ -9,7 +9,7 @@ import datetime
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from math import ceil
 from threading import current_thread
 from types import ModuleType
@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Final
 
 from pytest import MonkeyPatch
 
+from kvstore.core.errors import InvalidRequest
 from kvstore.sim.scheduler import SimClock
 from kvstore.testing.frames import is_application, is_tool
 from kvstore.testing.sim_cluster import SimCluster
@@ -24,6 +25,28 @@ from kvstore.testing.threads import SimThread
 
 TICKS_PER_S: Final = 2**20
 """A power of two makes the difference of two monotonic readings exact, whatever real time the clock has begun at."""
+YEARS: Final = range(1971, 2200)
+"""Those in which a simulation can begin. Nanoseconds since 1970 must fit into 64 bits."""
+
+
+@contextmanager
+def beginning_on(date: object) -> Iterator[None]:
+    """Let simulations begin on the `date` of a marker, if it has one. Raises InvalidRequest."""
+    with MonkeyPatch.context() as patch:
+        if date is not None:
+            patch.setattr(SimClock, "epoch", _seconds_since_1970(date) * 10**6)
+        yield
+
+
+def _seconds_since_1970(date: object) -> int:
+    with suppress(ValueError):
+        moment = datetime.datetime.fromisoformat(str(date))
+        if moment.year in YEARS:
+            return int(moment.replace(tzinfo=moment.tzinfo or datetime.UTC).timestamp())
+    raise InvalidRequest(
+        f"date takes a day or time from {YEARS[0]} to {YEARS[-1]}, such as '2028-02-29' or '2028-02-29 23:59', "
+        f"not {date!r}"
+    )
 
 
 @contextmanager

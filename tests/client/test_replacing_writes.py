@@ -1,5 +1,6 @@
 """A write replaces what its caller has seen: no condition, context or delete vanishes on the way."""
 
+import msgspec
 import pytest
 
 from kvstore.client.resolvers import with_key_argument
@@ -87,6 +88,21 @@ def test_a_resolver_with_an_optional_parameter_gets_what_it_expects(db, resolver
         (lambda counts, option=None: counts.pop(), 2),
         (lambda name, counts=(): sum(counts) if name[:1] == b"a" else 0, 3),
         (lambda name, counts=None: {name.decode(): counts}, {"a": [1, 2]}),
+        (lambda counts, order=(3, 2, 1): next(each for each in order if each in counts), 2),
+        (lambda counts, order=None: next(each for each in order or (3, 2, 1) if each in counts), 2),
+        (lambda counts, order=None: next((each for each in order or "ab" if each in counts), 0), 0),
+        (lambda counts, default=None: 7 if 7 in counts else default, None),
+        (lambda counts, option=None: len(counts), 2),
+        (lambda counts, option=None: counts.count(1), 1),
+        (lambda counts, option=None: counts.index(2), 1),
+        (lambda counts, option=None: counts + [3], [1, 2, 3]),  # noqa: RUF005
+        (lambda counts, option=None: counts == [1, 2], True),
+        (lambda counts, option=None: msgspec.json.encode(counts), b"[1,2]"),
+        (lambda name, counts=(): 2 in counts, True),
+        (lambda name, counts=(): len(counts), 2),
+        (lambda name, counts=(): counts, [1, 2]),
+        (lambda name, counts=(): sum(counts) if b"a" in name else 0, 3),
+        (lambda name, counts=(): 0 if b"z" in name else sum(counts), 3),
     ],
 )
 def test_a_resolver_that_could_take_the_key_for_its_values(resolver, expected):

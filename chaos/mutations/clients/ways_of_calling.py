@@ -3,7 +3,7 @@
 from chaos.mutations.patching import Rule, replace_with
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.sync import loop_thread
-from kvstore.client.transactions import attempt, lock_turn
+from kvstore.client.transactions import attempt, call_state, lock_turn
 
 RULES = (
     Rule(
@@ -20,6 +20,11 @@ RULES = (
         "nested-function-commits-once",
         "An inner function that makes the enclosing one conflict does not commit again.",
         replace_with(attempt.Attempt, "depends_on", lambda self, key: False),
+    ),
+    Rule(
+        "left-out-commit-needs-proof",
+        "The commit of an inner function is left out only if the same call has committed before.",
+        replace_with(call_state.Run, "repeats", lambda self, first: True),
     ),
     Rule(
         "waiting-requests-are-repeated",

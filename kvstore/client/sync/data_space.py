@@ -797,8 +797,6 @@ class DataSpace(EditableSpace[V]):
         and `timeout` apply to each attempt, see `transaction`.
         """
         call: FunctionCall[T] = FunctionCall(self._inner._view, work, arguments, strategy)
-        if call.take_earlier_result():
-            return call.result
         earlier = FIRST_ATTEMPT
         for tries in count():
             tx: Transaction[V] = exclusive(
@@ -808,12 +806,15 @@ class DataSpace(EditableSpace[V]):
                 with tx:
                     call.on_attempt(has_retries=tries < retries)
                     call.result = work(tx, *arguments)
-                call.on_success()
-                return call.result
+                return call.conclude()
             except TransactionConflict:
                 call.on_conflict()
                 if tries >= retries:
                     raise
+            except Exception:
+                if not call.has_committed_before(only_in_loop=True):
+                    raise
+                return call.conclude()
             earlier = tx.precedence
             strategy = strategy_after(tries + 1, strategy)
             self._thread.run(sleep(retry_delay_s(tries, self._inner._runtime.rng)))
@@ -859,8 +860,8 @@ class DataSpace(EditableSpace[V]):
 
         A function that is given a transaction joins it, with that transaction's options. It still sees the keys and
         codec of this space. Without one it commits by itself, even inside another transaction. If that makes the
-        enclosing function conflict, the same call in its later attempts only returns the first result. It raises
-        InvalidRequest if it needs a lock that its caller holds.
+        enclosing function run again, the same call runs again, too, but does not commit twice. It raises InvalidRequest
+        if it needs a lock that its caller holds.
         """
 
         def decorate(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -306,7 +306,7 @@ class Transaction(TransactionSpace[V]):
     def rollback(self) -> None:
         """Discard all changes. No effect after a commit or rollback.
 
-        If a joined function discards writes, its caller gets a TransactionError, unless that rolls back, too.
+        If a joined function discards its caller's writes, the caller gets a TransactionError unless it rolls back, too.
         """
         self._thread.run_direct(self._inner.rollback())
 

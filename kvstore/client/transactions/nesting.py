@@ -7,13 +7,13 @@ that of an inner transactional function, the repeat is avoided, too: see `Functi
 
 from asyncio import sleep
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
-from copy import copy
+from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
-from inspect import isfunction, ismethod
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
 from kvstore.client.ignored_options import warn_once
+from kvstore.client.transactions.call_state import Run, SavedResult
 from kvstore.client.transactions.callers import current_caller, line_of, open_scopes
 from kvstore.core.errors import InvalidRequest
 
@@ -28,8 +28,8 @@ POLL_S: Final = 0.01
 SIDE_WRITES_MAX: Final = 1000
 _REMEDY: Final = "use the enclosing transaction, as in tx.put(…) or function(tx, …), or make this call after it"
 _REPEAT: Final = (
-    "an inner function has made the enclosing one run again, and would do so again with other arguments; this call "
-    "has written nothing, but earlier inner calls stay committed"
+    "an inner function has made the enclosing one run again, and would do so again with other arguments or "
+    "variables; this call has written nothing, but earlier inner calls stay committed"
 )
 
 
@@ -72,6 +72,9 @@ class Scope:
 
     async def before_commit(self, inner: "Attempt", deadline: float) -> None:
         """Record the writes in the enclosing scopes. Raises InvalidRequest for a deadlock or a repeat."""
+        if self.function and inner.read_write_set.writes and self.function.has_committed_before():
+            inner.read_write_set.discard_writes()
+
         keys = list(inner.read_write_set.writes)
         for route, key in keys:
             self.check_lock(inner, (route, key), exclusive=True)
@@ -87,10 +90,12 @@ class Scope:
                 while scope.attempt is not None and runtime.clock() < until:  # noqa: ASYNC110 -- any thread may end it
                     await sleep(POLL_S)
 
-            # Its arguments are new, so the first result may be wrong for it. A commit would cause the next attempt.
+            # It may be another call, for which the first result is wrong. A commit would cause the next attempt.
             writes = {(key, self.function and self.function.code) for key in keys}
             if scope.function and scope.function.would_conflict_again(writes):
                 raise inner.fail(InvalidRequest(f"{_REPEAT}: {_REMEDY}"))
+            if scope.function and any(map(outer.depends_on, keys)):
+                scope.function.is_in_loop = True
             scope.inner_writes |= writes
 
     def would_newly_fail(self, attempt: "Attempt", keys: "list[RoutedKey]") -> bool:
@@ -105,14 +110,28 @@ class Scope:
             self.side_writes.update({(route, key): line for key in keys})
 
 
+@dataclass(slots=True, eq=False)
+class _InnerCommit:
+    """An inner call that has written."""
+
+    space: object
+    run: Run
+    result: SavedResult[Any]
+    writes: "set[tuple[RoutedKey, object]]"
+
+
 class FunctionCall(Generic[T]):
     """One call of a transactional function, with all its attempts.
 
-    Once an inner function has made it conflict, its later attempts get the results of the inner calls that have
-    committed, and do not make them again. After other conflicts they do make them again, as released programs expect.
+    An inner function always runs. If its commit has made the enclosing function run again, and the same call wants to
+    write once more, that commit is left out, and the call returns its first result. Nothing else could end the loop.
     """
 
     result: T
+    is_in_loop = False
+    """Whether it cannot succeed unless the commits of its inner calls are left out. From then on that applies to all of
+    them: otherwise the credit of a transfer would be repeated, but not its debit.
+    """
     _attempt: "Attempt"
     _scope: Scope
 
@@ -120,30 +139,41 @@ class FunctionCall(Generic[T]):
         self, view: "KeyspaceView[Any]", work: Callable[..., Any], arguments: tuple[Any, ...], strategy: str | None
     ) -> None:
         self._never_locks = strategy == "optimistic"
-        self._enclosing = next((scope.function for scope in reversed(open_scopes.get()) if scope.function), None)
-        self._identity = self._enclosing and (view.runtime, view.keyspace, view.prefix, _identity_of(work, arguments))
-        self._commits: list[tuple[object, Any]] = []
-        """The identity and the result of each inner call that has written."""
-        self._reusable: list[tuple[object, Any]] = []
-        """Those that the present attempt has not asked for yet."""
         self.code = getattr(work.func if isinstance(work, partial) else work, "__code__", None)
+        self._space = view.runtime, view.keyspace, view.prefix
+        self._enclosing = [scope.function for scope in open_scopes.get() if scope.function]
+        self._run = Run(work, arguments) if self._enclosing else None
+        self._first: _InnerCommit | None = None
+        """The commit that takes the place of its own."""
+
+        self._commits: list[_InnerCommit] = []
+        self._unrepeated: list[_InnerCommit] = []
+        """The commits of its earlier attempts that no call of the present one has repeated yet."""
         self._own_conflicts: set[tuple[RoutedKey, object]] = set()
         """The `inner_writes` on which its failed attempts depended."""
-
-    def take_earlier_result(self) -> bool:
-        """Return whether an earlier attempt of the enclosing function has committed this call, and set `result`."""
-        reusable = self._enclosing._reusable if self._enclosing else []  # noqa: SLF001
-        for position, (identity, _) in enumerate(reusable):
-            with suppress(TypeError, ValueError, RuntimeError):  # the comparison of two arrays has no truth value
-                if identity == self._identity:
-                    _, self.result = reusable.pop(position)
-                    return True
-        return False
 
     def would_conflict_again(self, writes: "set[tuple[RoutedKey, object]]") -> bool:
         """A key that is read after the write conflicts only in a snapshot, so an attempt with locks can succeed."""
         keeps_snapshot = self._never_locks and self._attempt.as_of != 0
         return any(keeps_snapshot or self._attempt.depends_on(key) for key, _ in writes & self._own_conflicts)
+
+    def has_committed_before(self, *, only_in_loop: bool = False) -> bool:
+        """Return whether an earlier commit of the same call takes the place of this one."""
+        outers = [outer for outer in reversed(self._enclosing) if outer._unrepeated]  # noqa: SLF001
+        if self._first is not None or self._run is None or not outers:
+            return self._first is not None
+
+        self._run.end()
+        for outer in outers:
+            for commit in outer._unrepeated:  # noqa: SLF001
+                was_cause = not only_in_loop and bool(commit.writes & outer._own_conflicts)  # noqa: SLF001
+                is_same = (outer.is_in_loop or was_cause) and commit.space == self._space
+                if is_same and self._run.repeats(commit.run) and commit.result.is_available:
+                    outer._unrepeated.remove(commit)  # noqa: SLF001
+                    outer.is_in_loop = True
+                    self._first = commit
+                    return True
+        return False
 
     def on_attempt(self, *, has_retries: bool) -> None:
         """Adopt the scope that was just entered."""
@@ -161,42 +191,25 @@ class FunctionCall(Generic[T]):
         inner_writes = self._scope.inner_writes.copy()
         self._own_conflicts |= {(key, code) for key, code in inner_writes if self._attempt.depends_on(key)}
         if self._own_conflicts:
-            self._reusable = list(self._commits)
+            self._unrepeated = list(self._commits)
         else:
             self._commits.clear()
 
-    def on_success(self) -> None:
-        attempt = self._attempt
-        has_written = attempt.read_write_set.writes and attempt.end_state == "was committed"
-        if self._enclosing and (has_written or self._commits):
-            self._enclosing._commits.append((self._identity, self.result))  # noqa: SLF001
+    def conclude(self) -> T:
+        """Return the result for the caller, and tell the enclosing functions of the commit."""
+        if self._run is None:
+            return self.result
 
+        commit = self._first
+        keys = self._attempt.read_write_set.writes
+        if commit is None and keys and self._attempt.end_state == "was committed":
+            self._run.end()
+            commit = _InnerCommit(self._space, self._run, SavedResult(self.result), {(key, self.code) for key in keys})
 
-def _identity_of(work: Any, arguments: tuple[Any, ...]) -> object:
-    """Return a value that is equal for equal calls, even if each attempt defines the function anew."""
-    if isinstance(work, partial):
-        return list(work.keywords), _identity_of(work.func, (*work.args, *arguments, *work.keywords.values()))
-    if ismethod(work):
-        return _identity_of(work.__func__, (work.__self__, *arguments))
-
-    # The next attempt may fill the same container with other items.
-    given = [copy(each) if isinstance(each, list | dict | set) else _definition_of(each, set()) for each in arguments]
-    return _definition_of(work, set()), given
-
-
-def _definition_of(value: Any, visited: set[object]) -> object:
-    """Return the code and the variables of a function, and any other value as it is."""
-    if not isfunction(value):
-        return value
-    if value in visited:  # a recursive function is a variable of its own closure
-        return value.__code__
-
-    visited.add(value)
-    try:
-        variables = [_definition_of(cell.cell_contents, visited) for cell in value.__closure__ or ()]
-    except ValueError:  # a variable of the closure has no value yet
-        return value
-    return value.__code__, value.__defaults__, value.__kwdefaults__, variables
+        for outer in self._enclosing:
+            if commit is not None and (commit is not self._first or commit not in outer._commits):  # noqa: SLF001
+                outer._commits.append(commit)  # noqa: SLF001
+        return self.result if self._first is None else cast("T", self._first.result.get())
 
 
 @contextmanager

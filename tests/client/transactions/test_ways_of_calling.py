@@ -1,8 +1,11 @@
 """Transactions that are shared, nested or ended by an exception. `tests/client/test_programs.py` draws many more."""
 
 import asyncio
+import logging
+import threading
 from contextlib import nullcontext
 from functools import wraps
+from types import SimpleNamespace
 
 import pytest
 
@@ -149,6 +152,18 @@ def test_a_joined_rollback_fails_a_caller_that_would_lose_writes_in_silence(db, 
         give_up(tx)
 
 
+def test_a_joined_rollback_of_its_own_writes_lets_the_caller_answer(db):
+    @db.transactional
+    def reserve(tx):
+        if tx.increment("stock", -1) >= 0:
+            return True
+        tx.rollback()
+        return False
+
+    assert db.run_transaction(lambda tx: "placed" if reserve(tx) else "sold out") == "sold out"
+    assert db.get("stock") is None
+
+
 def test_a_method_gets_its_arguments_in_the_order_that_it_declares(db):
     def swapped(method):
         return wraps(method)(lambda tx, self: method(self, tx))
@@ -275,6 +290,130 @@ def test_inner_functions_that_make_their_caller_conflict_commit_once(settings, l
         with pytest.raises(InvalidRequest, match="earlier inner calls stay committed"):
             db.run_transaction(lambda tx: tx.put("d", [tx.get("c"), add("c", next(amounts))]), level=level)
         assert db.get_many(["c", "d"]) == {"c": 1}
+
+
+@pytest.mark.parametrize("reads_first", [True, False])
+def test_an_inner_function_that_writes_only_once_gives_each_attempt_the_present_value(cluster, db, reads_first):
+    others = [25]
+
+    @db.transactional
+    def open_account(tx):
+        if tx.get("account") is None:
+            tx.put("account", 0)
+        return tx.get("account")
+
+    @db.transactional(level="snapshot")
+    def deposit(tx):
+        tx.get_for_update("account" if reads_first else "frozen")
+        balance = open_account()
+        if others:
+            cluster.client().increment("account", others.pop())
+        tx.put("account", balance + 10)
+
+    deposit()
+    assert db.get("account") == 35
+
+
+def test_inner_calls_beside_a_helper_that_writes_only_once_commit_in_each_attempt(db):
+    add = db.transactional(lambda tx, amount: tx.increment("slots", amount))
+    create = db.transactional(lambda tx: tx.get("a") or tx.put("a", 1))
+    slots = []
+
+    @db.transactional
+    def work(tx):
+        tx.get("b")
+        add(1)
+        try:
+            slots.append(db.get("slots"))
+            create()
+            tx.put("a", tx.get_for_update("a"))
+        finally:
+            add(-1)
+
+    work()
+    assert slots == [1, 1] and db.get("slots") == 0
+
+
+def test_a_commit_that_is_left_out_returns_the_first_result_as_it_was(db):
+    runs = []
+
+    @db.transactional
+    def number(tx):
+        runs.append("ran")
+        return {"numbers": [tx.increment("a")]}
+
+    through_another = db.transactional(lambda tx: number())
+
+    @db.transactional
+    def outer(tx):
+        tx.get("a")
+        result = through_another()
+        result["numbers"].append("changed")
+        tx.put("b", result)
+
+    outer()
+    assert db.get_many(["a", "b"]) == {"a": 1, "b": {"numbers": [1, "changed"]}} and len(runs) == 2
+
+
+def test_an_inner_function_may_commit_explicitly_or_object_to_its_own_first_commit(db):
+    @db.transactional
+    def register(tx):
+        if tx.get("name"):
+            raise KeyError("taken")
+        tx.put("name", "Ada")
+
+    @db.transactional
+    def count(tx):
+        tx.increment("users")
+        tx.commit()
+
+    db.run_transaction(lambda tx: tx.put("b", [tx.get("name"), register(), count()]))
+    assert db.get_many(["name", "users"]) == {"name": "Ada", "users": 1}
+
+
+@pytest.mark.detects("left-out-commit-needs-proof")
+@pytest.mark.parametrize("way", ["argument", "method", "closure", "inner assigns"])
+def test_an_inner_call_with_a_changed_object_is_refused(db, way):
+    class Invoice:
+        def __init__(self):
+            self.head = SimpleNamespace(numbers=[0])
+
+        def save(self, tx):
+            tx.increment("count")
+            tx.put("invoice", self.head.numbers)
+
+        def assign(self, tx):
+            self.head.numbers[0] = tx.increment("count")
+
+    invoice = Invoice()
+    save = {
+        "argument": lambda: db.run_transaction(lambda tx, each: each.save(tx), invoice),
+        "method": lambda: db.run_transaction(invoice.save),
+        "closure": lambda: db.run_transaction(lambda tx: invoice.save(tx)),
+        "inner assigns": lambda: db.run_transaction(invoice.assign),
+    }[way]
+
+    @db.transactional
+    def order(tx):
+        invoice.head.numbers[0] = tx.get("count", 0) + 1
+        save()
+        tx.put("order", invoice.head.numbers)
+
+    with pytest.raises(InvalidRequest, match="earlier inner calls stay committed"):
+        order()
+    assert db.get_many(["count", "order"]) == {"count": 1}
+
+
+def test_a_service_with_a_client_a_logger_and_a_lock_makes_the_same_call(db):
+    class Service:
+        def __init__(self):
+            self.parts = [db, logging.getLogger("shop"), threading.Lock(), self]
+
+        def count(self, tx):
+            return tx.increment("a"), self
+
+    service = Service()
+    assert db.run_transaction(lambda tx: (tx.increment("a", 5), db.run_transaction(service.count))) == (6, (1, service))
 
 
 def test_an_inner_call_with_new_arguments_is_repeated_only_if_its_caller_can_succeed(db):

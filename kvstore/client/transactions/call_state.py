@@ -1,0 +1,179 @@
+"""Describes a call and its result by value, so that a later attempt can tell whether it makes the same call.
+
+An attempt may change an object and pass it again, so identity proves nothing. The description runs no code of the
+application: `==` or `pickle` may load a lazy object from a database.
+"""
+
+import sys
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import is_dataclass
+from functools import partial
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, Final, Generic, TypeVar
+
+T = TypeVar("T")
+VALUES_MAX: Final = 10_000
+"""How many values a description may have. It bounds the cost of each inner call."""
+_SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_LIBRARIES: Final = sys.stdlib_module_names | {"kvstore"}
+
+
+class _TooLarge(Exception):
+    """A value has more than VALUES_MAX parts."""
+
+
+class _Description:
+    """The contents of a value at one time."""
+
+    def __init__(self, value: object) -> None:
+        self.shared: dict[int, Any] = {}
+        """The objects of libraries, such as clients, loggers and locks, by their ids. Their contents do not count."""
+        self._depths: dict[int, int] = {}
+        """For the ids of the objects around the present one."""
+        self._left = VALUES_MAX
+        try:
+            self.contents = self._describe(value)
+            self.is_complete = True
+        except Exception:  # it is too large or too deep, or another thread is changing it
+            self.contents = id(value)
+            self.is_complete = False
+
+    def equals(self, other: "_Description") -> bool:
+        with suppress(TypeError, ValueError, RuntimeError):  # the comparison of two arrays has no truth value
+            return self.contents == other.contents
+        return False
+
+    def _describe(self, value: Any) -> object:
+        kind = type(value)
+        if kind in _SCALARS:
+            return kind, value
+        if id(value) in self._depths:  # it contains itself
+            return self._depths[id(value)]
+
+        parts = _parts_of(value)
+        if parts is None:
+            self.shared[id(value)] = value
+            return value
+
+        self._left -= len(parts) + 1
+        if self._left < 0:
+            raise _TooLarge
+        self._depths[id(value)] = len(self._depths)
+        contents = [self._describe(part) for part in (parts.items() if isinstance(parts, dict) else parts)]
+        del self._depths[id(value)]
+        return kind, contents
+
+
+def _parts_of(value: Any) -> Any:
+    """Return a collection of what a value contains; None if it is compared as a whole."""
+    kind = type(value)  # `isinstance` would ask a lazy object for its class
+    if issubclass(kind, dict | list | tuple | set | frozenset | deque):
+        return value
+    if kind is FunctionType:
+        return value.__code__, value.__defaults__, value.__kwdefaults__, _closure_of(value)
+    if kind is MethodType:
+        return value.__func__, value.__self__
+    if kind is partial:
+        return value.func, value.args, value.keywords
+    if kind is SimpleNamespace:
+        return vars(value)
+
+    with suppress(TypeError, ValueError), memoryview(value) as buffer:  # a bytearray or an array
+        return (hash(buffer.tobytes()),)
+    is_of_library = kind.__module__.partition(".")[0] in _LIBRARIES and not is_dataclass(kind)
+    if is_of_library or issubclass(kind, type | ModuleType):
+        return None
+    with suppress(TypeError):  # an extension may keep its contents to itself
+        attributes = object.__getstate__(value)
+        return attributes and (attributes,)
+    return None
+
+
+def _closure_of(function: FunctionType) -> dict[str, Any]:
+    variables = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # it has no value yet
+            variables[name] = cell.cell_contents
+    return variables
+
+
+def _names_in(code: CodeType) -> set[str]:
+    return set(code.co_names).union(*(_names_in(each) for each in code.co_consts if isinstance(each, CodeType)))
+
+
+class CallState:
+    """A function, its arguments, and the variables around it that it uses, at one time."""
+
+    def __init__(self, work: Any, arguments: tuple[Any, ...]) -> None:
+        while isinstance(work, partial | MethodType):
+            if isinstance(work, partial):
+                work, arguments = work.func, (work.keywords, *work.args, *arguments)
+            else:
+                work, arguments = work.__func__, (work.__self__, *arguments)
+
+        variables: dict[str, Any] = {}
+        if isinstance(work, FunctionType):  # each attempt may define it anew
+            used = _names_in(work.__code__) & work.__globals__.keys()
+            variables = {name: work.__globals__[name] for name in used} | _closure_of(work)
+            work = work.__code__, work.__defaults__, work.__kwdefaults__
+
+        self.arguments = _Description((work, arguments))
+        self.variables = {name: _Description(value) for name, value in variables.items()}
+
+    def has_arguments_of(self, other: "CallState") -> bool:
+        return self.arguments.is_complete and self.arguments.equals(other.arguments)
+
+    def variables_that_differ(self, other: "CallState") -> set[str]:
+        shared = self.variables.keys() & other.variables.keys()
+        equal = {name for name in shared if self.variables[name].equals(other.variables[name])}
+        return (self.variables.keys() | other.variables.keys()) - equal
+
+
+class Run:
+    """The state of a call before and after its function has run."""
+
+    def __init__(self, work: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
+        self._call = work, arguments
+        self.before = self.after = CallState(work, arguments)
+
+    def end(self) -> None:
+        self.after = CallState(*self._call)
+
+    def repeats(self, first: "Run") -> bool:
+        """Return whether this is provably the same call, and has left its arguments as the first one did."""
+        had_same_arguments = any(map(self.before.has_arguments_of, (first.before, first.after)))
+        if not (had_same_arguments and self.after.has_arguments_of(first.after)):
+            return False
+
+        # What grows with each run, such as a list of log lines, is no input of the function.
+        own = self.before.variables_that_differ(self.after) & first.before.variables_that_differ(first.after)
+        growing = own & self.after.variables_that_differ(first.after)
+        return self.before.variables_that_differ(first.before) <= growing
+
+
+class SavedResult(Generic[T]):
+    """A result as its function has returned it. The caller may change the object afterwards."""
+
+    def __init__(self, result: T) -> None:
+        self._result = result
+        self._description = _Description(result)
+        try:
+            self._copies = [self._copy(result)] if self._description.is_complete else []
+        except Exception:  # any class can refuse a copy, in its own way
+            self._copies = []
+
+    @property
+    def is_available(self) -> bool:
+        return bool(self._copies) or self._is_unchanged()
+
+    def get(self) -> T:
+        return self._result if self._is_unchanged() else self._copy(self._copies[0])
+
+    def _is_unchanged(self) -> bool:
+        return self._description.is_complete and self._description.equals(_Description(self._result))
+
+    def _copy(self, result: T) -> T:
+        return deepcopy(result, dict(self._description.shared))
