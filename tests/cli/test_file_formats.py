@@ -279,6 +279,19 @@ def test_exports_of_other_stores(text: str, expected: tuple[str, str]) -> None:
     assert "read as" in notes(text.encode())
 
 
+def test_redis_dump_gives_the_same_hashes_and_sets_as_commands_of_redis() -> None:
+    dump = (
+        b'{"db":0,"key":"user","ttl":-1,"type":"hash","value":{"name":"Ada","b64":"AA=="},"size":9}\n'
+        b'{"db":1,"key":"tags","ttl":-1,"type":"set","value":["tea","cake"],"size":7}\n'
+    )
+    commands = b"HSET user name Ada b64 AA==\nSADD tags tea cake\n"
+    from_dump, from_commands = (
+        {pair.key: pair.value for pair in read(data) if isinstance(pair, Pair)} for data in (dump, commands)
+    )
+    assert from_dump == from_commands and len(from_dump) == 2
+    assert "keys of 2 databases were joined" in notes(dump)
+
+
 def test_compressed_files(tmp_path: Path) -> None:
     data = gzip.compress(TABLE.encode())
     assert pairs(data, "all.csv.gz") == CLEAN

@@ -56,6 +56,7 @@ from kvstore.cli.file_formats.pairs import (
 )
 from kvstore.cli.file_formats.streams import HEAD_BYTES, prepended
 from kvstore.cli.formats import bytes_from, format_count, iso_time
+from kvstore.data_model.typed_values import with_entries
 
 # ── splitting text into documents ─────────────────────────────────────────────────────────────────────────────────────
 
@@ -303,6 +304,9 @@ def _unwrapped(document: Any) -> Any:
     return document
 
 
+_REDIS_DUMP = frozenset({"db", "key", "ttl", "type", "value"})
+
+
 def convert_export(fields: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
     """Return the fields and the name of the store; None if the document is from no known one. Raises ValueError."""
     if "mod_revision" in fields and "key" in fields:
@@ -321,8 +325,9 @@ def convert_export(fields: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
         others = {name: field for name, field in fields.items() if name != "base64"}
         return others | {"value": value}, "pair of Cloudflare KV"
 
-    if {"db", "key", "ttl", "type", "value"} <= fields.keys():
-        return {name: fields[name] for name in ("key", "ttl", "value")}, f"{fields['type']} of Redis"
+    if fields.keys() >= _REDIS_DUMP:
+        value = _from_redis(fields["type"], fields["value"])
+        return {"key": fields["key"], "ttl": fields["ttl"], "value": value}, f"{fields['type']} of Redis"
 
     if "_id" in fields:
         document = plain_json(fields)
@@ -331,6 +336,16 @@ def convert_export(fields: dict[str, Any]) -> tuple[dict[str, Any], str] | None:
         return {"key": key if isinstance(key, str) else _text(key), "value": document}, f"document of {store}"
 
     return (plain_json(fields), "item of DynamoDB") if is_dynamodb_item(fields) else None
+
+
+def _from_redis(kind: Any, value: Any) -> Any:
+    """Return a hash or a set of redis-dump in its stored form, and any other value as it is."""
+    stored = None
+    if kind == "hash" and isinstance(value, dict):
+        stored = with_entries(None, "hash", {name.encode(): bytes_from(cell) for name, cell in value.items()})
+    elif kind == "set" and isinstance(value, list):
+        stored = with_entries(None, "set", dict.fromkeys(map(bytes_from, value), b""))
+    return value if stored is None else {"b64": base64.b64encode(stored).decode()}
 
 
 def plain_json(fields: dict[str, Any]) -> dict[str, Any]:
@@ -466,9 +481,12 @@ class _DocumentReader:
             self._names[(options.value_column or "value").lower()] = "value"
         self._omitted: Counter[str] = Counter()
         self._sources: Counter[str] = Counter()
+        self._redis_databases: set[str] = set()
 
     def notes(self) -> list[str]:
         sources = [f"{format_count(count, 'document')} read as {source}" for source, count in self._sources.items()]
+        if (databases := len(self._redis_databases)) > 1:
+            sources.append(f"keys of {databases} databases were joined; of equal keys the last one counts")
         if not self._omitted:
             return sources
         names = ", ".join(f"{name} ({format_count(count, 'line')})" for name, count in self._omitted.most_common())
@@ -489,6 +507,8 @@ class _DocumentReader:
             if converted is not None:
                 fields, source = converted
                 self._sources[source] += 1
+                if given.keys() >= _REDIS_DUMP:
+                    self._redis_databases.add(str(given["db"]))
             fields = self._known(fields)
         return self._pair(line, fields, given)
 
