@@ -132,6 +132,14 @@ class Forward(msgspec.Struct, frozen=True, gc=False):
     request: Request
 
 
+class RepeatedForward(msgspec.Struct, frozen=True, gc=False):
+    """An admin request whose first copy or answer was lost. Releases before 0.9 skip it, and so never execute both."""
+
+    forward: Forward
+    boot: int
+    """The receiver's process that the first copy was sent to. No other one knows whether it was executed."""
+
+
 class ForwardReply(msgspec.Struct, frozen=True, gc=False):
     """The answer to a `Forward`."""
 
@@ -158,7 +166,16 @@ class Ping(msgspec.Struct, frozen=True, gc=False):
     is_reply: bool = False
 
 
-PeerMessage = RaftMessage | LeaderlessMessage | MultileaderMessage | NodeHeartbeat | Ping | Forward | ForwardReply
+PeerMessage = (
+    RaftMessage
+    | LeaderlessMessage
+    | MultileaderMessage
+    | NodeHeartbeat
+    | Ping
+    | Forward
+    | RepeatedForward
+    | ForwardReply
+)
 Addressed = tuple[ReplicaSetId, PeerMessage]
 
 

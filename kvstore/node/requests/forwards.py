@@ -1,13 +1,16 @@
 """Tracks the requests that this node has forwarded to peers, and those that peers have forwarded to it.
 
 The routers decide where a request goes. A request id is valid only inside one node, so the sender numbers each request
-that it forwards, and the answer repeats that number. A forwarded request is never sent again: if its peer fails, the
-client learns that the outcome is unknown.
+that it forwards, and the answer repeats that number. If the peer fails, the client learns that the outcome is unknown.
+
+A client repeats its own reads and writes. It cannot tell a lost admin request from a slow one, so this node repeats
+that under the same number, once a ping has shown the loss (`members/pings.py`). The peer executes only one copy
+(`admin_answers.py`).
 
 Equal long polls of a change feed are sent only once, so that a value crosses the link once for many watches.
 """
 
-from collections import OrderedDict, deque
+from collections import OrderedDict, defaultdict, deque
 from typing import NamedTuple
 
 import msgspec
@@ -24,8 +27,9 @@ from kvstore.core.errors import (
     StorageFull,
 )
 from kvstore.core.ids import Millis, NodeId, ReplicaSetId
-from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
+from kvstore.node.effects import NODE_LEVEL, Channel, Forward, ForwardReply, FrameArrived, RepeatedForward
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.requests.admin_answers import FORGOTTEN, AdminAnswers
 from kvstore.node.requests.cluster_requests import StopNotice
 from kvstore.node.requests.messages import Answer, DataRequest, Failure, FeedRequest, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
@@ -38,6 +42,8 @@ HOPS_MAX = 3
 """Number of times that a request is forwarded; then its client gets an error that names the presumed leader."""
 RECENT_MAX = 1_024
 """Number of requests of each peer that are recognized if their frame arrives again."""
+REPEAT_MS = 300
+"""How long an admin request waits for its answer before it may be repeated. A status waits only 1.5 s for a peer."""
 HELD_MS_MAX = 2_000
 """How long requests and answers of a peer wait for a heartbeat that lets this node accept them."""
 FEED_WAIT_MS_MAX = 8_000
@@ -67,6 +73,9 @@ class Forwarded(NamedTuple):
     request: Request
     refusals: Refusals
     sent_at: Millis
+    """When its last copy was sent."""
+    boot: int
+    """The process of the peer when the first copy was sent."""
 
     @property
     def expires_at(self) -> int:
@@ -105,7 +114,9 @@ class Forwards:
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
         """The sender and number of each open request of a peer, by its request id."""
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
-        """The numbers of each peer's latest requests, to recognize a repeated frame."""
+        """The numbers of each peer's latest reads and writes, to recognize a repeated frame."""
+        self._admin_answers: defaultdict[NodeId, AdminAnswers] = defaultdict(AdminAnswers)
+        self._transit = liveness.pings.transit(Channel.MAIN)
 
         self._number = first_number
         self._avoided_until: dict[NodeId, Millis] = {}
@@ -141,7 +152,8 @@ class Forwards:
         self._number += 1
         if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
             request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
-        self._open[self._number] = Forwarded(request_id, to, request, refusals, out.now.monotonic)
+        boot = self._liveness.peers[to].boot
+        self._open[self._number] = Forwarded(request_id, to, request, refusals, out.now.monotonic, boot)
         if isinstance(request, FeedRequest) and self._join_equal_poll(self._number, request, to):
             return
 
@@ -231,7 +243,7 @@ class Forwards:
         """Drop requests that have been answered in another way, as by their deadline.
 
         Also fail lost long polls, the expired writes at silent peers, and long-unanswered requests while the node is
-        too full to admit new ones.
+        too full to admit new ones. Repeat the admin requests that may be lost.
         """
         while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()
@@ -249,9 +261,21 @@ class Forwards:
                 del self._open[number]
                 error = OutcomeUnknown(f"{forwarded.to} has not answered yet, and too many requests are waiting")
                 out.reply(forwarded.request_id, Failure.of(error))
+            elif not isinstance(forwarded.request, DataRequest):
+                self._repeat_if_lost(out, number, forwarded)
 
         self._polls = {poll: first for poll, first in self._polls.items() if first in self._open}
         self._sharing = {first: rest for first, rest in self._sharing.items() if any(map(self._open.get, rest))}
+
+    def _repeat_if_lost(self, out: StepOutput, number: int, forwarded: Forwarded) -> None:
+        """Repeat an admin request, unless it is under way. If the peer is only still at work, it ignores the copy."""
+        now = out.now.monotonic
+        if now < forwarded.sent_at + REPEAT_MS or self._transit.is_under_way(forwarded.to, forwarded.sent_at, now):
+            return
+
+        self._open[number] = forwarded._replace(sent_at=now)
+        left_ms = max(DEADLINE_MS_MIN, self._open_requests.remaining_ms(forwarded.request_id, now))
+        out.send(NODE_LEVEL, forwarded.to, RepeatedForward(Forward(number, left_ms, forwarded.request), forwarded.boot))
 
     def _must_make_room(self, now: Millis, forwarded: Forwarded) -> bool:
         """Return whether to give up on a request. It or its answer may be lost, and its deadline a minute away."""
@@ -270,7 +294,7 @@ class Forwards:
     # ── from peers to this node ──
 
     def hold(self, now: Millis, frame: FrameArrived) -> None:
-        """Keep the requests and answers in a frame whose sender is not accepted now. They are not sent again.
+        """Keep the requests and answers in a frame whose sender is not accepted now.
 
         Its first heartbeat may be on the way, or a late heartbeat may have made its disk look like an older copy.
         """
@@ -285,12 +309,16 @@ class Forwards:
             self.held = deque((each for each in self.held if not each.has_sender_of(accepted)), RECENT_MAX)
         return released
 
-    def is_repeated(self, peer: NodeId, number: int) -> bool:
+    def is_repeated(self, peer: NodeId, message: Forward) -> bool:
         """Record a peer's request, and return whether it has arrived before.
 
         The peer takes the first answer. If that refused one copy, and the other one was executed, a client would be
         sure that its write did not happen.
         """
+        number = message.id
+        if not isinstance(message.request, DataRequest):
+            return not self._admin_answers[peer].begin(number)
+
         recent = self._recent.setdefault(peer, OrderedDict())
         if number in recent:
             return True
@@ -299,9 +327,19 @@ class Forwards:
             recent.popitem(last=False)
         return False
 
+    def answer_again(self, out: StepOutput, peer: NodeId, repeated: RepeatedForward) -> bool:
+        """Answer a repeated request if its first copy may have ended. Return whether it was answered."""
+        number = repeated.forward.id
+        is_for_this_process = repeated.boot == self._liveness.identity.boot
+        answer = self._admin_answers[peer].answer_to(number) if is_for_this_process else FORGOTTEN
+        if answer is not None:
+            out.send(NODE_LEVEL, peer, ForwardReply(number, answer))
+        return answer is not None
+
     def on_peer_restarted(self, out: StepOutput, peer: NodeId) -> None:
         """Handle a new process of a peer. After a quick restart, the old one may never have counted as down."""
         self._recent.pop(peer, None)
+        self._admin_answers.pop(peer, None)
         self.fail_requests_to(out, peer)
 
     def add_peer_request(self, peer: NodeId, number: int) -> int:
@@ -315,4 +353,5 @@ class Forwards:
         if request_id in self._stop_notices:
             return
         peer, number = self._for_peers.pop(request_id)
+        self._admin_answers[peer].on_answer(number, answer)
         out.send(NODE_LEVEL, peer, ForwardReply(number, answer))

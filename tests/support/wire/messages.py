@@ -10,7 +10,16 @@ from kvstore.access.actions import AlterRole
 from kvstore.access.rights import Grant, Right
 from kvstore.core.ids import NodeId
 from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition
-from kvstore.node.effects import Addressed, Channel, DiskCondition, Forward, ForwardReply, NodeHeartbeat, Ping
+from kvstore.node.effects import (
+    Addressed,
+    Channel,
+    DiskCondition,
+    Forward,
+    ForwardReply,
+    NodeHeartbeat,
+    Ping,
+    RepeatedForward,
+)
 from kvstore.node.requests import cluster_requests
 from kvstore.node.requests import messages as requests
 from kvstore.node.requests.messages import Acks, ReadLevel, Sloppy
@@ -210,6 +219,7 @@ BY_KIND: dict[type, st.SearchStrategy[Any]] = {
     ),
     Ping: drawn(Ping, channel=st.sampled_from(Channel)),
     Forward: drawn(Forward, request=DATA_REQUESTS | ADMIN_REQUESTS),
+    RepeatedForward: drawn(RepeatedForward, forward=drawn(Forward, request=ADMIN_REQUESTS)),
     ForwardReply: drawn(ForwardReply, answer=ANSWERS),
 }
 ADDRESSED: st.SearchStrategy[Addressed] = st.tuples(U32, st.one_of(list(BY_KIND.values())))
