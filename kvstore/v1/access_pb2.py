@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvstore/v1/access.proto\x12\nkvstore.v1\"\xd5\x02\n\x13\x43hangeAccessRequest\x12*\n\x08\x61\x64\x64_user\x18\x01 \x01(\x0b\x32\x16.kvstore.v1.UserChangeH\x00\x12,\n\nalter_user\x18\x02 \x01(\x0b\x32\x16.kvstore.v1.UserChangeH\x00\x12\x15\n\x0b\x64\x65lete_user\x18\x03 \x01(\tH\x00\x12\x12\n\x08\x61\x64\x64_role\x18\x04 \x01(\tH\x00\x12,\n\nalter_role\x18\x05 \x01(\x0b\x32\x16.kvstore.v1.RoleChangeH\x00\x12\x15\n\x0b\x64\x65lete_role\x18\x06 \x01(\tH\x00\x12,\n\x0c\x63reate_token\x18\x07 \x01(\x0b\x32\x14.kvstore.v1.NewTokenH\x00\x12\x16\n\x0c\x64\x65lete_token\x18\x08 \x01(\tH\x00\x12\x11\n\x07\x65nabled\x18\t \x01(\x08H\x00\x12\x11\n\x07restore\x18\n \x01(\x0cH\x00\x42\x08\n\x06\x61\x63tion\"\xe3\x01\n\nUserChange\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x1a\n\x08password\x18\x02 \x01(\tB\x03\x80\x01\x01H\x00\x88\x01\x01\x12\x17\n\x0fremove_password\x18\x03 \x01(\x08\x12\x11\n\tadd_roles\x18\x04 \x03(\t\x12\x14\n\x0cremove_roles\x18\x05 \x03(\t\x12\x1d\n\x10operations_per_s\x18\x06 \x01(\rH\x01\x88\x01\x01\x12\x18\n\x0b\x63onnections\x18\x07 \x01(\rH\x02\x88\x01\x01\x42\x0b\n\t_passwordB\x13\n\x11_operations_per_sB\x0e\n\x0c_connections\"g\n\nRoleChange\x12\x0c\n\x04name\x18\x01 \x01(\t\x12$\n\x05grant\x18\x02 \x03(\x0b\x32\x15.kvstore.v1.RoleGrant\x12%\n\x06revoke\x18\x03 \x03(\x0b\x32\x15.kvstore.v1.RoleGrant\"<\n\tRoleGrant\x12\r\n\x05right\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0e\n\x06prefix\x18\x03 \x01(\x0c\"6\n\x08NewToken\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x04\x12\x0c\n\x04note\x18\x03 \x01(\t\"<\n\x11\x43hangeAccessReply\x12\x13\n\x0bunconfirmed\x18\x01 \x03(\t\x12\x12\n\x05token\x18\x02 \x01(\tB\x03\x80\x01\x01\"\x13\n\x11ListAccessRequest\"&\n\x0fListAccessReply\x12\x13\n\x0b\x61\x63\x63\x65ss_json\x18\x01 \x01(\x0c\"\x0f\n\rWhoAmIRequest\"$\n\x0bWhoAmIReply\x12\x15\n\ridentity_json\x18\x01 \x01(\x0c\"\x15\n\x13\x42\x61\x63kupAccessRequest\"(\n\x11\x42\x61\x63kupAccessReply\x12\x13\n\x06\x61\x63\x63\x65ss\x18\x01 \x01(\x0c\x42\x03\x80\x01\x01\x42\x16Z\x14kvstore/v1;kvstorev1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvstore/v1/access.proto\x12\nkvstore.v1\"\xe9\x02\n\x13\x43hangeAccessRequest\x12*\n\x08\x61\x64\x64_user\x18\x01 \x01(\x0b\x32\x16.kvstore.v1.UserChangeH\x00\x12,\n\nalter_user\x18\x02 \x01(\x0b\x32\x16.kvstore.v1.UserChangeH\x00\x12\x15\n\x0b\x64\x65lete_user\x18\x03 \x01(\tH\x00\x12\x12\n\x08\x61\x64\x64_role\x18\x04 \x01(\tH\x00\x12,\n\nalter_role\x18\x05 \x01(\x0b\x32\x16.kvstore.v1.RoleChangeH\x00\x12\x15\n\x0b\x64\x65lete_role\x18\x06 \x01(\tH\x00\x12,\n\x0c\x63reate_token\x18\x07 \x01(\x0b\x32\x14.kvstore.v1.NewTokenH\x00\x12\x16\n\x0c\x64\x65lete_token\x18\x08 \x01(\tH\x00\x12\x11\n\x07\x65nabled\x18\t \x01(\x08H\x00\x12\x11\n\x07restore\x18\n \x01(\x0cH\x00\x12\x12\n\nexpires_at\x18\x64 \x01(\x04\x42\x08\n\x06\x61\x63tion\"\xe3\x01\n\nUserChange\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x1a\n\x08password\x18\x02 \x01(\tB\x03\x80\x01\x01H\x00\x88\x01\x01\x12\x17\n\x0fremove_password\x18\x03 \x01(\x08\x12\x11\n\tadd_roles\x18\x04 \x03(\t\x12\x14\n\x0cremove_roles\x18\x05 \x03(\t\x12\x1d\n\x10operations_per_s\x18\x06 \x01(\rH\x01\x88\x01\x01\x12\x18\n\x0b\x63onnections\x18\x07 \x01(\rH\x02\x88\x01\x01\x42\x0b\n\t_passwordB\x13\n\x11_operations_per_sB\x0e\n\x0c_connections\"g\n\nRoleChange\x12\x0c\n\x04name\x18\x01 \x01(\t\x12$\n\x05grant\x18\x02 \x03(\x0b\x32\x15.kvstore.v1.RoleGrant\x12%\n\x06revoke\x18\x03 \x03(\x0b\x32\x15.kvstore.v1.RoleGrant\"<\n\tRoleGrant\x12\r\n\x05right\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0e\n\x06prefix\x18\x03 \x01(\x0c\"6\n\x08NewToken\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x0e\n\x06ttl_ms\x18\x02 \x01(\x04\x12\x0c\n\x04note\x18\x03 \x01(\t\"<\n\x11\x43hangeAccessReply\x12\x13\n\x0bunconfirmed\x18\x01 \x03(\t\x12\x12\n\x05token\x18\x02 \x01(\tB\x03\x80\x01\x01\"\x13\n\x11ListAccessRequest\"&\n\x0fListAccessReply\x12\x13\n\x0b\x61\x63\x63\x65ss_json\x18\x01 \x01(\x0c\"\x0f\n\rWhoAmIRequest\"$\n\x0bWhoAmIReply\x12\x15\n\ridentity_json\x18\x01 \x01(\x0c\"\x15\n\x13\x42\x61\x63kupAccessRequest\"(\n\x11\x42\x61\x63kupAccessReply\x12\x13\n\x06\x61\x63\x63\x65ss\x18\x01 \x01(\x0c\x42\x03\x80\x01\x01\x42\x16Z\x14kvstore/v1;kvstorev1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,27 +39,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_BACKUPACCESSREPLY'].fields_by_name['access']._loaded_options = None
   _globals['_BACKUPACCESSREPLY'].fields_by_name['access']._serialized_options = b'\200\001\001'
   _globals['_CHANGEACCESSREQUEST']._serialized_start=40
-  _globals['_CHANGEACCESSREQUEST']._serialized_end=381
-  _globals['_USERCHANGE']._serialized_start=384
-  _globals['_USERCHANGE']._serialized_end=611
-  _globals['_ROLECHANGE']._serialized_start=613
-  _globals['_ROLECHANGE']._serialized_end=716
-  _globals['_ROLEGRANT']._serialized_start=718
-  _globals['_ROLEGRANT']._serialized_end=778
-  _globals['_NEWTOKEN']._serialized_start=780
-  _globals['_NEWTOKEN']._serialized_end=834
-  _globals['_CHANGEACCESSREPLY']._serialized_start=836
-  _globals['_CHANGEACCESSREPLY']._serialized_end=896
-  _globals['_LISTACCESSREQUEST']._serialized_start=898
-  _globals['_LISTACCESSREQUEST']._serialized_end=917
-  _globals['_LISTACCESSREPLY']._serialized_start=919
-  _globals['_LISTACCESSREPLY']._serialized_end=957
-  _globals['_WHOAMIREQUEST']._serialized_start=959
-  _globals['_WHOAMIREQUEST']._serialized_end=974
-  _globals['_WHOAMIREPLY']._serialized_start=976
-  _globals['_WHOAMIREPLY']._serialized_end=1012
-  _globals['_BACKUPACCESSREQUEST']._serialized_start=1014
-  _globals['_BACKUPACCESSREQUEST']._serialized_end=1035
-  _globals['_BACKUPACCESSREPLY']._serialized_start=1037
-  _globals['_BACKUPACCESSREPLY']._serialized_end=1077
+  _globals['_CHANGEACCESSREQUEST']._serialized_end=401
+  _globals['_USERCHANGE']._serialized_start=404
+  _globals['_USERCHANGE']._serialized_end=631
+  _globals['_ROLECHANGE']._serialized_start=633
+  _globals['_ROLECHANGE']._serialized_end=736
+  _globals['_ROLEGRANT']._serialized_start=738
+  _globals['_ROLEGRANT']._serialized_end=798
+  _globals['_NEWTOKEN']._serialized_start=800
+  _globals['_NEWTOKEN']._serialized_end=854
+  _globals['_CHANGEACCESSREPLY']._serialized_start=856
+  _globals['_CHANGEACCESSREPLY']._serialized_end=916
+  _globals['_LISTACCESSREQUEST']._serialized_start=918
+  _globals['_LISTACCESSREQUEST']._serialized_end=937
+  _globals['_LISTACCESSREPLY']._serialized_start=939
+  _globals['_LISTACCESSREPLY']._serialized_end=977
+  _globals['_WHOAMIREQUEST']._serialized_start=979
+  _globals['_WHOAMIREQUEST']._serialized_end=994
+  _globals['_WHOAMIREPLY']._serialized_start=996
+  _globals['_WHOAMIREPLY']._serialized_end=1032
+  _globals['_BACKUPACCESSREQUEST']._serialized_start=1034
+  _globals['_BACKUPACCESSREQUEST']._serialized_end=1055
+  _globals['_BACKUPACCESSREPLY']._serialized_start=1057
+  _globals['_BACKUPACCESSREPLY']._serialized_end=1097
 # @@protoc_insertion_point(module_scope)

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class ChangeAccessRequest(_message.Message):
-    __slots__ = ("add_user", "alter_user", "delete_user", "add_role", "alter_role", "delete_role", "create_token", "delete_token", "enabled", "restore")
+    __slots__ = ("add_user", "alter_user", "delete_user", "add_role", "alter_role", "delete_role", "create_token", "delete_token", "enabled", "restore", "expires_at")
     ADD_USER_FIELD_NUMBER: _ClassVar[int]
     ALTER_USER_FIELD_NUMBER: _ClassVar[int]
     DELETE_USER_FIELD_NUMBER: _ClassVar[int]
@@ -18,6 +18,7 @@ class ChangeAccessRequest(_message.Message):
     DELETE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     RESTORE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     add_user: UserChange
     alter_user: UserChange
     delete_user: str
@@ -28,7 +29,8 @@ class ChangeAccessRequest(_message.Message):
     delete_token: str
     enabled: bool
     restore: bytes
-    def __init__(self, add_user: _Optional[_Union[UserChange, _Mapping]] = ..., alter_user: _Optional[_Union[UserChange, _Mapping]] = ..., delete_user: _Optional[str] = ..., add_role: _Optional[str] = ..., alter_role: _Optional[_Union[RoleChange, _Mapping]] = ..., delete_role: _Optional[str] = ..., create_token: _Optional[_Union[NewToken, _Mapping]] = ..., delete_token: _Optional[str] = ..., enabled: _Optional[bool] = ..., restore: _Optional[bytes] = ...) -> None: ...
+    expires_at: int
+    def __init__(self, add_user: _Optional[_Union[UserChange, _Mapping]] = ..., alter_user: _Optional[_Union[UserChange, _Mapping]] = ..., delete_user: _Optional[str] = ..., add_role: _Optional[str] = ..., alter_role: _Optional[_Union[RoleChange, _Mapping]] = ..., delete_role: _Optional[str] = ..., create_token: _Optional[_Union[NewToken, _Mapping]] = ..., delete_token: _Optional[str] = ..., enabled: _Optional[bool] = ..., restore: _Optional[bytes] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class UserChange(_message.Message):
     __slots__ = ("name", "password", "remove_password", "add_roles", "remove_roles", "operations_per_s", "connections")

@@ -17,7 +17,7 @@ class GetRingRequest(_message.Message):
     def __init__(self, latest: _Optional[bool] = ..., compact: _Optional[bool] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "mode", "replicas", "partitions", "value_bytes_max", "history_versions", "history_seconds", "acks", "if_absent", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "ttl_ms", "quota_bytes", "is_incomplete", "hash_tags")
+    __slots__ = ("name", "mode", "replicas", "partitions", "value_bytes_max", "history_versions", "history_seconds", "acks", "if_absent", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "ttl_ms", "quota_bytes", "is_incomplete", "hash_tags", "expires_at")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,7 @@ class CreateKeyspaceRequest(_message.Message):
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     IS_INCOMPLETE_FIELD_NUMBER: _ClassVar[int]
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     name: str
     mode: str
     replicas: int
@@ -58,10 +59,11 @@ class CreateKeyspaceRequest(_message.Message):
     quota_bytes: int
     is_incomplete: bool
     hash_tags: bool
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., if_absent: _Optional[bool] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., is_incomplete: _Optional[bool] = ..., hash_tags: _Optional[bool] = ...) -> None: ...
+    expires_at: int
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., if_absent: _Optional[bool] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., is_incomplete: _Optional[bool] = ..., hash_tags: _Optional[bool] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class AlterKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "value_bytes_max", "history_versions", "history_seconds", "acks", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "force", "ttl_ms", "quota_bytes", "id", "hash_tags")
+    __slots__ = ("name", "value_bytes_max", "history_versions", "history_seconds", "acks", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "force", "ttl_ms", "quota_bytes", "id", "hash_tags", "expires_at")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     HISTORY_VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -79,6 +81,7 @@ class AlterKeyspaceRequest(_message.Message):
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     name: str
     value_bytes_max: int
     history_versions: int
@@ -96,7 +99,8 @@ class AlterKeyspaceRequest(_message.Message):
     quota_bytes: int
     id: int
     hash_tags: bool
-    def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., id: _Optional[int] = ..., hash_tags: _Optional[bool] = ...) -> None: ...
+    expires_at: int
+    def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class SplitKeyspaceRequest(_message.Message):
     __slots__ = ("name", "partitions", "hash_tags", "dry_run", "force", "request_id")
@@ -137,12 +141,14 @@ class SplitReply(_message.Message):
     def __init__(self, view_json: _Optional[bytes] = ...) -> None: ...
 
 class AcceptKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "id")
+    __slots__ = ("name", "id", "expires_at")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ...) -> None: ...
+    expires_at: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class AcceptKeyspaceReply(_message.Message):
     __slots__ = ()
@@ -217,21 +223,23 @@ class StopCheck(_message.Message):
     def __init__(self, obstacles: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TransferLeaderRequest(_message.Message):
-    __slots__ = ("group", "to", "hand_over")
+    __slots__ = ("group", "to", "hand_over", "expires_at")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     HAND_OVER_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     group: int
     to: str
     hand_over: bool
-    def __init__(self, group: _Optional[int] = ..., to: _Optional[str] = ..., hand_over: _Optional[bool] = ...) -> None: ...
+    expires_at: int
+    def __init__(self, group: _Optional[int] = ..., to: _Optional[str] = ..., hand_over: _Optional[bool] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class TransferLeaderReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class PlanRequest(_message.Message):
-    __slots__ = ("leave", "replace", "weight", "replicas", "rebalance", "commit", "clear", "paused", "cancel", "drain", "undrain", "balancing", "gather", "spread")
+    __slots__ = ("leave", "replace", "weight", "replicas", "rebalance", "commit", "clear", "paused", "cancel", "drain", "undrain", "balancing", "gather", "spread", "expires_at")
     LEAVE_FIELD_NUMBER: _ClassVar[int]
     REPLACE_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
@@ -246,6 +254,7 @@ class PlanRequest(_message.Message):
     BALANCING_FIELD_NUMBER: _ClassVar[int]
     GATHER_FIELD_NUMBER: _ClassVar[int]
     SPREAD_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     leave: str
     replace: ReplaceNode
     weight: NodeWeight
@@ -260,7 +269,8 @@ class PlanRequest(_message.Message):
     balancing: bool
     gather: str
     spread: str
-    def __init__(self, leave: _Optional[str] = ..., replace: _Optional[_Union[ReplaceNode, _Mapping]] = ..., weight: _Optional[_Union[NodeWeight, _Mapping]] = ..., replicas: _Optional[_Union[KeyspaceReplicas, _Mapping]] = ..., rebalance: _Optional[bool] = ..., commit: _Optional[_Union[CommitPlan, _Mapping]] = ..., clear: _Optional[bool] = ..., paused: _Optional[bool] = ..., cancel: _Optional[bool] = ..., drain: _Optional[str] = ..., undrain: _Optional[str] = ..., balancing: _Optional[bool] = ..., gather: _Optional[str] = ..., spread: _Optional[str] = ...) -> None: ...
+    expires_at: int
+    def __init__(self, leave: _Optional[str] = ..., replace: _Optional[_Union[ReplaceNode, _Mapping]] = ..., weight: _Optional[_Union[NodeWeight, _Mapping]] = ..., replicas: _Optional[_Union[KeyspaceReplicas, _Mapping]] = ..., rebalance: _Optional[bool] = ..., commit: _Optional[_Union[CommitPlan, _Mapping]] = ..., clear: _Optional[bool] = ..., paused: _Optional[bool] = ..., cancel: _Optional[bool] = ..., drain: _Optional[str] = ..., undrain: _Optional[str] = ..., balancing: _Optional[bool] = ..., gather: _Optional[str] = ..., spread: _Optional[str] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class ReplaceNode(_message.Message):
     __slots__ = ("node", "successor")
@@ -323,10 +333,12 @@ class ForgetLeaderReply(_message.Message):
     def __init__(self) -> None: ...
 
 class HoldLevelRequest(_message.Message):
-    __slots__ = ("held",)
+    __slots__ = ("held", "expires_at")
     HELD_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     held: bool
-    def __init__(self, held: _Optional[bool] = ...) -> None: ...
+    expires_at: int
+    def __init__(self, held: _Optional[bool] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class HoldLevelReply(_message.Message):
     __slots__ = ("silent",)
@@ -335,8 +347,10 @@ class HoldLevelReply(_message.Message):
     def __init__(self, silent: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AcknowledgeLossRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("expires_at",)
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
+    expires_at: int
+    def __init__(self, expires_at: _Optional[int] = ...) -> None: ...
 
 class AcknowledgeLossReply(_message.Message):
     __slots__ = ("silent",)

@@ -34,7 +34,7 @@ async def read_replicas(
     async def ask(node: str) -> ReadReplicaReply | KvError:
         request = ReadReplicaRequest(keyspace=location.keyspace, key=location.key, node=node)
         try:
-            reply: ReadReplicaReply = await call_node(runtime, node, request, deadline)
+            reply: ReadReplicaReply = await call_node(runtime, node, request, deadline, is_patient=False)
         except KvError as error:
             return error
         return reply

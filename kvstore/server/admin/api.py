@@ -106,12 +106,18 @@ CALLS = {
 class AdminApi(AccessApi, BackupApi):
     """Implements the calls of proto/kvstore/v1/admin.proto: `WhyNotGc` is `why_not_gc`. Every method raises KvError."""
 
-    def __init__(self, host: NodeHandle, caller: Caller | None = None) -> None:
+    def __init__(self, host: NodeHandle, caller: Caller | None = None, *, expires_at: int = 0) -> None:
         self._host = host
         self._caller = caller
+        self._expires_at = expires_at
+        """When the client may leave this node and repeat its change at another; 0 once the change has begun."""
 
     async def call(self, request: Message, deadline_ms: int) -> Any:
         """Execute the call that takes this request. A method that returns None has an empty reply."""
+        if expires_at := getattr(request, "expires_at", 0):
+            request.ClearField("expires_at")  # it belongs to this attempt, and not to the change
+            return await AdminApi(self._host, self._caller, expires_at=expires_at).call(request, deadline_ms)
+
         name, reply_type = CALLS[request.DESCRIPTOR.name]
         caller = self._caller
         if caller is None:  # a node that joins, or the application of an embedded or simulated node
@@ -327,6 +333,7 @@ class AdminApi(AccessApi, BackupApi):
         return pb.RecoverReply(plan_json=msgspec.json.encode(plan))
 
     async def acknowledge_loss(self, request: pb.AcknowledgeLossRequest, deadline_ms: int) -> pb.AcknowledgeLossReply:
+        self._begin_change()
         return await acknowledge_loss(self._host, self._ring(), deadline_ms)
 
     async def forget_leader(self, request: pb.ForgetLeaderRequest, deadline_ms: int) -> None:
@@ -334,6 +341,7 @@ class AdminApi(AccessApi, BackupApi):
 
     async def hold_level(self, request: pb.HoldLevelRequest, deadline_ms: int) -> pb.HoldLevelReply:
         """Hold the format level back at all nodes, or release it. The reply names nodes that did not answer."""
+        self._begin_change()
         return await hold_level(self._host, self._ring(), request, deadline_ms)
 
     async def join(self, request: pb.JoinRequest, deadline_ms: int) -> pb.JoinReply:
@@ -443,11 +451,22 @@ class AdminApi(AccessApi, BackupApi):
 
     async def _submit(self, request: Request, deadline_ms: int) -> bytes:
         """Return the result of a request about the cluster."""
+        if not isinstance(request, RingRequest):
+            self._begin_change()
         answer = await self._host.request(request, deadline_ms)
         if isinstance(answer, Failure):
             raise answer.error()
         assert isinstance(answer, AdminResult), f"the answer to {request}"
         return answer.json
+
+    def _begin_change(self) -> None:
+        """Raise NotReady if the first change of a call comes too late, as after a pause of this process.
+
+        It could undo what the client has done since. Further steps of a call name the revision that they build on.
+        """
+        if 0 < self._expires_at <= self._host.now().monotonic:
+            raise NotReady("the call was delayed for too long; nothing was changed: try again", timed_out=1)
+        self._expires_at = 0
 
     def _ring(self) -> Ring:
         ring = self._host.node.ring

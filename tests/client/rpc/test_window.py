@@ -18,8 +18,8 @@ CAPACITY = 50
 
 
 @contextmanager
-def slow_cluster(mode="leader"):
-    with SimCluster(3, seed=1, mode=mode) as cluster:
+def slow_cluster(mode="leader", seed=1):
+    with SimCluster(3, seed=seed, mode=mode) as cluster:
         cluster.client().put("warm", b"")
         for machine in cluster._cluster.up():
             machine.cpu = Cpu()
@@ -165,9 +165,12 @@ def test_transactions_without_a_leader_are_shed_before_their_first_read(mode, se
 
         return await offer(transact, 3 * CAPACITY, 7)
 
-    with slow_cluster() as cluster:
-        results = cluster.run(main())
-    later = [results[number] for number in have_read if 0.3 < number / len(results) < 0.8]
+    later = []
+    for seed in (1, 2):  # most runs have no such error, and a few have many
+        have_read.clear()
+        with slow_cluster(seed=seed) as cluster:
+            results = cluster.run(main())
+        later += [results[number] for number in have_read if 0.3 < number / len(results) < 0.8]
     assert len(errors_of(later)) < 0.15 * len(later)
 
 

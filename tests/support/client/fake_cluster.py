@@ -13,7 +13,15 @@ from itertools import count
 import msgspec
 
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    KvError,
+    NotConnected,
+    NotLeader,
+    UnknownKeyspace,
+    WrongPartition,
+)
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Command, Condition, Kind, Result, TimestampRun, decode_batch, encode
 from kvstore.partitioning.hashing import partition_of
@@ -239,6 +247,8 @@ class FakeCluster:
     # What nodes do.
 
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
+        if call.WhichOneof("body") is None:
+            return InvalidRequest("a ping")
         if node.before:
             decided = node.before.pop(0)(call)
             if decided is not False:

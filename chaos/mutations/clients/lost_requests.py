@@ -1,0 +1,101 @@
+"""Rules by which admin calls, additions and causal commits survive a lost message or a silent node."""
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
+from kvstore.client.rpc import connection
+from kvstore.client.rpc.admin_attempts import AdminAttempt
+from kvstore.client.rpc.request_batch import RequestBatch
+from kvstore.client.rpc.request_timeouts import TimeoutMonitor
+from kvstore.core.format_levels import Feature
+from kvstore.node.effects import RepeatedForward
+from kvstore.node.requests.admin_answers import AdminAnswers
+from kvstore.node.requests.forwards import Forwarded, Forwards
+from kvstore.node.requests.messages import Answer, Failure, RingRequest
+from kvstore.node.requests.request_router import RequestRouter
+from kvstore.node.step_output import StepOutput
+from kvstore.server.admin.api import AdminApi
+
+
+def _for_any_process(answer_again: Callable[..., bool]) -> Callable[..., bool]:
+    def broken(self: Forwards, out: StepOutput, peer: Any, repeated: RepeatedForward) -> bool:
+        return answer_again(self, out, peer, replace(repeated, boot=self._liveness.identity.boot))
+
+    return broken
+
+
+def _redirecting(on_forward_reply: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: RequestRouter, out: StepOutput, forwarded: Forwarded, answer: Answer) -> None:
+        if isinstance(forwarded.request, RingRequest) and isinstance(answer, Failure) and answer.leader:
+            self._route(out, forwarded.request_id, forwarded.request, forwarded=True)
+        else:
+            on_forward_reply(self, out, forwarded, answer)
+
+    return broken
+
+
+def _at_every_level(is_at: Callable[..., bool]) -> Callable[..., bool]:
+    return lambda self, level: self is Feature.EXPIRING_CHANGES or is_at(self, level)
+
+
+def _without_expiry(time_attempt: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: connection.NodeConnection, batch: RequestBatch, call: Any, now: float) -> None:
+        time_attempt(self, batch, call, now)
+        if batch.is_unretriable:
+            call.write.expires_at = 0
+
+    return broken
+
+
+RULES = (
+    Rule(
+        "admin-requests-are-repeated",
+        "A node repeats an admin request whose copy or answer was lost on the way between the nodes.",
+        replace_with(Forwards, "_repeat_if_lost", do_nothing),
+    ),
+    Rule(
+        "admin-requests-are-executed-once",
+        "A node answers a repeated admin request from its memory.",
+        combine(replace_with(AdminAnswers, "begin", return_true), replace_with(AdminAnswers, "answer_to", do_nothing)),
+    ),
+    Rule(
+        "repetitions-name-the-process",
+        "A restarted node does not execute the repetition of a request that its earlier process may have executed.",
+        wrap_with(Forwards, "answer_again", _for_any_process),
+    ),
+    Rule(
+        "requests-for-one-node-are-not-redirected",
+        "A request that names its node is not passed on to the leader that this node names.",
+        wrap_with(RequestRouter, "_on_forward_reply", _redirecting),
+    ),
+    Rule(
+        "admin-calls-leave-a-silent-node",
+        "An admin call goes to another node if its own does not answer pings.",
+        replace_with(AdminAttempt, "_has_alternative", property(return_false)),
+    ),
+    Rule(
+        "admin-changes-expire",
+        "A node does not begin a change after the time at which its client may repeat it elsewhere.",
+        replace_with(AdminApi, "_begin_change", do_nothing),
+    ),
+    Rule(
+        "changes-stay-at-older-nodes",
+        "A change does not leave a silent node while the nodes may be too old to let it expire.",
+        wrap_with(Feature, "is_at", _at_every_level),
+    ),
+    Rule(
+        "lost-additions-are-repeated",
+        "An addition without an answer is sent to its replica again, or ends early.",
+        replace_with(TimeoutMonitor, "_ends_attempt", return_false),
+        mode="leaderless",
+    ),
+    Rule(
+        "abandoned-additions-expire",
+        "A replica that resumes does not execute an addition that its client has given up.",
+        wrap_with(connection.NodeConnection, "_time_attempt", _without_expiry),
+        mode="leaderless",
+    ),
+)

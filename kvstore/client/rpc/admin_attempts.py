@@ -1,0 +1,145 @@
+"""One attempt of an admin call, which ends early if its node is silent while another one responds.
+
+An admin call may take hours, so no answer is ever overdue. Instead the node is pinged while the call waits. One that
+sends nothing becomes a silent node for the reads and writes, too (`request_timeouts.py`).
+
+A silent node may only be paused, and continue the call later. That does no harm to a query, or to a change that names
+the id of what it changes. Any other change *expires*, like a leaderless write (`replication/attempts.py`): the node
+must begin it by a time on its own clock, and the client leaves the node only after that time.
+"""
+
+from asyncio import Timeout, sleep, timeout, wait
+from collections.abc import Awaitable, Callable
+from copy import copy
+from math import ceil, inf
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from google.protobuf.message import Message
+
+from kvstore.client.rpc.connection import OPEN, NodeConnection
+from kvstore.client.rpc.transport import Transport
+from kvstore.client.rpc.write_attempts import UNRETRIABLE_S
+from kvstore.core.errors import NotConnected, OutcomeUnknown
+from kvstore.core.format_levels import Feature
+from kvstore.v1.admin_pb2 import PlanRequest
+
+if TYPE_CHECKING:
+    from kvstore.client.rpc.runtime import ClientRuntime
+
+T = TypeVar("T")
+PING_INTERVAL_S: Final = 0.25
+SILENCE_S: Final = 1.0
+"""Seconds without any message after which a first attempt leaves its node, if that does no harm."""
+
+
+class AdminAttempt:
+    """An attempt on an open connection. All its limits double with each of the call's earlier `timeouts`."""
+
+    def __init__(self, runtime: "ClientRuntime", connection: NodeConnection, deadline: float, timeouts: int) -> None:
+        self._runtime = runtime
+        self._connection = connection
+        self._transport = connection.transport
+        self._deadline = deadline
+        self._growth = 2.0**timeouts
+
+    async def call(self, request: Message, *, repeatable: bool) -> Any:
+        """Make a call of admin.proto. Raises the node's error, NotConnected, OutcomeUnknown or DeadlineExceeded."""
+        if repeatable and not expires(request):
+            return await self.query(lambda transport, left_s: transport.call_admin(request, left_s))
+
+        # A change is given up only late, so it is not sent to a node that is silent already.
+        if self._has_alternative and await self._should_leave(SILENCE_S * self._growth):
+            raise NotConnected(f"node {self._connection.node} is silent; nothing was sent", timed_out=1)
+
+        now = self._runtime.clock()
+        if now >= self._deadline:
+            raise NotConnected(f"node {self._connection.node} has not responded before the deadline; nothing was sent")
+
+        half_s = max(SILENCE_S, (self._deadline - now) / 2)  # the other half is for the next attempt
+        life_s = (min(half_s, UNRETRIABLE_S) if repeatable else UNRETRIABLE_S) * self._growth
+        expires_at = self._connection.node_clock.at((now + life_s) * 1000)
+        is_enforced = Feature.EXPIRING_CHANGES.is_at(self._runtime.cluster_map.level) and expires_at > 0
+
+        sent: Any = copy(request)
+        if is_enforced and expires(request) and self._has_alternative:
+            sent.expires_at = expires_at
+        elif repeatable:
+            life_s = inf  # a paused node could execute it after the next attempt, and after later changes
+        return await self._run(lambda transport, left_s: transport.call_admin(sent, left_s), life_s)
+
+    async def query(self, send: Callable[[Transport, float], Awaitable[T]]) -> T:
+        """Make a call that does no harm if it is executed late. `send` gets the transport and the seconds left."""
+        return await self._run(send, SILENCE_S * self._growth)
+
+    async def _run(self, send: Callable[[Transport, float], Awaitable[T]], silence_s: float) -> T:
+        """Send the call, and wait for its answer. Raises OutcomeUnknown after a silence of this length."""
+        node = self._connection.node
+        if self._transport is None or self._has_ended:
+            raise NotConnected(f"the connection to {node} was closed; nothing was sent")
+
+        try:
+            async with timeout(None) as waiting:
+                watch = self._runtime.loop.create_task(self._end_when_silent(waiting, silence_s))
+                try:
+                    return await send(self._transport, self._deadline - self._runtime.clock())
+                finally:
+                    watch.cancel()
+        except TimeoutError:
+            if not waiting.expired():
+                raise  # DeadlineExceeded
+            raise OutcomeUnknown(f"node {node} is silent; it may have executed the call", timed_out=1) from None
+
+    async def _end_when_silent(self, waiting: Timeout, silence_s: float) -> None:
+        # After the end of the session, the transport ends the call. One that changes rights outlasts its session.
+        while silence_s < inf and not self._has_ended:
+            await sleep(PING_INTERVAL_S)
+            if await self._should_leave(silence_s):
+                waiting.reschedule(0)
+                return
+
+    async def _should_leave(self, silence_s: float) -> bool:
+        """Return whether the node is silent for this long, and another one responds.
+
+        If none does, the cause is probably on the side of the client, and the answer may still come.
+        """
+        connection = self._connection
+        if await self._responds(connection, silence_s):
+            return False
+
+        while connection.is_silent and self._has_alternative and self._runtime.clock() < self._deadline:
+            other = self._runtime.pool.find_any()
+            if other is not None and await self._responds(other, SILENCE_S * self._growth):
+                return connection.is_silent
+        return False
+
+    async def _responds(self, connection: NodeConnection, within_s: float) -> bool:
+        """Ping a node. If its session brings nothing for this long, mark it as silent."""
+        asked_at = self._runtime.clock()
+
+        # Intervals are counted, because an event loop that was blocked has not read the answer yet.
+        for _ in range(ceil(within_s / PING_INTERVAL_S)):
+            ping = self._runtime.run_in_background(connection.send_ping())
+            await wait([ping], timeout=PING_INTERVAL_S)
+            if ping.done() or max(connection.last_message_at, connection.transferring_at) > asked_at:
+                return connection.state is OPEN
+            if self._runtime.clock() >= self._deadline:
+                break
+
+        if connection.state is OPEN:
+            self._runtime.timeout_monitor.mark_silent(connection)
+        return False
+
+    @property
+    def _has_ended(self) -> bool:
+        return self._connection.transport is not self._transport or self._connection.state is not OPEN
+
+    @property
+    def _has_alternative(self) -> bool:
+        return self._runtime.pool.has_alternative(self._connection, trusted=True)
+
+
+def expires(request: Message) -> bool:
+    """Return whether a request is a change that must not be begun late."""
+    if isinstance(request, PlanRequest):
+        return request.WhichOneof("action") is not None
+    return "expires_at" in request.DESCRIPTOR.fields_by_name

@@ -1,0 +1,152 @@
+"""Admin calls leave a silent node, and a change that they leave behind is not executed later."""
+
+import asyncio
+
+import pytest
+
+from kvstore.core import format_levels
+from kvstore.core.errors import KvError, NotReady, OutcomeUnknown
+from kvstore.server.admin.api import AdminApi
+from kvstore.testing import SimCluster
+
+NODES = ("n1", "n2", "n3")
+CALLS = {
+    "status": lambda db: db.status(),
+    "list": lambda db: db.list_keyspaces(latest=True),
+    "plan": lambda db: db.cluster.plan(),
+    "create": lambda db: db.create_keyspace("carts", partitions=1),
+    "create if absent": lambda db: db.create_keyspace("carts", partitions=1, if_absent=True),
+    "alter": lambda db: db.alter_keyspace("default", history_seconds=90),
+}
+
+
+def serving_node(db):
+    return db._inner._runtime.pool.find_any().node
+
+
+def freeze_in_call(monkeypatch, cluster, method):
+    """Pause the first node that begins this call. The list gets what that node continues with when it resumes."""
+    execute, left_behind = getattr(AdminApi, method), []
+
+    async def freeze_first(self, request, deadline_ms):
+        if left_behind:
+            return await execute(self, request, deadline_ms)
+        cluster.pause(self._host.node.me)
+        left_behind.append(lambda: asyncio.wait_for(execute(self, request, deadline_ms), 60))
+        await asyncio.sleep(deadline_ms / 1000)
+
+    monkeypatch.setattr(AdminApi, method, freeze_first)
+    return left_behind
+
+
+@pytest.mark.detects("admin-calls-leave-a-silent-node")
+@pytest.mark.parametrize("name", CALLS)
+def test_a_call_succeeds_although_the_node_of_the_client_has_just_frozen(name):
+    with SimCluster(seed=1) as cluster:
+        db = cluster.client(timeout=60)
+        db.list_keyspaces()
+        cluster.pause(serving_node(db))
+        began = cluster.now
+        CALLS[name](db)
+        assert cluster.now - began < 3.5
+
+
+@pytest.mark.detects("admin-changes-expire")
+@pytest.mark.parametrize(
+    ("method", "change", "undo"),
+    [
+        ("create_keyspace", CALLS["create if absent"], lambda db: db.drop_keyspace("carts")),
+        ("alter_keyspace", CALLS["alter"], lambda db: db.alter_keyspace("default", history_seconds=30)),
+        ("plan", lambda db: db.cluster.set_balancing(False), lambda db: db.cluster.set_balancing(True)),
+        ("hold_level", lambda db: db.hold_level(True), lambda db: db.hold_level(False)),
+    ],
+)
+def test_a_node_that_resumes_does_not_undo_a_later_change(monkeypatch, method, change, undo):
+    with SimCluster(seed=1) as cluster:
+        db = cluster.client(timeout=60)
+        left_behind = freeze_in_call(monkeypatch, cluster, method)
+        change(db)
+        undo(db)
+
+        cluster.mend()
+        cluster.sleep(1)
+        with pytest.raises(NotReady, match="delayed for too long"):
+            cluster.run(left_behind[0]())
+
+
+@pytest.mark.detects("changes-stay-at-older-nodes")
+def test_a_change_stays_at_a_silent_node_that_may_ignore_its_expiry(monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 7)
+    with SimCluster(seed=1) as cluster:
+        db = cluster.client(timeout=10)
+        freeze_in_call(monkeypatch, cluster, "create_keyspace")
+        with pytest.raises(KvError) as raised:
+            CALLS["create if absent"](db)
+        assert raised.value.maybe_applied
+        assert [each.name for each in db.list_keyspaces(latest=True)] == ["default"]
+
+
+def test_a_change_that_cannot_be_repeated_ends_early_and_is_not_executed_afterwards(monkeypatch):
+    with SimCluster(seed=1) as cluster:
+        db = cluster.client(timeout=60)
+        left_behind = freeze_in_call(monkeypatch, cluster, "create_keyspace")
+        began = cluster.now
+        with pytest.raises(OutcomeUnknown, match="is silent"):
+            CALLS["create"](db)
+        assert cluster.now - began < 5
+
+        cluster.mend()
+        cluster.sleep(1)
+        with pytest.raises(NotReady, match="delayed for too long"):
+            cluster.run(left_behind[0]())
+
+
+def test_a_slow_call_stays_at_a_node_that_responds(monkeypatch):
+    status, calls = AdminApi.status, []
+
+    async def slow_status(self, request, deadline_ms):
+        calls.append(request)
+        await asyncio.sleep(20)
+        return await status(self, request, deadline_ms)
+
+    with SimCluster(seed=1) as cluster:
+        monkeypatch.setattr(AdminApi, "status", slow_status)
+        assert cluster.client().status(timeout=60).healthy and len(calls) == 1
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_change_outlasts_a_pause_of_all_nodes(nodes):
+    async def create(cluster):
+        db = await cluster.async_client(timeout=60).connect()
+        for node in cluster.nodes:
+            cluster.pause(node)
+        creating = asyncio.create_task(CALLS["create"](db))
+        await asyncio.sleep(6)
+        cluster.mend()
+        return await creating
+
+    with SimCluster(nodes, seed=1) as cluster:
+        assert cluster.run(create(cluster)).name == "carts"
+
+
+def test_calls_succeed_if_all_nodes_are_farther_away_than_the_limit_of_silence():
+    with SimCluster(seed=1) as cluster:
+        cluster.add_node(zone="moon")
+        db = cluster.client(near="n4", timeout=120)
+        for node in NODES:
+            cluster.set_distance("moon", cluster.zone_of(node), round_trip_ms=1_500)
+        cluster.kill("n4")
+        for name in ("create", "list", "alter"):
+            CALLS[name](db)
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_the_replicas_of_a_key_are_listed_while_one_is_frozen(mode):
+    with SimCluster(seed=1, mode=mode) as cluster:
+        db = cluster.client(timeout=60)
+        db.put("colour", b"blue")
+        db.replicas("colour")
+        cluster.pause("n2")
+        began = cluster.now
+        assert "down, cut off or too slow" in str(db.replicas("colour"))
+        assert cluster.now - began < 2

@@ -1,0 +1,112 @@
+"""An admin request that is lost between two nodes is repeated, and executed once."""
+
+import asyncio
+
+import pytest
+
+from kvstore.core.errors import OutcomeUnknown
+from kvstore.node.effects import Forward, ForwardReply, RepeatedForward
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.requests.admin_answers import ANSWER_BYTES_MAX, ANSWERS_MAX, FORGOTTEN, AdminAnswers
+from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest
+from kvstore.node.requests.request_router import RequestRouter
+from kvstore.testing import SimCluster
+
+
+def client_of_follower(cluster):
+    db = cluster.client(timeout=60)
+    db.list_keyspaces()
+    serving = db._inner._runtime.pool.find_any().node
+    db.transfer_leader(0, next(node for node in cluster.nodes if node != serving))
+    cluster.sleep(0.5)
+    return db
+
+
+def lose_first(monkeypatch, kind, alter=lambda message: message):
+    """Lose the first creation of a keyspace or its answer. Return the list of the creations that a leader executes."""
+    deliver, change = RequestRouter.on_peer_message, MetadataGroup.change
+    numbers, lost, executed = [], [], []
+
+    def on_peer_message(self, out, sender, message):
+        if isinstance(message, Forward) and isinstance(message.request, CreateKeyspaceRequest):
+            numbers.append(message.id)
+        if isinstance(message, kind) and message.id in numbers and not lost:
+            lost.append(message)
+        else:
+            deliver(self, out, sender, alter(message))
+
+    monkeypatch.setattr(RequestRouter, "on_peer_message", on_peer_message)
+    monkeypatch.setattr(MetadataGroup, "change", lambda *all: executed.append(all[-1]) or change(*all))
+    return executed
+
+
+@pytest.mark.detects("admin-requests-are-repeated")
+@pytest.mark.detects("admin-requests-are-executed-once")
+@pytest.mark.parametrize("kind", [Forward, ForwardReply])
+def test_a_creation_survives_a_lost_message(monkeypatch, kind):
+    with SimCluster(seed=1) as cluster:
+        db = client_of_follower(cluster)
+        executed = lose_first(monkeypatch, kind)
+        began = cluster.now
+        db.create_keyspace("carts", partitions=1)
+        assert cluster.now - began < 2 and len(executed) == 1
+
+
+@pytest.mark.detects("repetitions-name-the-process")
+def test_a_process_does_not_execute_a_repetition_that_is_meant_for_an_earlier_one(monkeypatch):
+    def for_other_process(message):
+        return RepeatedForward(message.forward, message.boot + 1) if isinstance(message, RepeatedForward) else message
+
+    with SimCluster(seed=1) as cluster:
+        db = client_of_follower(cluster)
+        executed = lose_first(monkeypatch, Forward, for_other_process)
+        with pytest.raises(OutcomeUnknown, match="was lost"):
+            db.create_keyspace("carts", partitions=1)
+        assert not executed
+
+
+def test_a_request_that_is_still_open_or_was_answered_is_not_begun_again():
+    answers = AdminAnswers()
+    assert answers.answer_to(7) is None and answers.begin(7)
+    assert answers.answer_to(7) is None and not answers.begin(7)
+    answers.on_answer(7, AdminResult(b"1"))
+    assert answers.answer_to(7) == AdminResult(b"1") and not answers.begin(7)
+
+
+def test_a_forgotten_answer_makes_the_outcome_unknown_but_a_long_request_stays_open():
+    answers = AdminAnswers()
+    answers.begin(1)
+    for number in range(2, ANSWERS_MAX + 4):
+        answers.begin(number)
+        answers.on_answer(number, AdminResult(bytes(ANSWER_BYTES_MAX + (number == 10))))
+
+    assert [answers.answer_to(number) for number in (1, 2, 10, ANSWERS_MAX + 4)] == [None, FORGOTTEN, FORGOTTEN, None]
+
+
+def test_the_answer_for_an_earlier_process_of_the_peer_is_not_kept():
+    answers = AdminAnswers()
+    answers.on_answer(7, AdminResult())
+    assert answers.begin(7)
+
+
+@pytest.mark.detects("requests-for-one-node-are-not-redirected")
+def test_a_distant_node_does_not_pass_a_request_back_and_forth_after_a_change_of_the_leader():
+    async def list_beside_transfer(cluster):
+        db = cluster.async_client(timeout=3)
+        await db.list_keyspaces()
+        distant = db._runtime.pool.find_any().node
+        old, new = (node for node in cluster.nodes if node != distant)
+        for near in (old, new):
+            cluster.set_distance(cluster.zone_of(distant), cluster.zone_of(near), round_trip_ms=100)
+        await db.transfer_leader(0, old)
+        await asyncio.sleep(1)
+
+        async def list_after(seconds):
+            await asyncio.sleep(seconds)
+            return len(await db.list_keyspaces(latest=True))
+
+        _, *counts = await asyncio.gather(db.transfer_leader(0, new), *(list_after(n / 40) for n in range(8)))
+        return counts
+
+    with SimCluster(seed=1) as cluster:
+        assert cluster.run(list_beside_transfer(cluster)) == [1] * 8
