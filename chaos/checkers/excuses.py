@@ -91,4 +91,8 @@ def excused_text(counts: Mapping[str, int], is_terminal: bool) -> str:
     """Return what is printed with a verdict: sentences at a terminal, and `excused_line` in a pipe."""
     if not is_terminal:
         return excused_line(counts)
-    return "\n  ".join((f"{NOT_PROMISED}:", *explained(counts))) if counts else "No anomaly had to be excused."
+    return (
+        "\n  ".join((f"{NOT_PROMISED}:", *explained(counts)))
+        if counts
+        else "Nothing was seen outside the guarantees of the mode."
+    )

@@ -122,9 +122,19 @@ def _move_row(move: "Move", step: str | None) -> tuple[Any, ...]:
     return move.what, place(move.source, move.source_zone), place(move.target, move.target_zone), move.bytes, step
 
 
-def _step_text(running: "RunningMove") -> str:
+STEPS_IN_WORDS = {
+    "admitting": "announcing the new replica",
+    "joint": "writing to old and new replicas",
+    "closing": "handing over the last writes",
+    "retiring": "removing the old replica",
+    "removing": "removing the old replica",
+}
+"""For the progress display. The plan, which programs read, has the names of the steps."""
+
+
+def _step_text(running: "RunningMove", step: str = "") -> str:
     copied = f", {size(running.bytes_copied)}" if running.bytes_copied else ""
-    return f"{running.step} for {span(round(running.step_seconds))}{copied}"
+    return f"{step or running.step} for {span(round(running.step_seconds))}{copied}"
 
 
 def _move_blocks(plan: "ClusterPlan", *, with_all: bool) -> Iterator[Block]:
@@ -261,7 +271,9 @@ def move_progress(plan: "ClusterPlan") -> Progress:
     parts = []
     for each in plan.running:
         move = each.move
-        text = f"{move.what}: {move.source or 'new'} → {move.target or 'removed'}, {_step_text(each)}"
+        what = f"Raft {move.what}" if move.what.startswith("group ") else move.what
+        step = _step_text(each, STEPS_IN_WORDS.get(each.step, ""))
+        text = f"{what}: {move.source or 'new'} → {move.target or 'removed'}, {step}"
         parts.append(Bar(each.bytes_copied / max(1, move.bytes), text))
     return Progress(Bar(share, progress_text(plan)), plan.moves_done, _stalls(plan), parts)
 
