@@ -17,6 +17,7 @@ COMMANDS = {
     "export": ("chaos.writers.command", "export", "Convert a history for other checkers."),
     "corpus": ("chaos.campaigns.corpus", "corpus", "Run failed seeds that have no test yet."),
     "live": ("chaos.runner.command", "live", "Inject faults into real nodes under load."),
+    "liveness": ("chaos.liveness.command", "liveness", "Time every kind of call after simulated faults."),
     "mutants": ("chaos.mutations.command", "mutants", "Break safety rules, and see which checks fail."),
     "report": ("chaos.reporting.command", "report", "Write an HTML report of a recorded run."),
     "scenarios": ("chaos.simulation.anomaly_command", "scenarios", "Try known isolation anomalies."),

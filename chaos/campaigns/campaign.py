@@ -1,8 +1,8 @@
 """A campaign: chooses the next job and handles its outcome.
 
-It begins with the seeds that once failed. Then come new seeds of all modes in turn, and now and then a run on real
-processes. A failing seed is reported at once and shrunk next. The file of the totals gives out the seeds, so that
-no campaign repeats those of another.
+It begins with the seeds that once failed. Then come new seeds of all modes in turn, and now and then a liveness seed
+and a run on real processes. A failing seed of a mode is reported at once and shrunk next. The file of the totals gives
+out the seeds, so that no campaign repeats those of another.
 """
 
 import signal
@@ -16,7 +16,7 @@ from pathlib import Path
 from random import Random
 
 from chaos.campaigns.corpus import CORPUS, KnownSeed, add_seed, read_corpus
-from chaos.campaigns.jobs import Job, JobResult, Live, Seed, ShrinkJob
+from chaos.campaigns.jobs import LIVENESS, Job, JobResult, Live, LivenessSeed, Seed, ShrinkJob
 from chaos.campaigns.totals import Bug, CampaignTotals, add_to_file, claim_number
 from chaos.campaigns.workers import Workers
 from chaos.mixed_versions.revisions import available_releases
@@ -27,7 +27,7 @@ from chaos.workloads.workload import LEADER, MODES
 
 FIRST_SEED = 1_000_000
 LIVE = "live"
-"""The turn of a live run, and the series of their numbers. The other turns are modes of the simulator."""
+"""The turn of a live run, and the series of their numbers. The others are LIVENESS and the simulator's modes."""
 LIVE_SECONDS = 60
 LIVE_OVERHEAD_S = 30
 """Seconds that a live run takes in addition: starting nodes, healing and checking."""
@@ -74,7 +74,8 @@ class Campaign:
         corpus = read_corpus(plan.corpus) if plan.include_seeds else []
         self._urgent: deque[Job] = deque(Seed(known.mode, known.seed, known.seconds, is_new=False) for known in corpus)
         cheap_modes = [mode for mode in DRAW_FUNCTIONS if not mode.startswith("large-")]
-        self._turns = cycle([LIVE] * plan.include_live + [*DRAW_FUNCTIONS, *cheap_modes] * plan.include_seeds)
+        seed_turns = [*DRAW_FUNCTIONS, LIVENESS, *cheap_modes]
+        self._turns = cycle([LIVE] * plan.include_live + seed_turns * plan.include_seeds)
         self._ends_at = time.monotonic() + plan.seconds
 
     def run(self) -> None:
@@ -99,6 +100,8 @@ class Campaign:
         if self._urgent:
             return self._urgent.popleft()
         turn = next(self._turns)
+        if turn == LIVENESS:
+            return LivenessSeed(FIRST_SEED + claim_number(self.plan.file, turn))
         if turn != LIVE:
             return Seed(turn, FIRST_SEED + claim_number(self.plan.file, turn), SECONDS_DEFAULT)
         if left > self.plan.live_seconds + LIVE_OVERHEAD_S:

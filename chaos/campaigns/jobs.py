@@ -1,4 +1,4 @@
-"""Jobs: one simulator seed, one run on real processes, or the shrinking of one failing seed. Workers execute them.
+"""Jobs: one seed, one run on real processes, or the shrinking of one failing seed. Workers execute them.
 
 A worker ends at once when it is asked to. A live run is a process with child processes: it is interrupted as by Ctrl-C,
 so that it ends its nodes, and waited for.
@@ -18,12 +18,14 @@ from pathlib import Path
 from types import FrameType
 
 from chaos.campaigns.totals import CampaignTotals
+from chaos.liveness.run import run_liveness_seed
 from chaos.recording import Recording
 from chaos.recording_files import is_recording, load
 from chaos.shrinking.case import Case, to_toml
 from chaos.shrinking.shrink import Shrinker
 from chaos.shrinking.summary import summarize
 from chaos.simulation.command import run_guarded
+from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.process_pool import freeze_memory
 from kvstore.local.cluster import environment
 
@@ -32,6 +34,9 @@ EXIT_INVALID = 1
 
 UNDOING_FAULTS = ("Mend", "Restart", "Resume", "RoomyDisk", "Heal")
 """Names of faults that only undo others; they are not counted."""
+
+LIVENESS = "liveness"
+"""The series of the seeds that time calls after faults."""
 
 GRACE_S = 20.0
 """Seconds that a live run has for ending its nodes."""
@@ -73,6 +78,23 @@ class Seed:
             figures.excused = dict(report.excused)
         command = f"kvstore chaos sim --mode {self.mode} --seed {self.seed} --seconds {self.seconds} --trace"
         return JobResult(what=str(self), figures=figures, violation=report.message, command=command)
+
+
+@dataclass(frozen=True, slots=True)
+class LivenessSeed:
+    """A seed that times every kind of call after its faults."""
+
+    seed: int
+
+    def __str__(self) -> str:
+        return f"{LIVENESS} seed {self.seed}"
+
+    def apply(self) -> JobResult:
+        with forbid_nondeterminism():
+            report = run_liveness_seed(self.seed)
+        figures = CampaignTotals(seeds={LIVENESS: 1}, virtual_seconds=report.seconds, faults=dict(report.faults))
+        command = f"kvstore chaos liveness --seeds {self.seed}"
+        return JobResult(what=str(self), figures=figures, violation="\n".join(report.violations), command=command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,7 +178,7 @@ class Live:
         )
 
 
-Job = Seed | ShrinkJob | Live
+Job = Seed | LivenessSeed | ShrinkJob | Live
 
 
 def _run(command: list[str]) -> tuple[int, str]:

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.campaigns.campaign import FIRST_SEED, Campaign, CampaignPlan
 from chaos.campaigns.corpus import KnownSeed, add_seed, read_corpus
-from chaos.campaigns.jobs import JobResult, Live, Seed, ShrinkJob
+from chaos.campaigns.jobs import JobResult, Live, LivenessSeed, Seed, ShrinkJob
 from chaos.campaigns.totals import CampaignTotals, add_to_file, read_totals
 from chaos.simulation.run import DRAW_FUNCTIONS
 from chaos.workloads.workload import MODES
@@ -29,12 +29,13 @@ def test_corpus_seeds_run_first_and_new_seeds_continue_the_last_campaign(tmp_pat
     live, *seeds = (campaign.next_job(600) for _ in range(len(DRAW_FUNCTIONS) + 1))
     assert isinstance(live, Live)
     assert {(job.mode, job.seed) for job in seeds} >= {("leader", FIRST_SEED + 5), ("leaderless", FIRST_SEED)}
+    assert campaign.next_job(600) == LivenessSeed(FIRST_SEED)
 
 
 def test_campaigns_at_the_same_time_repeat_no_job(tmp_path: Path) -> None:
     campaigns = [Campaign(CampaignPlan(seconds=600, processes=1, file=tmp_path / "totals"), print) for _ in range(2)]
     jobs = [campaign.next_job(600) for _ in range(60) for campaign in campaigns]
-    new = [job for job in jobs if isinstance(job, Live) or job.is_new]
+    new = [job for job in jobs if not isinstance(job, Seed) or job.is_new]
     assert len(set(new)) == len(new) == len(jobs) - 2 * len(read_corpus())
 
 
@@ -49,7 +50,7 @@ def test_live_runs_mix_each_release_into_each_mode(tmp_path, monkeypatch):
 
 def test_a_live_run_begins_only_if_there_is_time_for_it(tmp_path: Path) -> None:
     campaign = Campaign(CampaignPlan(seconds=600, processes=1, file=tmp_path / "totals"), print)
-    assert all(isinstance(campaign.next_job(left=30), Seed) for _ in range(40))
+    assert all(isinstance(campaign.next_job(left=30), Seed | LivenessSeed) for _ in range(40))
 
 
 def test_a_campaign_without_seeds_runs_all_modes_live_and_ends_when_no_run_fits(tmp_path: Path) -> None:
