@@ -130,6 +130,8 @@ class Forward(msgspec.Struct, frozen=True, gc=False):
     id: int
     deadline_ms: int
     request: Request
+    expires_at: int = 0
+    """For a change of the cluster: the time on the receiver's monotonic clock from which this copy counts as lost."""
 
 
 class RepeatedForward(msgspec.Struct, frozen=True, gc=False):

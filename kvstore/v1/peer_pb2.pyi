@@ -446,16 +446,18 @@ class DiskSeen(_message.Message):
     def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., position: _Optional[int] = ...) -> None: ...
 
 class Forward(_message.Message):
-    __slots__ = ("id", "deadline_ms", "call", "admin")
+    __slots__ = ("id", "deadline_ms", "call", "admin", "expires_at")
     ID_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     CALL_FIELD_NUMBER: _ClassVar[int]
     ADMIN_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     id: int
     deadline_ms: int
     call: _kv_pb2.Call
     admin: bytes
-    def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., call: _Optional[_Union[_kv_pb2.Call, _Mapping]] = ..., admin: _Optional[bytes] = ...) -> None: ...
+    expires_at: int
+    def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., call: _Optional[_Union[_kv_pb2.Call, _Mapping]] = ..., admin: _Optional[bytes] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class RepeatedForward(_message.Message):
     __slots__ = ("forward", "boot")

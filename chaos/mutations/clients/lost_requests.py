@@ -11,7 +11,7 @@ from kvstore.client.rpc.admin_attempts import AdminAttempt
 from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.request_timeouts import TimeoutMonitor
 from kvstore.core.format_levels import Feature
-from kvstore.node.effects import RepeatedForward
+from kvstore.node.effects import Forward, RepeatedForward
 from kvstore.node.requests.admin_answers import AdminAnswers
 from kvstore.node.requests.forwards import Forwarded, Forwards
 from kvstore.node.requests.messages import Answer, Failure, RingRequest
@@ -23,6 +23,13 @@ from kvstore.server.admin.api import AdminApi
 def _for_any_process(answer_again: Callable[..., bool]) -> Callable[..., bool]:
     def broken(self: Forwards, out: StepOutput, peer: Any, repeated: RepeatedForward) -> bool:
         return answer_again(self, out, peer, replace(repeated, boot=self._liveness.identity.boot))
+
+    return broken
+
+
+def _never_expiring(next_copy: Callable[..., Forward]) -> Callable[..., Forward]:
+    def broken(self: Forwards, number: int, now: Any, delay_ms: int) -> Forward:
+        return replace(next_copy(self, number, now, delay_ms), expires_at=0)
 
     return broken
 
@@ -65,6 +72,11 @@ RULES = (
         "repetitions-name-the-process",
         "A restarted node does not execute the repetition of a request that its earlier process may have executed.",
         wrap_with(Forwards, "answer_again", _for_any_process),
+    ),
+    Rule(
+        "forwarded-changes-expire",
+        "A leader ignores a change of the cluster that a cut link delivers after its sender has given it up.",
+        wrap_with(Forwards, "_next_copy", _never_expiring),
     ),
     Rule(
         "requests-for-one-node-are-not-redirected",

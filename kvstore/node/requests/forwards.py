@@ -5,7 +5,8 @@ that it forwards, and the answer repeats that number. If the peer fails, the cli
 
 A client repeats its own reads and writes. It cannot tell a lost admin request from a slow one, so this node repeats
 that under the same number, once a ping has shown the loss (`members/pings.py`). The peer executes only one copy
-(`admin_answers.py`).
+(`admin_answers.py`). A copy of a change expires, because a cut link may deliver it much later, when the client has
+repeated its call at another node and has made further changes.
 
 Equal long polls of a change feed are sent only once, so that a value crosses the link once for many watches.
 """
@@ -31,7 +32,7 @@ from kvstore.node.effects import NODE_LEVEL, Channel, Forward, ForwardReply, Fra
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.requests.admin_answers import FORGOTTEN, AdminAnswers
 from kvstore.node.requests.cluster_requests import StopNotice
-from kvstore.node.requests.messages import Answer, DataRequest, Failure, FeedRequest, Request, WriteRequest
+from kvstore.node.requests.messages import Answer, DataRequest, Failure, FeedRequest, NodeRequest, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.request_ids import is_client_request
 from kvstore.node.step_output import StepOutput
@@ -44,6 +45,8 @@ RECENT_MAX = 1_024
 """Number of requests of each peer that are recognized if their frame arrives again."""
 REPEAT_MS = 300
 """How long an admin request waits for its answer before it may be repeated. A status waits only 1.5 s for a peer."""
+COPY_LIFE_MS = 1_000
+"""How long a copy of a change may be under way, in addition to twice the known delay of the link."""
 HELD_MS_MAX = 2_000
 """How long requests and answers of a peer wait for a heartbeat that lets this node accept them."""
 FEED_WAIT_MS_MAX = 8_000
@@ -76,11 +79,8 @@ class Forwarded(NamedTuple):
     """When its last copy was sent."""
     boot: int
     """The process of the peer when the first copy was sent."""
-
-    @property
-    def expires_at(self) -> int:
-        """Until when the peer may begin a write that expires (`replication/attempts.py`); 0 for other requests."""
-        return self.request.expires_at if isinstance(self.request, WriteRequest) else 0
+    expires_at: int
+    """Until when the peer may begin a write that expires (`replication/attempts.py`), or a change of the cluster."""
 
 
 class _HeldMessage(NamedTuple):
@@ -152,19 +152,35 @@ class Forwards:
         self._number += 1
         if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
             request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
-        boot = self._liveness.peers[to].boot
-        self._open[self._number] = Forwarded(request_id, to, request, refusals, out.now.monotonic, boot)
+        peer = self._liveness.peers[to]
+        expires_at = request.expires_at if isinstance(request, WriteRequest) else 0
+        self._open[self._number] = Forwarded(
+            request_id, to, request, refusals, out.now.monotonic, peer.boot, expires_at
+        )
+        if not isinstance(request, DataRequest):
+            out.send(NODE_LEVEL, to, self._next_copy(self._number, out.now.monotonic, peer.round_trip.ms))
+            return
         if isinstance(request, FeedRequest) and self._join_equal_poll(self._number, request, to):
             return
 
         # The expiry is a time on this node's monotonic clock, which the peer does not share.
         if isinstance(request, WriteRequest) and request.expires_at:
             expires_at = min(request.expires_at, self._open_requests.deadline_of(request_id))
-            on_peers_clock = self._liveness.peers[to].monotonic_clock.at(expires_at)
+            on_peers_clock = peer.monotonic_clock.at(expires_at)
             request = msgspec.structs.replace(request, expires_at=on_peers_clock)
 
         left = self._open_requests.remaining_ms(request_id, out.now.monotonic)
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
+
+    def _next_copy(self, number: int, now: Millis, delay_ms: int) -> Forward:
+        """Return a copy of an open admin request, and record that it is sent now."""
+        forwarded = self._open[number]
+        expires_at = 0 if isinstance(forwarded.request, NodeRequest) else now + COPY_LIFE_MS + 2 * delay_ms
+        self._open[number] = forwarded._replace(sent_at=now, expires_at=expires_at)
+
+        on_peers_clock = expires_at and self._liveness.peers[forwarded.to].monotonic_clock.at(expires_at)
+        left_ms = max(DEADLINE_MS_MIN, self._open_requests.remaining_ms(forwarded.request_id, now))
+        return Forward(number, left_ms, forwarded.request, on_peers_clock)
 
     def _join_equal_poll(self, number: int, request: FeedRequest, to: NodeId) -> bool:
         """Let a long poll wait for the answer to an equal one. Return False if it has to be sent itself."""
@@ -228,7 +244,7 @@ class Forwards:
     def on_peer_silent(self, out: StepOutput, peer: NodeId) -> None:
         """Fail the requests to a peer whose heartbeats have stopped.
 
-        It may only be paused, and execute a write after the client's retry. So writes that expire wait until then.
+        It may only be paused, and execute a write after the client's retry. So requests that expire wait until then.
         """
         for number, forwarded in list(self._open.items()):
             if forwarded.to == peer and not forwarded.expires_at:
@@ -242,7 +258,7 @@ class Forwards:
     def expire(self, out: StepOutput) -> None:
         """Drop requests that have been answered in another way, as by their deadline.
 
-        Also fail lost long polls, the expired writes at silent peers, and long-unanswered requests while the node is
+        Also fail lost long polls, the expired requests at silent peers, and long-unanswered requests while the node is
         too full to admit new ones. Repeat the admin requests that may be lost.
         """
         while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
@@ -261,7 +277,7 @@ class Forwards:
                 del self._open[number]
                 error = OutcomeUnknown(f"{forwarded.to} has not answered yet, and too many requests are waiting")
                 out.reply(forwarded.request_id, Failure.of(error))
-            elif not isinstance(forwarded.request, DataRequest):
+            elif not isinstance(forwarded.request, DataRequest) and self._liveness.is_up(forwarded.to):
                 self._repeat_if_lost(out, number, forwarded)
 
         self._polls = {poll: first for poll, first in self._polls.items() if first in self._open}
@@ -273,9 +289,8 @@ class Forwards:
         if now < forwarded.sent_at + REPEAT_MS or self._transit.is_under_way(forwarded.to, forwarded.sent_at, now):
             return
 
-        self._open[number] = forwarded._replace(sent_at=now)
-        left_ms = max(DEADLINE_MS_MIN, self._open_requests.remaining_ms(forwarded.request_id, now))
-        out.send(NODE_LEVEL, forwarded.to, RepeatedForward(Forward(number, left_ms, forwarded.request), forwarded.boot))
+        copy = self._next_copy(number, now, delay_ms=now - forwarded.sent_at)  # the ping has waited behind other data
+        out.send(NODE_LEVEL, forwarded.to, RepeatedForward(copy, forwarded.boot))
 
     def _must_make_room(self, now: Millis, forwarded: Forwarded) -> bool:
         """Return whether to give up on a request. It or its answer may be lost, and its deadline a minute away."""

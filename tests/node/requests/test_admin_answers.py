@@ -5,9 +5,12 @@ import asyncio
 import pytest
 
 from kvstore.core.errors import OutcomeUnknown
+from kvstore.faults import NetworkFaults, Weather
 from kvstore.node.effects import Forward, ForwardReply, RepeatedForward
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.requests.admin_answers import ANSWER_BYTES_MAX, ANSWERS_MAX, FORGOTTEN, AdminAnswers
+from kvstore.node.requests.cluster_requests import PlanRequest
+from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest
 from kvstore.node.requests.request_router import RequestRouter
 from kvstore.testing import SimCluster
@@ -63,6 +66,45 @@ def test_a_process_does_not_execute_a_repetition_that_is_meant_for_an_earlier_on
         with pytest.raises(OutcomeUnknown, match="was lost"):
             db.create_keyspace("carts", partitions=1)
         assert not executed
+
+
+@pytest.mark.detects("forwarded-changes-expire")
+def test_a_change_that_a_link_delivers_late_does_not_undo_a_later_one(monkeypatch):
+    deliver, expire, delayed = RequestRouter.on_peer_message, Forwards.expire, []
+
+    def delay_first_change(self, out, sender, message):
+        if isinstance(message, Forward) and isinstance(message.request, PlanRequest) and not delayed:
+            delayed.append((self, sender, message))
+            cluster.partition([sender])
+        else:
+            deliver(self, out, sender, message)
+
+    def deliver_at_heartbeat(self, out):
+        expire(self, out)
+        if delayed and self is delayed[0][0]._forwards:
+            router, sender, message = delayed.pop()
+            deliver(router, out, sender, message)
+
+    with SimCluster(seed=1) as cluster:
+        db = client_of_follower(cluster)
+        monkeypatch.setattr(RequestRouter, "on_peer_message", delay_first_change)
+        db.cluster.pause()
+        assert not db.cluster.resume().is_paused
+
+        cluster.heal()
+        monkeypatch.setattr(RequestRouter, "on_peer_message", deliver)
+        monkeypatch.setattr(Forwards, "expire", deliver_at_heartbeat)
+        cluster.sleep(2)
+        assert not delayed and not db.cluster.plan().is_paused
+
+
+def test_a_change_crosses_a_link_that_has_become_slower_than_its_first_copy_lasts():
+    with SimCluster(
+        seed=1, settings={"raft": {"election_timeout_ms_min": 9000, "election_timeout_ms_max": 9900}}
+    ) as cluster:
+        db = client_of_follower(cluster)
+        cluster.inject(Weather(NetworkFaults(delay_us_min=1_500_000, delay_us_max=1_500_000)))
+        assert db.create_keyspace("carts", partitions=1).name == "carts"
 
 
 def test_a_request_that_is_still_open_or_was_answered_is_not_begun_again():
