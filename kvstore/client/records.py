@@ -324,6 +324,10 @@ class KeyspaceInfo:
     """Whether it may lack keys, because its restore is running or was interrupted."""
     hash_tags: bool = False
     """Whether keys with the same text in braces, such as `{ann}:cart` and `{ann}:orders`, share a partition."""
+    feed_retention_ms: int = 0
+    """How long its changes are kept for watches and consumer groups; 0: as long as the limits of the nodes allow."""
+    feed_bytes_max: int = 0
+    """The size at which a partition drops changes sooner; 0: 1 GiB."""
 
     @property
     def is_leaderless(self) -> bool:

@@ -6,6 +6,8 @@ describe requests with the keyspace's defaults; a request that asks for less get
 
 from typing import NamedTuple
 
+from kvstore.core.feed_retention import Retention
+from kvstore.core.text_format import format_duration, format_size
 from kvstore.crdt.updates import Type
 from kvstore.partitioning.keyspaces import ALL_TO_ALL, RING, Settings, majority_of
 
@@ -33,7 +35,19 @@ def guarantees_of(settings: Settings) -> list[Guarantee]:
     """
     kinds = {"leaderless": _leaderless, "multileader": _multileader}
     guarantees = kinds.get(settings.mode, _leader)(settings)
-    return [*guarantees, _HASH_TAGS] if settings.hash_tags else guarantees
+    if settings.hash_tags:
+        guarantees.append(_HASH_TAGS)
+    if settings.feed_retention is not None:
+        guarantees.append(_retention(settings.feed_retention))
+    return guarantees
+
+
+def _retention(retention: Retention) -> Guarantee:
+    return Guarantee(
+        "feed", True, f"A watch or a consumer group can pause for {format_duration(retention.ms / 1_000)} and loses no "
+        f"write. A partition drops changes sooner if they take more than {format_size(retention.bytes_max)}, or if its "
+        "disk is full; kvstore status then warns."
+    )  # fmt: skip
 
 
 def warnings_of(settings: Settings) -> list[str]:

@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from kvstore.core.errors import InvalidRequest
+from kvstore.core.feed_retention import FEED_BYTES_DEFAULT, FEED_BYTES_LIMIT, Retention
 from kvstore.core.ids import KeyspaceId, NodeId, PartitionId, PartitionNumber, RaftGroupId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, TTL_MS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.staged_names import SEPARATOR, is_intents, owner_name
@@ -52,7 +53,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     All modes: `replicas` is the number of nodes that hold each partition, `value_bytes_max` the longest value in bytes.
     Puts without a ttl get `ttl_ms`. While the rows of the current values take `quota_bytes`, no write may grow them.
     For both, 0 is none, and other values need format level 2. With `hash_tags` (level 3), keys that have the same text
-    in braces share a partition (`hashing.py`).
+    in braces share a partition (`hashing.py`). With `feed_retention_ms` (level 8), each replica of a partition keeps
+    its changes for that time, or until they take `feed_bytes_max`; 0 is the default size (`core/feed_retention.py`).
 
     Leader mode: superseded versions are kept for snapshot reads while they are among the newest `history_versions` of
     their key and were superseded less than `history_seconds` ago. `acks` is how many replicas a write waits for by
@@ -96,6 +98,15 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     is_dropping: bool = False
     is_incomplete: bool = False
     hash_tags: bool = False
+    feed_retention_ms: int = 0
+    feed_bytes_max: int = 0
+
+    @property
+    def feed_retention(self) -> Retention | None:
+        """How long the change feeds keep the writes; None: as long as the limits of the nodes allow."""
+        if not self.feed_retention_ms:
+            return None
+        return Retention(self.feed_retention_ms, self.feed_bytes_max or FEED_BYTES_DEFAULT)
 
     @property
     def r(self) -> int:
@@ -110,7 +121,15 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     def single_replica(self) -> "Settings":
         """Return the settings for the single node of an offline leader."""
         return msgspec.structs.replace(
-            self, replicas=1, write_quorum=0, topology=ALL_TO_ALL, hub="", quota_bytes=0, is_incomplete=False
+            self,
+            replicas=1,
+            write_quorum=0,
+            topology=ALL_TO_ALL,
+            hub="",
+            quota_bytes=0,
+            is_incomplete=False,
+            feed_retention_ms=0,
+            feed_bytes_max=0,
         )
 
     @property
@@ -288,6 +307,8 @@ def check_settings(settings: Settings) -> None:
     _check_range("history_seconds", settings.history_seconds, 0, HISTORY_SECONDS_MAX)
     _check_range("ttl_ms", settings.ttl_ms, 0, TTL_MS_MAX)
     _check_range("quota_bytes", settings.quota_bytes, 0, QUOTA_BYTES_MAX)
+    _check_range("feed_retention_ms", settings.feed_retention_ms, 0, TTL_MS_MAX)
+    _check_range("feed_bytes_max", settings.feed_bytes_max, 0, FEED_BYTES_LIMIT)
 
     if settings.ttl_ms and settings.merges:
         raise InvalidRequest(

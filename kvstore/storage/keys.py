@@ -9,6 +9,7 @@
     m storage                    a state's applied index, and the data that must change with it
     m storage e                  the latest expiry of a value whose row was removed, at format level 2
     m storage f                  present if the change feed is retained (see `node/leader/group/log_retention.py`)
+    m storage i [page]           the older part of a change feed (see `node/feeds/inherited_feed.py`)
     m storage r                  the log rounds of a leaderless state (see `node/leaderless/state.py`)
     m storage s                  the end of a partition's writes in a Raft group that it leaves (`replica_metadata.py`)
     v storage key                the current version of a key; leaderless: all its siblings and their context
@@ -73,6 +74,8 @@ EDIT_REPLY = b"r"
 CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS = CONFLICT_TABLES = (b"c", b"i", b"t")
 STATE_TABLES = (META, VALUE, HISTORY, OUTCOME, EXPIRY, TRANSACTION, OUTCOME_RUNS, EDIT_REPLY)
 """The tables of a state, in the order in which a snapshot sends them."""
+INHERITED_FEED = b"i"
+"""Follows the storage id in those keys of `META` that belong to an inherited feed."""
 
 _U32 = Struct(">cI")
 _U32_U32 = Struct(">cII")
@@ -130,6 +133,11 @@ def removed_expiry_key(storage_id: int) -> bytes:
 
 def retained_feed_key(storage_id: int) -> bytes:
     return meta_key(storage_id) + b"f"
+
+
+def inherited_feed_key(storage_id: int, page: int | None = None) -> bytes:
+    """Return the key of a page of an inherited feed; without a page, that of its header."""
+    return meta_key(storage_id) + INHERITED_FEED + (b"" if page is None else page.to_bytes(8, "big"))
 
 
 def seal_key(storage_id: int) -> bytes:

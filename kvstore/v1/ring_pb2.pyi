@@ -65,7 +65,7 @@ class RingNode(_message.Message):
     def __init__(self, id: _Optional[str] = ..., zone: _Optional[str] = ..., client_address: _Optional[str] = ..., http_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., is_joining: _Optional[bool] = ..., is_leaving: _Optional[bool] = ...) -> None: ...
 
 class RingKeyspace(_message.Message):
-    __slots__ = ("id", "name", "mode", "replicas", "value_bytes_max", "history_versions", "history_seconds", "acks", "partitions", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "first_partition", "raft_groups", "ttl_ms", "quota_bytes", "is_incomplete", "hash_tags", "ancestors", "is_offline_leader")
+    __slots__ = ("id", "name", "mode", "replicas", "value_bytes_max", "history_versions", "history_seconds", "acks", "partitions", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "first_partition", "raft_groups", "ttl_ms", "quota_bytes", "is_incomplete", "hash_tags", "ancestors", "is_offline_leader", "feed_retention_ms", "feed_bytes_max")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
@@ -90,6 +90,8 @@ class RingKeyspace(_message.Message):
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     ANCESTORS_FIELD_NUMBER: _ClassVar[int]
     IS_OFFLINE_LEADER_FIELD_NUMBER: _ClassVar[int]
+    FEED_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
+    FEED_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     id: int
     name: str
     mode: str
@@ -114,7 +116,9 @@ class RingKeyspace(_message.Message):
     hash_tags: bool
     ancestors: _containers.RepeatedCompositeFieldContainer[RingAncestor]
     is_offline_leader: bool
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., first_partition: _Optional[int] = ..., raft_groups: _Optional[_Iterable[int]] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., is_incomplete: _Optional[bool] = ..., hash_tags: _Optional[bool] = ..., ancestors: _Optional[_Iterable[_Union[RingAncestor, _Mapping]]] = ..., is_offline_leader: _Optional[bool] = ...) -> None: ...
+    feed_retention_ms: int
+    feed_bytes_max: int
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., first_partition: _Optional[int] = ..., raft_groups: _Optional[_Iterable[int]] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., is_incomplete: _Optional[bool] = ..., hash_tags: _Optional[bool] = ..., ancestors: _Optional[_Iterable[_Union[RingAncestor, _Mapping]]] = ..., is_offline_leader: _Optional[bool] = ..., feed_retention_ms: _Optional[int] = ..., feed_bytes_max: _Optional[int] = ...) -> None: ...
 
 class RingAncestor(_message.Message):
     __slots__ = ("id", "first_partition", "partitions")

@@ -25,6 +25,8 @@ EXAMPLES = {
         "ttl_ms": 60_000,
         "quota_bytes": 1 << 30,
         "hash_tags": True,
+        "feed_retention_ms": 3_600_000,
+        "feed_bytes_max": 1 << 25,
     },
     "leaderless": {"mode": "leaderless", "read_quorum": 3, "write_quorum": 1, "sloppy": True, "conflicts": "lww"},
     "multileader": {"mode": "multileader", "topology": "star", "hub": "n2"},
@@ -48,8 +50,9 @@ def test_the_ring_carries_each_setting():
 def test_settings_of_an_http_request_come_back_from_a_backup(mode, tmp_path):
     wanted = EXAMPLES[mode]
     body = dict(wanted)
-    if "ttl_ms" in body:
-        body["ttl"] = body.pop("ttl_ms") / 1000
+    for name in ("ttl", "feed_retention"):
+        if f"{name}_ms" in body:
+            body[name] = body.pop(f"{name}_ms") / 1000
     with SimCluster() as cluster:
         call = SimpleNamespace(client=cluster.async_client())
         created = cluster.run(

@@ -3,9 +3,11 @@
 from collections.abc import Callable
 from typing import Any
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.node.backup import service
+from kvstore.node.causal.causal_partition import CausalPartition
+from kvstore.node.feeds.archive_copy import ArchiveCopies
 from kvstore.node.leader.group.archiving import FeedStarts
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
@@ -13,6 +15,7 @@ from kvstore.node.leader.state.partition_flusher import PartitionFlusher
 from kvstore.node.requests import read_router
 from kvstore.node.snapshots import inherited_feed
 from kvstore.node.storage.client_table import ClientTable
+from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.feed_archive import FeedArchive
 
 
@@ -28,7 +31,30 @@ def _keep_incomplete_archives(archive_quiet: Callable[..., Any]) -> Callable[...
     return lambda *arguments: (archive_quiet(*arguments)[0], set())
 
 
+def _want_no_feed(open_inherited_feed: Callable[..., bool]) -> Callable[..., bool]:
+    return lambda self, batch: bool(self.replica_metadata.joined) and open_inherited_feed(self, batch)
+
+
 RULES = (
+    Rule(
+        "retention-outlasts-the-node-limits",
+        "A keyspace with a retention keeps its changes beyond the limits of logs and archives.",
+        replace_with(Settings, "feed_retention", property(lambda self: None)),
+    ),
+    Rule(
+        "move-waits-for-the-archives",
+        "A move keeps its old replicas until the new ones have the writes that their keyspaces retain.",
+        combine(
+            replace_with(ArchiveCopies, "waits_for", lambda self, change: ""),
+            replace_with(ArchiveCopies, "on_page", do_nothing),
+        ),
+    ),
+    Rule(
+        "rebuilt-replica-copies-the-feed",
+        "A leaderless or multileader replica that has lost its disk copies the change feed of another one.",
+        wrap_with(CausalPartition, "open_inherited_feed", _want_no_feed),
+        mode="leaderless",
+    ),
     Rule(
         "cursors-await-retention",
         "A leader returns a cursor only after the retention of its feed is committed.",

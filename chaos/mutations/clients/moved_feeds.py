@@ -4,9 +4,9 @@ from collections.abc import Mapping
 from functools import partial
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true
+from kvstore.clocks.causality import Context
 from kvstore.data_model.change_feed import Source, Sources
 from kvstore.node.feeds.feed_copy import FeedCopies
-from kvstore.node.feeds.inherited_feed import InheritedFeed
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leader.group.feed_sender import FeedSender
@@ -17,8 +17,8 @@ def _own_position(self: Sources, source: Source, positions: Mapping[Source, byte
     return positions.get(source, b"")
 
 
-def _continue_at_the_end(self: ReplicaFeed | VectorFeed, inherited: InheritedFeed) -> dict[int, int]:
-    return self.end_position
+def _continue_at_the_end(self: ReplicaFeed | VectorFeed, copied: Context, source_end: Context) -> int:
+    return self.end
 
 
 _rule = partial(Rule, mode="leaderless")

@@ -4,16 +4,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.aio.group_leases import PartitionAssignment
 from kvstore.data_model.change_feed import Cursor
-from kvstore.node.feeds import split_feeds
 from kvstore.node.feeds.causal_feeds import CausalFeed
-from kvstore.node.feeds.watchers import Feeds
+from kvstore.node.feeds.split_feeds import FeedDivision
 
 
 def _without_changes(original: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda *args: [batch._replace(rows=[]) for batch in original(*args)]
+    return lambda self, batches: original(self, [batch._replace(records=[]) for batch in batches])
 
 
 def _begin_at_the_present(original: Callable[..., Cursor]) -> Callable[..., Cursor]:
@@ -43,17 +42,12 @@ RULES = (
     _rule(
         "child-inherits-the-feed",
         "A child that accepts a position of its parent has all later changes of its keys.",
-        wrap_with(split_feeds, "_last_batches", _without_changes),
+        wrap_with(FeedDivision, "_divide", _without_changes),
     ),
     _rule(
         "child-refuses-unknown-positions",
         "A child without the end of its parent's feed answers a position within it with FeedCompacted.",
         wrap_with(CausalFeed, "_inherited_after", _begin_with_the_log),
-    ),
-    _rule(
-        "fence-advances-cursors",
-        "At the fence of a split, waiting polls get the present position.",
-        replace_with(Feeds, "_advance_cursors_at_fence", do_nothing),
     ),
     _rule(
         "watch-inherits-positions",

@@ -17,9 +17,15 @@ if TYPE_CHECKING:
     from kvstore.planning.cluster_plan import ClusterPlan
 
 FIXED = ("mode",)
-SECONDS = {"history_seconds": 1, "ttl_ms": 0.001}
+SECONDS = {"history_seconds": 1, "ttl_ms": 0.001, "feed_retention_ms": 0.001}
 """The settings that are times, and the seconds of their units."""
-TITLES = {"history_seconds": "history", "ttl_ms": "ttl", "quota_bytes": "quota", "value_bytes_max": "values up to"}
+TITLES = {
+    "history_seconds": "history",
+    "ttl_ms": "ttl",
+    "quota_bytes": "quota",
+    "value_bytes_max": "values up to",
+    "feed_retention_ms": "feed retention",
+}
 HELP = {
     "mode": "cannot change",
     "partitions": "leaderless, multileader: split the keyspace into this many partitions, a larger power of two",

@@ -7,6 +7,7 @@ import msgspec
 from msgspec import Meta
 
 from kvstore.client.records import KeyspaceInfo
+from kvstore.core.feed_retention import FEED_BYTES_LIMIT
 from kvstore.core.limits import PARTITIONS_MAX, VALUE_BYTES_MAX
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import INTEGER_MAX, KEYSPACE_PATH, Input, Integer, KeyspaceName, Output, Ttl
@@ -35,6 +36,8 @@ class Settings(Input):
     transactions: Literal["optimistic", "pessimistic", "serializable"] | bool | None = None
     ttl: Ttl | None = None
     quota_bytes: Annotated[Integer, Meta(ge=0, le=INTEGER_MAX)] | None = None
+    feed_retention: Ttl | None = None
+    feed_bytes_max: Annotated[Integer, Meta(ge=0, le=FEED_BYTES_LIMIT)] | None = None
 
 
 class DropOptions(Input):
@@ -65,7 +68,8 @@ async def get_keyspace(call: Call, keyspace: KeyspaceName) -> KeyspaceInfo:
 async def create_keyspace(call: Call, keyspace: KeyspaceName, body: Settings) -> KeyspaceInfo:
     """Create a keyspace."""
     given = {name: value for name, value in msgspec.structs.asdict(body).items() if value is not None}
-    counts = {name: int(value) for name, value in given.items() if isinstance(value, float) and name != "ttl"}
+    times = ("ttl", "feed_retention")
+    counts = {name: int(value) for name, value in given.items() if isinstance(value, float) and name not in times}
     return await call.client.create_keyspace(keyspace, **given | counts)
 
 

@@ -19,9 +19,11 @@ Reading changes from a log:
     causal_feeds.py       the base of `leaderless_feed.py` and `multileader_feed.py`
     decoded_entries.py    a cache of decoded entries
 
-Moves and splits of leaderless and multileader replicas:
+Keeping feeds through moves, splits and lost disks:
 
-    feed_copy.py          brings the new replica the end of the old feed
-    split_feeds.py        divides the end of a parent's feed among its children
-    inherited_feed.py     holds either one
+    archive_copy.py       completes the archives of a leader keyspace with a retention
+    feed_copy.py          brings a new leaderless or multileader replica the feed of an old one
+    split_feeds.py        divides a parent's feed among its children
+    inherited_feed.py     stores either one
+    kept_feed.py          limits it, and applies the retention in these two modes
 """

@@ -4,32 +4,41 @@ In these modes each replica has a log of its own, and its feed has the changes i
 with `after`, from the position of their last answer. The subclasses define the form of positions, and decode the log.
 
 When a replica moves, the log of the new one does not reach back to the positions of running watches. So its feed begins
-with an inherited feed, the last changes of an old replica (`feed_copy.py`), and continues in its own log. A watch that
-has read the old feed beyond that end continues there too, and gets some changes again. A partition that a split has
-created inherits a feed in the same way, from the partition that was divided.
+with an inherited feed, the changes of an old replica (`feed_copy.py`), and continues in its own log. A watch that has
+read the old feed beyond that end continues there too, and gets some changes again. A rebuilt replica inherits a feed in
+the same way, and a partition that a split has created inherits that of the partition that was divided.
+
+The timestamp of a batch is the time at which a replica has logged it. Those of its values can be much older.
 """
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 import msgspec
 
 from kvstore.clocks.causality import Context
 from kvstore.clocks.encoding import encode_context
+from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at, wall_of
 from kvstore.clocks.session_token import LOG
-from kvstore.core.errors import FeedCompacted
+from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.core.ids import Millis, NodeId
-from kvstore.data_model.change_feed import ACTOR_KEY, ChangeBatch, encode_row, feed_gap
+from kvstore.data_model.change_feed import ACTOR_KEY, FEED_BYTES_MAX, ChangeBatch, encode_row, feed_gap
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.feed import LogOffset
-from kvstore.node.feeds.inherited_feed import InheritedFeed
+from kvstore.node.feeds.inherited_feed import InheritedFeed, PastBatch
 from kvstore.node.requests.messages import Receipt
+from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.keyspace_table import Place
 
 P = TypeVar("P", bound=CausalPartition)
+
+READ_BYTES_MAX: Final = 4 << 20
+"""An answer or a page ends after this much of the feed, even if no key has matched."""
+PAGE_BATCHES_MAX: Final = 2_000
+_ROWS = msgspec.msgpack.Decoder(tuple[bytes, bytes])
 
 
 class CausalFeed(ABC, Generic[P]):
@@ -69,10 +78,12 @@ class CausalFeed(ABC, Generic[P]):
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted or Corruption."""
         start = self.offset_in_log(position)
-        if start is None:
-            yield from self._inherited_after(position)
-        else:
-            yield from self._log_after(start.entry, start.writes_of_next)
+        batches = self._inherited_after(position) if start is None else self._log_after(*start)
+        read_bytes = 0
+        for batch in batches:
+            for _, row in batch.rows:
+                read_bytes += len(row)
+            yield batch._replace(ends_answer=True) if read_bytes >= READ_BYTES_MAX else batch
 
     def gap_after(self, position: Context) -> FeedCompacted | None:
         """Return the error of `after` if the feed does not reach back to a position."""
@@ -85,26 +96,24 @@ class CausalFeed(ABC, Generic[P]):
 
     def _inherited_after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the rest of the inherited feed, and then the log that follows it."""
+        missing = f"{self._me} does not have all changes since this cursor any more"
         inherited = self.usable_inherited_feed()
-        earlier = None if inherited is None else inherited.after(partial(self._has_read, position))
-        if inherited is None or inherited.continues_at is None or earlier is None:
-            oldest = self._oldest_in_log() if inherited is None else inherited.first_position
-            raise feed_gap(f"{self._me} does not have all changes since this cursor any more", oldest)
-        for reached, rows in earlier:
-            yield ChangeBatch(reached, self.timestamp, [self._row(key, record) for key, record in rows])
-        yield ChangeBatch(encode_context(inherited.continues_at), self.timestamp, [])
-        yield from self.after(inherited.continues_at)
+        if inherited is None or (continues_at := inherited.header.continues_at) is None:
+            raise feed_gap(missing, self._oldest_in_log())
 
-    def newest_first(self) -> Iterator[ChangeBatch]:
-        """Yield the feed backwards. A batch without rows marks the end of each entry. Raises Corruption."""
-        inherited = self.usable_inherited_feed()
-        # The entry of this log after which it continues the inherited feed; -1 without one.
-        joins_at = -1 if inherited is None or inherited.continues_at is None else inherited.continues_at[LOG]
-        first = max(joins_at, self._complete_after)
-        yield from self._log_back_to(first)
-        if inherited is not None and first == joins_at:
-            for reached, rows in inherited.newest_first():
-                yield ChangeBatch(reached, self.timestamp, [self._row(key, record) for key, record in rows])
+        try:
+            earlier = inherited.after(partial(self._has_read, position))
+            if earlier is None:
+                raise feed_gap(missing, inherited.first_position)
+            for reached, logged_ms, records in earlier:
+                rows = [self._row(key, record) for key, record in records]
+                yield ChangeBatch(reached, timestamp_at(Millis(logged_ms)) or self.timestamp, rows)
+        except Corruption as error:
+            inherited.clear()
+            raise feed_gap(f"{missing}: {error}", self._oldest_in_log()) from error
+
+        yield ChangeBatch(encode_context(self._position_at(continues_at)), self.timestamp, [])
+        yield from self._log_after(continues_at, 0)
 
     def _row(self, key: bytes, record: bytes) -> tuple[bytes, msgspec.Raw]:
         """Return the row of a change, with one value if there is a merge function."""
@@ -117,23 +126,72 @@ class CausalFeed(ABC, Generic[P]):
         """The id of the log and its last entry, which may not be on disk yet."""
         return {LOG: self.partition.state.applied.index, ACTOR_KEY: self.partition.replica.state.log_id}
 
+    def usable_inherited_feed(self) -> InheritedFeed | None:
+        """Return the inherited feed, if it is complete and the log still reaches back to its end."""
+        inherited = self.partition.kept_feed.inherited
+        continues_at = inherited.header.continues_at
+        return inherited if continues_at is not None and self._log_start <= continues_at <= self.end else None
+
+    # ── copies ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
     @property
     def first_position(self) -> Context:
-        """The position from which a new replica copies this feed."""
+        """The position from which another replica inherits this feed. Raises NotReady or Corruption."""
+        if not self.partition.is_watched:
+            return self.end_position
         inherited = self.usable_inherited_feed()
-        if inherited is None:
-            return self._first_in_log()
-        return inherited.first_position
+        return self._oldest_in_log() if inherited is None else inherited.first_position
 
-    def usable_inherited_feed(self) -> InheritedFeed | None:
-        """Return the inherited feed. It is dropped once the log does not reach back to its end."""
-        inherited = self.partition.inherited_feed
-        if inherited is None or inherited.continues_at is None:
-            return None
-        if self.offset_in_log(inherited.continues_at) is None:
-            inherited.clear()
-            return None
-        return inherited
+    def position_after(self, gap: FeedCompacted) -> Context:
+        """Return where a copy begins again after a gap."""
+        return self.first_position
+
+    def page_after(self, start: Context) -> list[PastBatch]:
+        """Return the next batches of a copy, after an empty one at `start`. Raises the errors of `after`."""
+        batches = [PastBatch(encode_context(start), 0, [])]
+        seen: dict[tuple[bytes, bytes], int] = {}
+        size_bytes = 0
+        for batch in self.after(start):
+            records = [_ROWS.decode(row) for _, row in batch.rows]
+            for record in records:
+                # A multileader feed shows the present record for each change. Only its last copy is needed.
+                if record in seen and record[1]:
+                    batches[seen[record]].records.clear()
+                else:
+                    size_bytes += len(record[1])
+                seen[record] = len(batches)
+
+            batches.append(PastBatch(batch.position, wall_of(Timestamp(batch.timestamp)), records))
+            if batch.ends_answer or size_bytes >= FEED_BYTES_MAX or len(batches) >= PAGE_BATCHES_MAX:
+                return batches
+        return [*batches, PastBatch(encode_context(self.end_position), 0, [])]
+
+    def can_continue(self, source: NodeId) -> bool:
+        """Return whether `continuation` can find the place in this log that follows the feed of a source."""
+        return True
+
+    def compare_with(self, out: StepOutput, source: NodeId) -> None:
+        """Begin what `can_continue` needs."""
+        return
+
+    @property
+    def is_comparing(self) -> bool:
+        """Whether that is still going on."""
+        return False
+
+    @abstractmethod
+    def continuation(self, copied: Context, source_end: Context) -> int | None:
+        """Return the entry after which the log continues a feed that was copied up to a position; None: not yet.
+
+        `source_end` is the last entry that the source had when it first answered.
+        """
+
+    # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    @abstractmethod
+    def end_position(self) -> Context:
+        """The position after all entries on disk."""
 
     @abstractmethod
     def offset_in_log(self, position: Context) -> LogOffset | None:
@@ -143,22 +201,22 @@ class CausalFeed(ABC, Generic[P]):
     def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
         """Yield the changes after the result of `offset_in_log`."""
 
+    @property
     @abstractmethod
-    def _log_back_to(self, first: int) -> Iterator[ChangeBatch]:
-        """Yield the log as `newest_first` does, down to the end of this entry."""
+    def _log_start(self) -> int:
+        """The entry after which the log is kept."""
 
     @property
     @abstractmethod
     def _complete_after(self) -> int:
-        """The entry after which the log has every change."""
+        """The entry after which the log can continue any position."""
 
     @abstractmethod
-    def _first_in_log(self) -> Context:
-        """Return the position from which the log fills the inherited feed of a new replica."""
+    def _position_at(self, index: int) -> Context:
+        """Return the position after an entry."""
 
-    @abstractmethod
     def _oldest_in_log(self) -> Context:
-        """Return the position at `_complete_after`."""
+        return self._position_at(min(self.end, self._complete_after))
 
     @abstractmethod
     def _has_read(self, position: Context, at: Context) -> bool:

@@ -12,10 +12,11 @@ from copy import copy
 from typing import Final
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from kvstore.clocks.causality import Context
 from kvstore.clocks.encoding import encode_context
-from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at, wall_of
 from kvstore.clocks.session_token import decode_position
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import Millis
@@ -52,7 +53,7 @@ class FoundChanges:
     """The changes for one answer."""
 
     def __init__(self, *, only_first: bool = False) -> None:
-        self._only_first = only_first
+        self.only_first = only_first
         self.batches: list[tuple[bytes, list[Raw]]] = []
         """The position after each batch, and its matching rows."""
         self._size_bytes = 0
@@ -69,7 +70,7 @@ class FoundChanges:
                 raise feed_gap(unknown, decode_position(batch.position))
             self.batches.append((batch.position, rows))
             self._size_bytes += sum(map(len, rows))
-            if self._only_first or self._size_bytes >= FEED_BYTES_MAX:
+            if self.only_first or self._size_bytes >= FEED_BYTES_MAX:
                 self.last = batch
 
 
@@ -162,10 +163,15 @@ class ChangeSearch:
         changes = encode_feed(found.batches)
         if last is None:
             return FeedFound(changes, encode_context(feed.end_position), 0, feed.receipt())
-        is_lagging = found.batches or not last.ends_answer  # otherwise only the writes of other partitions are old
-        behind_ms = wall_of(Timestamp(feed.timestamp)) - wall_of(Timestamp(last.timestamp)) if is_lagging else 0
-        upto = self._cursor(last.position, key_filter)
-        return FeedFound(changes, upto, min(max(1, behind_ms), BEHIND_MS_MAX), feed.receipt())
+
+        # An empty batch that ends an answer shows only that the writes of other partitions are old.
+        is_lagging = found.batches or last.rows or not last.ends_answer
+        reached_ms = wall_of(Timestamp(last.timestamp if is_lagging else feed.timestamp))
+        behind_ms = min(max(1, wall_of(Timestamp(feed.timestamp)) - reached_ms), BEHIND_MS_MAX)
+        receipt = feed.receipt()
+        if found.only_first:  # the client dates the change by these two, also where `behind_ms` is at a limit
+            receipt = replace(receipt, stamp=timestamp_at(Millis(reached_ms + behind_ms)))
+        return FeedFound(changes, self._cursor(last.position, key_filter), behind_ms, receipt)
 
     def _cursor(self, position: bytes, key_filter: KeyFilter) -> bytes:
         """Return a position as the client of a request gets it."""

@@ -13,23 +13,19 @@ replica has compared its records with those of the source, so its own log is nee
 """
 
 from collections.abc import Iterator
-from typing import Final
 
 from kvstore.clocks.causality import Context
 from kvstore.clocks.encoding import decode, decode_context, encode_context, may_expire
+from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.clocks.session_token import LOG
-from kvstore.core.errors import Corruption
-from kvstore.core.ids import Index, NodeId
+from kvstore.core.errors import Corruption, FeedCompacted
+from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.data_model.change_feed import ACTOR_KEY, REPLICA_SENT_KEY, ChangeBatch, feed_gap
 from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.feed import LogOffset
-from kvstore.node.feeds.inherited_feed import INHERITED_BYTES_MAX, InheritedFeed
-from kvstore.node.leaderless.log import read_payload
+from kvstore.node.leaderless.log import read_step
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.partitioning.replica_change import ReplicaChange
-
-READ_BYTES_MAX: Final = 4 << 20
-"""An answer ends after this much of the log, even if no key has matched."""
+from kvstore.node.step_output import StepOutput
 
 
 class ReplicaFeed(CausalFeed[LeaderlessPartition]):
@@ -45,13 +41,13 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         """The position after all entries on disk. A copy gets the log id that later positions of watches will have."""
         if self._is_copy:
             return {LOG: self.end, ACTOR_KEY: self.partition.log.log_id}
-        return self._position(self.end)
+        return self._position_at(self.end)
 
     @property
     def last_entry(self) -> Context:
         return {LOG: self.partition.log.last, ACTOR_KEY: self.partition.log.log_id}
 
-    def _position(self, index: int) -> Context:
+    def _position_at(self, index: int) -> Context:
         return {LOG: index, ACTOR_KEY: self.partition.log.id_at(index)}
 
     def _position_before(self, index: int) -> Context:
@@ -60,33 +56,28 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
     def _empty_batch(self, position: Context, *, ends_answer: bool = False) -> ChangeBatch:
         return ChangeBatch(encode_context(position), self.timestamp, [], ends_answer)
 
-    def inheritance_sources(self, change: ReplicaChange) -> list[NodeId]:
-        """Return the old replica whose feed this one can continue; none after a restart."""
-        compared = self.partition.replica.state.compared_source
-        if compared is None:
-            return []
-        source, _ = compared
-        return [source]
+    def position_after(self, gap: FeedCompacted) -> Context:
+        """The gap may be a damaged entry in the middle of the log."""
+        return decode_context(gap.facts["oldest"])
 
-    def continuation(self, inherited: InheritedFeed) -> Context | None:
-        """Return the position in the log that follows an inherited feed.
-
-        None if the inherited feed may still lack records that the source had in the comparison
-        (`replication/leaderless/catch_up.py`).
-        """
+    def can_continue(self, source: NodeId) -> bool:
         compared = self.partition.replica.state.compared_source
-        end = decode_context(inherited.position)
-        is_in_sources_log = end[ACTOR_KEY] == inherited.source_end[ACTOR_KEY]
-        if compared is None or not is_in_sources_log or end[LOG] < inherited.source_end[LOG]:
+        return compared is not None and compared[0] == source and not self.is_comparing
+
+    def compare_with(self, out: StepOutput, source: NodeId) -> None:
+        self.partition.compare_for_feed(out, source)
+
+    @property
+    def is_comparing(self) -> bool:
+        return self.partition.replica.recovery.catch_up is not None
+
+    def continuation(self, copied: Context, source_end: Context) -> int | None:
+        """The copy needs all records that the source had in the comparison (`replication/leaderless/catch_up.py`)."""
+        compared = self.partition.replica.state.compared_source
+        if compared is None or copied[ACTOR_KEY] != source_end[ACTOR_KEY] or copied[LOG] < source_end[LOG]:
             return None
         _, own_index = compared
-        return self._position(own_index)
-
-    def _first_in_log(self) -> Context:
-        return self._position(min(self.end, self.partition.log.start_of_last(INHERITED_BYTES_MAX)))
-
-    def _oldest_in_log(self) -> Context:
-        return self._position(self._complete_after)
+        return own_index
 
     def _has_read(self, position: Context, at: Context) -> bool:
         read = _offset_at_actor(position, at[ACTOR_KEY])
@@ -107,10 +98,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         if self.holds_log:
             log.hold.on_read(index)
 
-        read_bytes = 0
         for entry in range(index + 1, self.end + 1):
-            if read_bytes >= READ_BYTES_MAX:
-                yield self._empty_batch(self._position(entry - 1), ends_answer=True)
             if self._is_copy and not delivered and log.id_at(entry) != log.id_at(entry - 1):
                 yield self._empty_batch(self._position_before(entry))
 
@@ -118,48 +106,45 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
                 batches = self.decoded.get(Index(entry)) or self._read(entry)
             except Corruption as error:
                 if entry > index + 1:  # the next request gets the error
-                    yield self._empty_batch(self._position(entry - 1), ends_answer=True)
+                    yield self._empty_batch(self._position_at(entry - 1), ends_answer=True)
                 lost = f"changes after the cursor are lost on {self._me}: {error}"
-                raise feed_gap(lost, self._position(entry)) from error
+                raise feed_gap(lost, self._position_at(entry)) from error
 
-            for batch in batches[delivered:]:
-                ((_, row),) = batch.rows
-                read_bytes += len(row)
-                yield batch
+            yield from batches[delivered:]
             delivered = 0
 
     @property
-    def _complete_after(self) -> int:
+    def _log_start(self) -> int:
         return self.partition.log.begins
 
-    def _log_back_to(self, first: int) -> Iterator[ChangeBatch]:
-        log = self.partition.log
-        for entry in range(log.last, first, -1):
-            yield self._empty_batch(self._position(entry))
-            yield from reversed(self._read(entry))
-            if log.id_at(entry) != log.id_at(entry - 1):
-                yield self._empty_batch(self._position_before(entry))
-        yield self._empty_batch(self._position(first))
+    @property
+    def _complete_after(self) -> int:
+        return self._log_start
 
     def _read(self, entry: int) -> list[ChangeBatch]:
         """Decode an entry into a batch for each record. Raises Corruption."""
         payload = self.partition.log.payload(entry)
-        records, _ = read_payload(payload)
+        step = read_step(payload)
         before = self._position_before(entry)
         batches = [
             ChangeBatch(
                 encode_context({**before, REPLICA_SENT_KEY: nth}),
-                self.timestamp,
+                timestamp_at(Millis(step.logged_ms)) or _newest_in(record),
                 [self._row(key, self.partition.record_for_feed(record, _written_at(record)))],
             )
-            for nth, (key, record) in enumerate(records, 1)
+            for nth, (key, record) in enumerate(step.records, 1)
         ]
         return self.decoded.put(Index(entry), batches, len(payload))
 
 
 def _written_at(record: bytes) -> int:
     """Return the timestamp of a record that expires, else 0. A late watch must not get its put as a delete."""
-    return max(each.timestamp for each in decode(record).siblings) if may_expire(record) else 0
+    return _newest_in(record) if may_expire(record) else 0
+
+
+def _newest_in(record: bytes) -> int:
+    """Return the timestamp of a record's last write. It also dates the entries of releases before 0.9."""
+    return max((each.timestamp for each in decode(record).siblings), default=0)
 
 
 def _offset_at_actor(position: Context, actor: int) -> LogOffset | None:

@@ -1,121 +1,147 @@
-"""Divides the end of a parent's change feed among its children, so that watches continue after a split.
+"""Divides a parent's change feed among its children, so that cursors continue after a split.
 
 A split (`partitioning/split.py`) divides each partition, the parent, into children. A child begins with the final rows
 of its parent on the same node. So the parent's feed, reduced to the child's keys and followed by the child's own log,
 has every change of these keys. The first part becomes the child's inherited feed (`inherited_feed.py`), with the
-parent's positions.
+parent's positions. It is written beside the copy of the rows, so that only the last changes are left for the pause.
+After a restart it begins again, unless the parent is sealed.
 
 Safety does not depend on this module. A child's log has an id of its own, and a multileader one begins at the parent's
-last vector. Without an inherited feed, as after a restart, a position that lacks a change therefore gets FeedCompacted.
+last vector. Without an inherited feed, a position that lacks a change therefore gets FeedCompacted.
 """
 
-from collections.abc import Iterable
-from contextlib import suppress
+from collections import defaultdict
 from typing import Final
 
-from kvstore.clocks.encoding import decode_context
-from kvstore.core.errors import Corruption
-from kvstore.core.ids import NodeId, PartitionId
-from kvstore.data_model.change_feed import ACTOR_KEY, ChangeBatch, encode_feed
-from kvstore.node.feeds.inherited_feed import INHERITED_BYTES_MAX, InheritedFeed
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import decode_context, encode_context
+from kvstore.core.errors import Corruption, FeedCompacted, NotReady
+from kvstore.core.ids import Millis
+from kvstore.data_model.change_feed import ACTOR_KEY
+from kvstore.node.feeds.inherited_feed import InheritedFeed, PastBatch
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
-from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.replicas.kinds import CausalReplica
-from kvstore.node.replicas.registry import Replicas
-from kvstore.partitioning.keyspace_table import Place
-from kvstore.partitioning.keyspaces import Keyspace
-from kvstore.partitioning.ring import Ring
+from kvstore.partitioning.hashing import partitions_of
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.split_records import CHILD_START, Division
 
-CHANGES_MAX: Final = 5_000
-"""Changes that the children of all parents inherit together. Clients are paused while they are read."""
+FOLLOW_MS: Final = 250
+"""While clients write, a division that has caught up reads on at this interval."""
 
 
-class SplitFeeds:
-    """Keeps the inherited feeds from the switch until the children are open."""
+class FeedDivision:
+    """The division of one parent's feed."""
 
-    def __init__(self, me: NodeId, replicas: Replicas) -> None:
-        self._me = me
-        self._replicas = replicas
-        self._pages: dict[PartitionId, bytes] = {}
+    def __init__(self, engine: Engine, feed: ReplicaFeed | VectorFeed, division: Division) -> None:
+        self.feed = feed
+        self._division = division
+        self._children = {
+            number: feed.partition.kept_feed.for_child(InheritedFeed(engine, storage_id))
+            for number, storage_id in division.children.items()
+        }
+        self._position: Context | None = None
+        """The position up to which the children have the feed; None: they have nothing that counts."""
+        self._log_id: int | None = None
+        """That of the last batch."""
+        self._within_entry: set[int] = set()
+        """The children whose last batch is in the middle of a multileader entry."""
+        self._caught_up_at: Millis | None = None
+        """When the last page has reached the end of the feed; None if it has not."""
 
-    def on_switch(self, children: Iterable[PartitionId], older: Ring) -> None:
-        """Read the feeds of these children's parents, which are about to close. `older` still names the parents."""
-        for child in children:
-            if child not in self._pages:
-                self._read_parent_of(self._replicas.place_of(child), older)
+    @property
+    def is_close(self) -> bool:
+        """Whether little enough is left for the pause. A feed without watches needs only its last position."""
+        parent = self.feed.partition
+        if parent.kept_feed.inherited.header.is_wanted:
+            return False
+        return self._caught_up_at is not None or not parent.is_watched
 
-    def _read_parent_of(self, child: Place, older: Ring) -> None:
-        keyspace = child.keyspace
-        ancestor = keyspace.ancestors[-1]
-        partition_id = ancestor.partition_id_of(child.number, len(keyspace.partitions))
-        parent = self._replicas.causal_partition(partition_id)
-        place = older.place_of(partition_id)
-        if parent is None or place is None:
-            return
-        if isinstance(parent, LeaderlessPartition) and not parent.log.is_retained:
-            return
+    def is_due(self, now: Millis, *, is_pausing: bool) -> bool:
+        """Return whether `advance` has work."""
+        parent = self.feed.partition
+        if not parent.is_watched or parent.kept_feed.inherited.header.is_wanted:
+            return False
+        if self._caught_up_at is None:
+            return True
+        return self._position != self.feed.end_position and (is_pausing or now >= self._caught_up_at + FOLLOW_MS)
 
-        batches = _last_batches(self._feed_of(parent, place), ancestor.partitions)
-        if not batches:
-            return
+    def advance(self, rows: DiskBatch, now: Millis) -> int:
+        """Give the children the next page. Return the number of its batches."""
+        feed = self.feed
+        try:
+            if self._position is None:
+                self._begin(rows, feed.first_position)
+            assert self._position is not None, "it has begun"
+            batches = feed.page_after(self._position)
+        except FeedCompacted as gap:
+            self._begin(rows, feed.position_after(gap))
+            return 1
+        except Corruption:
+            self._begin(rows, feed.end_position)
+            return 1
+        except NotReady:
+            return 1
 
-        # The children of one parent have adjacent numbers.
-        count = len(keyspace.partitions) // ancestor.partitions
-        siblings = range(place.number * count, (place.number + 1) * count)
-        for number, own in _divide(batches, keyspace, siblings).items():
-            page = encode_feed([(batch.position, [row for _, row in batch.rows]) for batch in own])
-            self._pages[keyspace.partitions[number].id] = page
+        self._append(rows, batches)
+        self._caught_up_at = now if self._position == feed.end_position else None
+        return len(batches)
 
-    def on_opened(self, replica: CausalReplica, place: Place) -> None:
-        """Give a child its inherited feed before it logs anything. A recovering one may lack its parent's rows."""
-        page = self._pages.pop(replica.id, None)
-        if page is not None and not replica.replica.state.is_recovering:
-            replica.inherited_feed = InheritedFeed.of(page, self._feed_of(replica, place).end_position)
-            if isinstance(replica, LeaderlessPartition):
-                replica.log.retain()
+    def complete(self, rows: DiskBatch, attempt: int) -> bool:
+        """Make the feeds usable, in the batch that seals the parent. Return False if they still lack changes."""
+        parent = self.feed.partition
+        if not parent.is_watched:  # a watch may yet begin before the switch
+            self._begin(rows, self.feed.end_position)
+        if self._position != self.feed.end_position:
+            return False
 
-    def _feed_of(self, replica: CausalReplica, place: Place) -> ReplicaFeed | VectorFeed:
-        if isinstance(replica, LeaderlessPartition):
-            return ReplicaFeed(replica, self._me, place, is_copy=True)
-        return VectorFeed(replica, self._me, place, is_copy=True)
+        for child in self._children.values():
+            header = child.inherited.header
+            header.continues_at = CHILD_START.index
+            header.is_watched = parent.is_watched
+            header.split_attempt = attempt
+            child.inherited.store(rows)
+        return True
 
+    def _begin(self, rows: DiskBatch, position: Context) -> None:
+        for child in self._children.values():
+            child.inherited.clear()
+        self._log_id = None
+        self._caught_up_at = None
+        self._append(rows, [PastBatch(encode_context(position), 0, [])])
 
-def _last_batches(feed: ReplicaFeed | VectorFeed, parents: int) -> list[ChangeBatch]:
-    """Return the end of a feed, up to one parent's share of the limits. It begins after a damaged entry or row."""
-    batches = []
-    changes_left = CHANGES_MAX // parents
-    bytes_left = INHERITED_BYTES_MAX // parents
-    with suppress(Corruption):
-        for batch in feed.newest_first():
-            batches.append(batch)
-            changes_left -= len(batch.rows)
-            bytes_left -= len(batch.position) + sum(len(row) for _, row in batch.rows)
-            if changes_left < 0 or bytes_left < 0:
-                break
-    return batches[::-1]
+    def _append(self, rows: DiskBatch, batches: list[PastBatch]) -> None:
+        for number, own in self._divide(batches).items():
+            child = self._children[number]
+            child.inherited.append(rows, own)
+            child.inherited.store(rows)
+            child.trim(rows, 0, is_held=True)
+        self._position = decode_context(batches[-1].position)
 
+    def _divide(self, batches: list[PastBatch]) -> dict[int, list[PastBatch]]:
+        """Return the batches of each child, by its number. A batch has at most one record.
 
-def _divide(batches: list[ChangeBatch], keyspace: Keyspace, children: range) -> dict[int, list[ChangeBatch]]:
-    """Return the batches of each child, by its number.
+        Each child gets the first position of each log, because positions of different logs may be incomparable. It also
+        gets the end of each entry with a record of its own: the vectors of other leaders can be compared only there.
+        """
+        keys = [key for batch in batches for key, _ in batch.records]
+        owners = iter(partitions_of(keys, self._division.partitions, self._division.hash_tags))
 
-    A batch has one row, or is empty and only reports progress. Each child gets an empty batch for the first position of
-    each log, because positions of different logs may be incomparable. It also gets the next empty batch after a row of
-    its own: the vectors of other leaders can be compared only with the end of an entry.
-    """
-    divided: dict[int, list[ChangeBatch]] = {number: [] for number in children}
-    awaiting_progress: set[int] = set()
-    last_log = None
-    for batch in [batches[0]._replace(rows=[]), *batches[1:]]:
-        if batch.rows:
-            ((key, _),) = batch.rows
-            child = keyspace.partition_of(key)
-            divided[child].append(batch)
-            awaiting_progress.add(child)
-            continue
-        log = decode_context(batch.position)[ACTOR_KEY]
-        for number in awaiting_progress if log == last_log else children:
-            divided[number].append(batch)
-        awaiting_progress.clear()
-        last_log = log
-    return divided
+        divided: defaultdict[int, list[PastBatch]] = defaultdict(list)
+        for batch in batches:
+            position = decode_context(batch.position)
+            is_entry_end = min(position) >= 0
+            marked = set(self._within_entry) if is_entry_end else set()
+            if position[ACTOR_KEY] != self._log_id:
+                self._log_id = position[ACTOR_KEY]
+                marked = set(self._children)
+
+            if batch.records:
+                owner = next(owners)
+                divided[owner].append(batch)
+                marked.discard(owner)
+                self._within_entry.add(owner)
+            for number in sorted(marked):
+                divided[number].append(batch._replace(records=[]))
+            if is_entry_end:
+                self._within_entry.clear()
+        return divided

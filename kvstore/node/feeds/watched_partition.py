@@ -35,8 +35,6 @@ class WatchedPartition:
     def __init__(self, feed: Feed, now: Millis, replicas: Collection[NodeId]) -> None:
         self.feed = feed
         self.requested_at = now
-        self.behind_at: Millis | None = None
-        """When a request last had more changes ahead of it than one answer takes."""
 
         self.replicas = replicas
         self.majority_at = now

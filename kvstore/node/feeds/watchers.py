@@ -20,10 +20,9 @@ from msgspec.structs import replace
 from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import KvError, NotReady, WrongMode
-from kvstore.core.ids import METADATA_GROUP, Millis, NodeId, PartitionId, ReplicaSetId
+from kvstore.core.ids import Millis, NodeId, PartitionId, ReplicaSetId
 from kvstore.core.request_failures import before_any_change
 from kvstore.data_model.change_feed import encode_feed
-from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.change_search import BEHIND_MS_MAX, FoundChanges
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.feed import Feed, KeyFilter
@@ -35,7 +34,6 @@ from kvstore.node.feeds.watched_partition import IDLE_MS, WatchedPartition
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
-from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.replicas.registry import Replicas
@@ -44,7 +42,6 @@ from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.status.readiness import reaches_majority
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.keyspace_table import Place
-from kvstore.partitioning.split import SplitStage
 
 STEP_WRITES_MAX = 4_000
 """Writes that a step examines for requests, in some 20 ms. The others wait in the backlog."""
@@ -163,8 +160,6 @@ class Feeds:
             changes = search.peek(position, key_filter) if request.peek else search.find(now, position, key_filter)
         self.examined += changes.examined
         found = self._answer_with(watched, changes, key_filter)
-        if found.behind_ms and not request.peek:
-            watched.behind_at = now
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
             out.reply(request_id, found)
             return
@@ -195,11 +190,6 @@ class Feeds:
             oldest[feed_id.partition] = min([oldest.get(feed_id.partition, watched.end), *waiting, *recent])
         return oldest
 
-    def last_behind_at(self, partition: PartitionId) -> Millis | None:
-        """Return when a watch of a leaderless or multileader partition was last seen catching up."""
-        watched = self._watched.get(FeedId(partition, has_expirations=False))
-        return None if watched is None else watched.behind_at
-
     def finish(self, out: StepOutput, replicas: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""
         for replica_set_id, replica in list(replicas.touched.items()):
@@ -209,23 +199,6 @@ class Feeds:
                 if (watched := self._watched[feed_id]).waiting:
                     self._send_changes(out, watched)
             log.on_visited(replica)
-        if self.polls and METADATA_GROUP in replicas.touched:
-            self._advance_cursors_at_fence(out, replicas.metadata)
-
-    def _advance_cursors_at_fence(self, out: StepOutput, metadata: Metadata) -> None:
-        """Give the present position to the polls of a keyspace that is about to be split.
-
-        A poll that no write has matched may have a position of a minute ago, and the new partitions inherit only the
-        last changes (`split_feeds.py`). Its watch could end with FeedCompacted.
-        """
-        split = metadata.split
-        if split is None or split.stage is SplitStage.COPYING:
-            return
-        for request_id, poll in list(self.polls.items()):
-            feed = self._watched[poll.feed_id].feed
-            is_fenced = isinstance(feed, CausalFeed) and feed.partition.keyspace.id == split.keyspace
-            if is_fenced and poll.cursor != feed.end:
-                self._end_wait(out, request_id)
 
     def on_heartbeat(self, out: StepOutput, partition_of: Callable[[PartitionId], AnyPartition | None]) -> None:
         """At every heartbeat: answer requests that have waited long enough, or whose partition is gone."""

@@ -8,8 +8,10 @@ An entry has everything that the replica changed in one step, as a MessagePack a
     removed     [key …]: deleted keys whose tombstones were removed.
     rounds      [voted, collected]: the last rounds of tombstone removal in which the replica voted, and which it
                 completed.
+    logged_ms   the wall time of the step, for the retention of the feed and the lag of its readers.
 
-The last two are left out unless the step changed one of them.
+Only a log that is kept for readers has the time. Otherwise `removed` and `rounds` are left out, too, unless the step
+changed one of them.
 """
 
 from collections.abc import Iterable
@@ -20,6 +22,10 @@ from kvstore.core.errors import Corruption
 from kvstore.replication.leaderless.messages import Operation, Record
 
 _ENCODER = msgspec.msgpack.Encoder()
+_TWO_FIELDS = b"\x92"
+_FIVE_FIELDS = b"\x95"
+"""The first byte of a short array has its length."""
+_NO_REMOVALS = _ENCODER.encode([]) + _ENCODER.encode(None)
 
 
 class LoggedStep(msgspec.Struct, array_like=True, frozen=True):
@@ -29,6 +35,7 @@ class LoggedStep(msgspec.Struct, array_like=True, frozen=True):
     operations: list[Operation]
     removed: list[bytes] = []
     rounds: tuple[int, int] | None = None
+    logged_ms: int = 0
 
 
 _DECODER = msgspec.msgpack.Decoder(LoggedStep)
@@ -44,6 +51,12 @@ def log_payload(
     if rounds is None and not removed:
         return _ENCODER.encode((records, operations))
     return _ENCODER.encode((records, operations, removed, rounds))
+
+
+def with_time(payload: bytes, logged_ms: int) -> bytes:
+    """Add the time to an entry of `log_payload`, without decoding it."""
+    left_out = _NO_REMOVALS if payload[:1] == _TWO_FIELDS else b""
+    return b"".join((_FIVE_FIELDS, payload[1:], left_out, _ENCODER.encode(logged_ms)))
 
 
 def read_payload(payload: bytes) -> tuple[list[Record], list[Operation]]:

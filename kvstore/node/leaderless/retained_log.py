@@ -11,13 +11,18 @@ The partition stores `row` in its metadata at each cut, and together with the fi
 has a row. Backups, moves and splits cannot use the log after a restart, and their retention ends when they stop.
 """
 
+from bisect import bisect_left
 from collections import deque
+from operator import attrgetter
 from typing import Final
 
 from kvstore.core.errors import Corruption
+from kvstore.core.feed_retention import CutCause
 from kvstore.core.ids import Index, Millis, PartitionId
 from kvstore.data_model.log_entries import Entry
+from kvstore.node.feeds.kept_feed import KeptFeed
 from kvstore.node.feeds.reader_hold import HELD_FACTOR, ReaderHold
+from kvstore.node.leaderless.log import read_step
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import log_key
@@ -26,6 +31,8 @@ from kvstore.storage.replica_metadata import LogSegment
 SEGMENTS_PER_LIMIT: Final = 8
 SEGMENTS_MAX: Final = 256
 """Limits the size of the row, because each start with a write adds a segment."""
+RETAINED_SEGMENTS: Final = 1_024
+"""With a retention, its size limit is divided into at most this many segments, and as many are left for starts."""
 ROW_OVERHEAD_BYTES: Final = 40
 EVICTION_BYTES: Final = 256 << 10
 """After this many new bytes, the entries that the engine can return are dropped from memory."""
@@ -43,11 +50,13 @@ class RetainedLog:
         log_id: int,
         last: int,
         bytes_max: int,
+        kept: KeptFeed,
     ) -> None:
         """The engine must have all entries up to `last`. Later ones get `log_id`."""
         self._engine = engine
         self._partition_id = partition_id
         self._bytes_max = bytes_max
+        self._kept = kept
         self.log_id = log_id
         self.last = last
         self._segments: list[LogSegment] = []
@@ -113,7 +122,9 @@ class RetainedLog:
         added = sum([len(entry.payload) + ROW_OVERHEAD_BYTES for entry in entries])
         self._open_bytes += added
         if self._open_bytes * SEGMENTS_PER_LIMIT >= self._bytes_max:
-            self._close_segment()
+            retention = self._kept.retention
+            if retention is None or self._open_bytes * RETAINED_SEGMENTS >= retention.bytes_max:
+                self._close_segment()
         self._recent += entries
         self._bytes_until_eviction -= added
         if self._bytes_until_eviction < 0:
@@ -142,10 +153,14 @@ class RetainedLog:
         self.hold.advance(now, self.last)
         if is_disk_full and self._open_bytes and self.last <= flushed:
             self._close_segment()
-        while self._can_cut(flushed, 0 if is_disk_full else HELD_FACTOR * self._bytes_max):
-            self._cut()
-        if self._can_cut(min(flushed, self.hold.index), self._bytes_max):
-            self._cut()
+        while is_disk_full and self._can_cut(flushed, 0):
+            self._cut(CutCause.FULL_DISK)
+        for _ in range(HELD_FACTOR * SEGMENTS_PER_LIMIT):  # the end of a retention can leave much more to delete
+            if not (self._can_cut(flushed, HELD_FACTOR * self._bytes_max) and self._is_past_retention()):
+                break
+            self._cut(CutCause.SIZE)
+        if self._can_cut(min(flushed, self.hold.index), self._bytes_max) and self._is_past_retention():
+            self._cut(CutCause.SIZE)
         if self.begins > begins and self.hold.is_idle and not self.is_watched:
             self._segments.clear()
             self._open_bytes = 0
@@ -155,37 +170,46 @@ class RetainedLog:
     def _can_cut(self, upto: int, kept_bytes: int) -> bool:
         if len(self._segments) == 1 or (oldest := self._segments[1]).last > upto:
             return False
-        return self.size_bytes - oldest.size_bytes >= kept_bytes or len(self._segments) > SEGMENTS_MAX
+        return self.size_bytes - oldest.size_bytes >= kept_bytes or len(self._segments) > self._segments_max
 
-    def _cut(self) -> None:
+    @property
+    def _segments_max(self) -> int:
+        return SEGMENTS_MAX if self._kept.retention is None else 2 * RETAINED_SEGMENTS
+
+    def _is_past_retention(self) -> bool:
+        """Return whether the retention of the keyspace, if it has one, lets the oldest segment go."""
+        retention = self._kept.retention
+        if retention is None or len(self._segments) > self._segments_max:
+            return True
+        oldest = self._segments[1]
+        is_too_large = self.size_bytes - oldest.size_bytes >= retention.bytes_max
+        return is_too_large or not self._kept.retains_entry(self._logged_ms(oldest.last))
+
+    def _logged_ms(self, index: int) -> int:
+        """Return the time of an entry. A damaged one counts as old, because no watch can pass it."""
+        try:
+            return read_step(self.payload(index)).logged_ms
+        except Corruption:
+            return 0
+
+    def _cut(self, cause: CutCause) -> None:
         """Drop the oldest segment with entries. Its end becomes the empty segment that marks the beginning."""
+        if self._kept.retention is not None:
+            self._kept.on_cut(self._logged_ms(self._segments[1].last), cause)
         self._segments[:2] = [self._segments[1]._replace(size_bytes=0)]
 
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def id_at(self, index: int) -> int:
         """Return the log id of an entry, from `begins` on."""
-        log_id = self.log_id
-        for segment in reversed(self._segments):
-            if segment.last < index:
-                break
-            log_id = segment.log_id
-        return log_id
+        nth = bisect_left(self._segments, index, key=attrgetter("last"))
+        return self._segments[nth].log_id if nth < len(self._segments) else self.log_id
 
     def last_of(self, log_id: int) -> int:
         """Return the last entry that this disk has from the start with this id; -1 if the id is unknown."""
         if log_id == self.log_id:
             return self.last
         return max((each.last for each in self._segments if each.log_id == log_id), default=-1)
-
-    def start_of_last(self, size_bytes: int) -> int:
-        """Return an index after which the log has at least this size, or `begins`."""
-        size_bytes -= self._open_bytes
-        for segment in reversed(self._segments):
-            if size_bytes <= 0:
-                return segment.last
-            size_bytes -= segment.size_bytes
-        return self.begins
 
     def payload(self, index: int) -> bytes:
         """Return the content of a kept entry. Raises Corruption."""

@@ -2,6 +2,7 @@
 
 Above the size, the largest archives lose their oldest writes, so busy keyspaces do not end the cursors of quiet ones.
 A periodic pass over all archives removes the writes that are too old. After a start it also finds their sizes.
+The archives of a keyspace with a retention have that age instead, and do not count towards the size.
 """
 
 from typing import Final
@@ -31,7 +32,7 @@ class ArchiveTrimmer:
         """The partition at which the present pass continues."""
 
     def run(self, out: StepOutput, *, is_clock_trusted: bool) -> None:
-        if self._archives.size_bytes > self._bytes_max:
+        if self._archives.size_bytes > self._bytes_max and self._archives.shared_bytes > self._bytes_max:
             self._trim_largest(out)
 
         now = out.now.wall
@@ -39,8 +40,7 @@ class ArchiveTrimmer:
             self._pass_began_at = now
             self._next = PartitionId(0)
         if self._next is not None:
-            oldest_kept = max(0, now - self._age_ms_max) if is_clock_trusted else 0
-            self._next = self._trim_old(out, self._next, timestamp_at(Millis(oldest_kept)))
+            self._next = self._trim_old(out, self._next, now if is_clock_trusted else 0)
 
     def _trim_largest(self, out: StepOutput) -> None:
         archives = self._archives
@@ -49,13 +49,13 @@ class ArchiveTrimmer:
 
         effort = 0
         for partition, size_bytes in largest:
-            excess_bytes = archives.size_bytes - self._bytes_max
+            excess_bytes = archives.shared_bytes - self._bytes_max
             kept_bytes = max(kept_bytes_min, size_bytes - excess_bytes)
             if kept_bytes >= size_bytes or effort >= EFFORT_BYTES_MAX:
                 return
             effort += archives.trim(out.batch, partition, bytes_max=kept_bytes)
 
-    def _trim_old(self, out: StepOutput, start: PartitionId, timestamp_min: int) -> PartitionId | None:
+    def _trim_old(self, out: StepOutput, start: PartitionId, trusted_wall_ms: int) -> PartitionId | None:
         """Continue the pass. Return where it goes on; None at its end."""
         for _ in range(ARCHIVES_AT_ONCE):
             if not self._archives.is_loaded(self, start):
@@ -63,7 +63,9 @@ class ArchiveTrimmer:
             partition = self._archives.find_from(start)
             if partition is None:
                 return None
-            if self._archives.trim(out.batch, partition, timestamp_min=timestamp_min):
+            retention = self._archives.retentions.get(partition)
+            oldest_kept = max(0, trusted_wall_ms - (self._age_ms_max if retention is None else retention.ms))
+            if self._archives.trim(out.batch, partition, timestamp_min=timestamp_at(Millis(oldest_kept))):
                 return partition  # it may have more old writes
             start = PartitionId(partition + 1)
         return start

@@ -34,7 +34,6 @@ from kvstore.core.ids import (
 )
 from kvstore.node.config import NodeConfig
 from kvstore.node.config.founders import check_founders
-from kvstore.node.feeds.split_feeds import SplitFeeds
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.level1.sealed_rows import Level1SealedRows
@@ -81,7 +80,6 @@ class ReplicaLifecycle:
         self._replicas = replicas
         self._usage = usage
         self._split_copies = split_copies
-        self._split_feeds = SplitFeeds(me, replicas)
         self._snapshots = replicas.snapshots
         self._factory = replicas.factory
         self._closed = replicas.closed
@@ -254,7 +252,8 @@ class ReplicaLifecycle:
         self._replicas.add(partition, replica_set, place)
         if isinstance(partition, CausalReplica):
             self._split_copies.apply_fence(partition)
-            self._split_feeds.on_opened(partition, place)
+            if partition.open_inherited_feed(batch):
+                self._replicas.lacking_feeds.add(partition_id)
         if isinstance(partition, MultileaderPartition):
             partition.replica.state.has_kept_log = self._kept.has_copy_of(partition_id)
 
@@ -318,8 +317,6 @@ class ReplicaLifecycle:
         # The children of a split stay closed until their rows are on disk.
         children = self._adopt_children(out.batch, metadata)
         self._closed.ahead.update(children.items())
-        if older is not None:
-            self._split_feeds.on_switch(children, older)
 
         # Usually only the changed keyspaces are examined. If replicas may have moved, all are.
         if self._closed.ahead or older is None or not _has_same_replica_sets(older, ring):

@@ -342,3 +342,34 @@ class FeedCopyPage(msgspec.Struct, frozen=True, gc=False):
     position: bytes
     is_first: bool
     log_end: bytes
+    logged_ms: list[int] = []
+    """When each batch was logged."""
+    is_watched: bool = False
+
+
+class ArchiveRequest(msgspec.Struct, frozen=True, gc=False):
+    """Send `sender` the last writes of a leader partition up to the position `before` (`feeds/archive_copy.py`)."""
+
+    group: PartitionId
+    sender: str
+    before: int
+
+
+class ArchivePage(msgspec.Struct, frozen=True, gc=False):
+    """The response to an `ArchiveRequest`: all writes between two positions. They are equal if there are no more."""
+
+    group: PartitionId
+    sender: str
+    after: int
+    before: int
+    writes: bytes
+    is_complete: bool
+    """Whether the sender expects no older writes itself."""
+
+
+class ArchivesCopied(msgspec.Struct, frozen=True, gc=False):
+    """The new replica `sender` of the move with this number has the writes that its keyspaces retain."""
+
+    change: int
+    sender: str
+    group: RaftGroupId = METADATA_GROUP

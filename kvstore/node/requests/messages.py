@@ -22,6 +22,9 @@ from kvstore.node.requests.cluster_requests import (
     AcknowledgeLossRequest,
     AddressReport,
     AlterKeyspaceRequest,
+    ArchivePage,
+    ArchiveRequest,
+    ArchivesCopied,
     BackupLogRequest,
     BackupMarkRequest,
     BackupPageRequest,
@@ -449,6 +452,9 @@ AdminRequest = (
     | LedgerPartStored
     | FeedCopyRequest
     | FeedCopyPage
+    | ArchiveRequest
+    | ArchivePage
+    | ArchivesCopied
     | StatusRequest
     | RingRequest
     | HoldLevelRequest

@@ -7,8 +7,8 @@ the children, in the same commit. So no list of changed keys grows, and the copy
 the rows of the latest flush, of which it might read an older version. Its cursor is written with the rows
 (`storage/split_records.py`), so it continues after a restart.
 
-A value goes to the child of its key. Outcomes of operations name no key, so every child gets all of them, and removes
-them only as it gets writes of its own.
+A value goes to the child of its key, and so does each change of the parent's feed (`feeds/split_feeds.py`).
+Outcomes of operations name no key, so every child gets all of them, and removes them only as it gets writes of its own.
 
 Agreement. The digest of a multi-leader replica is its vector, and that of a leaderless one its Merkle root. Finding an
 old difference between roots takes a scan, which is too slow for the pause, so leaderless replicas exchange their
@@ -40,7 +40,6 @@ have no such state.
     copies.py            all copies of the node, from their records on disk to their removal
     parent_copy.py       divides the rows of one parent while it serves clients
     agreement.py         decides when a parent can be fenced and sealed, and lets its replicas compare their records
-    lagging_watches.py   delays the fence and the seal for watches that are catching up
     children.py          makes replicas of the copied rows, at the switch
     unsealed_parents.py  saves the keys of a parent on an older disk, which its children may lack
 """

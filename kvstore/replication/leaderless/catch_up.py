@@ -70,6 +70,13 @@ class CatchUp:
         """The log entry with the last of the records and operations."""
         self._problem = ""
 
+    @classmethod
+    def for_feed(cls, source: NodeId) -> "CatchUp":
+        """Return only the comparison with a source, for a replica that has its records but not the source's feed."""
+        catch_up = cls([source], None)
+        catch_up._is_new = True
+        return catch_up
+
     def is_complete(self, state: ReplicaState) -> bool:
         """Return whether everything is on disk."""
         return self.phase is Phase.DISK and state.persisted >= self._ends_at and not state.row_repair

@@ -32,6 +32,7 @@ class Recovery:
             state.gc_epochs.set_floor(new.gc_floor)
             state.gc_epochs.vote(new.number << CHANGE_ROUND_BITS)
 
+        running = self.catch_up
         if new.replaces_lost_copies:
             if state.me in new.after and (old is None or not old.replaces_lost_copies):
                 self.catch_up = CatchUp([node for node in new.before if node not in new.after], None)
@@ -40,6 +41,8 @@ class Recovery:
         elif old is None or old.step != ReplicaChangeStep.COPYING:
             self.catch_up = _catch_up_of(state, self._copy_from)
             state.copied_bytes = 0
+        if running is not None and running is not self.catch_up:
+            state.compared_source = None  # its comparison may be unfinished
 
         if not state.lacks_records:
             return
@@ -47,6 +50,12 @@ class Recovery:
             self.rebuild = None
         elif old is None or self.rebuild is None or (old.replicas, old.dead) != (new.replicas, new.dead):
             self.rebuild = _rebuild_from(state)
+
+    def compare_for_feed(self, state: ReplicaState, source: NodeId) -> None:
+        """Compare with a replica as a new one does with its source, unless other work is going on."""
+        if self.catch_up is None and not state.lacks_records:
+            state.compared_source = None
+            self.catch_up = CatchUp.for_feed(source)
 
     def unfinished_work(self, state: ReplicaState) -> str:
         """Return why the replica cannot confirm the present step of a replica change yet; "" if it can."""

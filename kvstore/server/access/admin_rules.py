@@ -76,6 +76,10 @@ def _alter_keyspace(caller: Caller, node: Node, request: pb.AlterKeyspaceRequest
     if request.HasField("quota_bytes"):
         caller.require(ADMIN)
 
+    keyspace = node.replicas.metadata.keyspaces.get(request.name)
+    if (request.feed_retention_ms or request.HasField("feed_bytes_max")) and keyspace and keyspace.settings.quota_bytes:
+        caller.require(ADMIN)  # the quota does not count the feed
+
 
 def _keyspace_admin(
     caller: Caller, node: Node, request: pb.AcceptKeyspaceRequest | pb.SplitKeyspaceRequest | pb.CancelSplitRequest

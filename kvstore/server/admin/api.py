@@ -172,14 +172,16 @@ class AdminApi(AccessApi, BackupApi):
         check_founded(self._host.node.replicas.metadata)
         return self._ring().level
 
-    def _check_hash_tags(self, request: pb.CreateKeyspaceRequest | pb.AlterKeyspaceRequest) -> None:
+    def _check_level(self, request: pb.CreateKeyspaceRequest | pb.AlterKeyspaceRequest) -> None:
         """Raise NotYetAvailable while the leader of group 0 may be an older node, which would ignore the setting."""
         if request.hash_tags:
             require_level(Feature.HASH_TAGS, self._settled_level())
+        if request.feed_retention_ms or request.feed_bytes_max:
+            require_level(Feature.EXPIRING_CHANGES, self._settled_level())
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
         check_founded(self._host.node.replicas.metadata)
-        self._check_hash_tags(request)
+        self._check_level(request)
         settings = _decode_settings(request, tuple(self._ring().nodes.values()), self._host.node.config.limits)
         # The flag marks an unfinished restore. At format level 1 settings cannot change, so it would stay for ever.
         if request.is_incomplete and Feature.ALTERING_KEYSPACES.is_at(self._ring().level):
@@ -210,7 +212,7 @@ class AdminApi(AccessApi, BackupApi):
     async def alter_keyspace(self, request: pb.AlterKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
         require_level(Feature.ALTERING_KEYSPACES, self._settled_level())
         await self._wait_for_latest_ring(deadline_ms)
-        self._check_hash_tags(request)
+        self._check_level(request)
         keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
         await self._wait_for_all_nodes(deadline_ms)
         return encode_keyspace(keyspace, self._host.node.leader_of)

@@ -51,6 +51,7 @@ from kvstore.storage.keys import (
     EXPIRY,
     HARD_STATE,
     HISTORY,
+    INHERITED_FEED,
     JOURNAL_POSITION,
     LEVEL_HOLD,
     LOG,
@@ -64,6 +65,7 @@ from kvstore.storage.keys import (
     TRANSACTION,
     VALUE,
     WRITE_SEQUENCE,
+    inherited_feed_key,
     meta_key,
     removed_expiry_key,
     retained_feed_key,
@@ -286,6 +288,8 @@ def row_problem(key: bytes, value: bytes) -> str:
 def _has_valid_length(key: bytes) -> bool:
     """Return whether the key has the length that its table requires."""
     table = key[:1]
+    if table == META and key[_DATA_KEY_BYTES:].startswith(INHERITED_FEED):
+        return len(key) in (len(inherited_feed_key(0)), len(inherited_feed_key(0, 0)))
     if table == META:
         return key[_DATA_KEY_BYTES:] in _META_KEYS and len(key) >= _DATA_KEY_BYTES
     return len(key) >= _KEY_BYTES_MIN[table] if table in _KEY_BYTES_MIN else len(key) == _KEY_BYTES[table]

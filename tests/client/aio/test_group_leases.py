@@ -7,9 +7,8 @@ import pytest
 from kvstore.client.aio.group_leases import consumer_groups
 from kvstore.client.results import EventKind
 from kvstore.core.errors import InvalidRequest
-from kvstore.node.feeds import split_feeds
 from kvstore.testing import SimCluster
-from tests.support.client.split_watches import Reader, Writer, both_modes, drain, keys_of, pairs
+from tests.support.client.split_watches import Reader, Writer, both_modes, drain, keys_of, overflow_the_log, pairs
 
 BEFORE = pairs(b"before", 20)
 AFTER = pairs(b"after", 20)
@@ -56,14 +55,16 @@ def test_a_stopped_group_gets_the_events_from_both_sides_of_splits(mode):
 
 
 @both_modes
-def test_a_group_that_is_too_far_behind_is_told(mode, monkeypatch):
-    monkeypatch.setattr(split_feeds, "CHANGES_MAX", 5)
-    with SimCluster(1, mode=mode, partitions=1) as cluster:
+def test_a_group_that_is_too_far_behind_is_told(mode):
+    with SimCluster(1, mode=mode, partitions=1, settings={mode: {"log_bytes_max": 1 << 17}}) as cluster:
         db = cluster.client()
         consume(db)
+        overflow_the_log(cluster, db)
         db.put_many(BEFORE)
         db.alter_keyspace("default", partitions=2)
-        assert sorted(event.kind for event in consume(db)) == [EventKind.COMPACTED] * 2 + [EventKind.PUT] * 5
+        events = consume(db)
+        assert [event.kind for event in events].count(EventKind.COMPACTED) == 2
+        assert {event.key for event in events} >= set(BEFORE)
         db.put_many(AFTER)
         assert keys_of(consume(db)) == list(AFTER)
 

@@ -12,8 +12,9 @@ from kvstore.clocks.encoding import encode
 from kvstore.core.errors import FeedCompacted
 from kvstore.data_model import change_feed
 from kvstore.data_model.change_feed import Cursor
-from kvstore.node.feeds import feed_copy, inherited_feed, reader_hold
+from kvstore.node.feeds import causal_feeds, feed_copy, kept_feed, reader_hold
 from kvstore.testing import SimCluster
+from tests.support.node.causal_feeds import fail_feed_copies
 
 CAUSAL_MODES = ["leaderless", "multileader"]
 MODES = ["leader", *CAUSAL_MODES]
@@ -88,7 +89,7 @@ def test_watches_and_cursors_outlive_all_replicas(mode, replicas, at_once):
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
 @pytest.mark.detects("feed-history-reaches-the-log")
 def test_a_history_of_several_pages_is_delivered_in_order(mode, monkeypatch):
-    monkeypatch.setattr(feed_copy, "EXAMINED_MAX", 4)
+    monkeypatch.setattr(causal_feeds, "PAGE_BATCHES_MAX", 4)
     with SimCluster(nodes=2, seed=5, mode=mode, partitions=1, replicas=1) as cluster:
         db, keys = cluster.client(), [b"k%02d" % number for number in range(20)]
         with db.watch() as watch:
@@ -127,10 +128,10 @@ def test_a_leaderless_watch_gets_a_write_that_the_source_of_the_copy_lacks():
 
 
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
-def test_a_watch_reports_the_gap_if_the_only_new_replica_has_restarted(mode):
+def test_a_watch_continues_although_the_only_new_replica_has_restarted(mode):
     with SimCluster(nodes=3, seed=3, mode=mode, partitions=1, replicas=1) as cluster:
         db = cluster.client()
-        with db.watch(progress=5) as watch, db.watch(snapshot=True, progress=1) as restarting:
+        with db.watch(progress=5) as watch:
             db.put("a", b"1")
             move(cluster, db)
             (new,) = db.partitions()[0].replicas
@@ -138,16 +139,13 @@ def test_a_watch_reports_the_gap_if_the_only_new_replica_has_restarted(mode):
             cluster.start(new)
             cluster.sleep(3)
             for each in (db.watch(since=watch.cursor, progress=5), watch):
-                with pytest.raises(FeedCompacted):
-                    next(each)
-            kinds = [next(restarting).kind for _ in range(4)]
-            assert EventKind.COMPACTED in kinds and EventKind.SNAPSHOT in kinds
+                assert next(each).key == b"a"
 
 
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
 def test_a_cursor_older_than_the_history_is_refused(mode, monkeypatch):
-    monkeypatch.setattr(feed_copy, "EXAMINED_MAX", 4)
-    monkeypatch.setattr(inherited_feed, "INHERITED_BYTES_MAX", 1_000)
+    monkeypatch.setattr(causal_feeds, "PAGE_BATCHES_MAX", 4)
+    monkeypatch.setattr(kept_feed, "HELD_FACTOR", 0)
     with SimCluster(nodes=2, seed=5, mode=mode, partitions=1, replicas=1) as cluster:
         db = cluster.client()
         with db.watch(progress=5) as watch:
@@ -167,12 +165,12 @@ def test_a_history_is_freed_when_the_log_no_longer_continues_it(mode, monkeypatc
             db.put("before", b"")
         move(cluster, db)
         (place,) = db.partitions()
-        history = cluster._cluster.machines[place.replicas[0]].node.replicas.partition(place.group).inherited_feed
-        assert history._pages
+        history = cluster._cluster.machines[place.replicas[0]].node.replicas.partition(place.group).kept_feed.inherited
+        assert history.header.size_bytes
         for _ in range(12):
             db.put_many({f"k{number}": bytes(100_000) for number in range(20)})
             cluster.sleep(10)
-        assert not history._pages
+        assert not history.header.size_bytes and history.header.deleted == history.header.end
 
 
 def test_progress_is_reported_after_more_time_than_a_long_poll_takes(monkeypatch):
@@ -236,6 +234,7 @@ def test_an_idle_client_outlives_all_nodes_that_it_knew():
 @pytest.mark.parametrize("has_propagated", [False, True])
 @pytest.mark.detects("cursor-marks-recent-gaps")
 def test_a_cursor_relies_on_a_rebuilt_replica_only_after_the_propagation_time(monkeypatch, has_propagated):
+    fail_feed_copies(monkeypatch)
     monkeypatch.setattr(change_feed, "PROPAGATION_S", 20.0)
 
     def rebuild(*nodes):

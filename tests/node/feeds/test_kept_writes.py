@@ -9,6 +9,7 @@ from kvstore.errors import FeedCompacted, KvError, PreconditionFailed
 from kvstore.node.leader.state import apply_batches
 from kvstore.testing import SimCluster
 from tests.support.client.backups import kinds, restored
+from tests.support.node.causal_feeds import fail_feed_copies
 from tests.support.node.disks import table_bytes
 
 SHORT_LOG = {"raft": {"log_entries_max": 64}, "storage": {"flush_interval_ms": 100}}
@@ -201,7 +202,8 @@ def test_a_wiped_leader_lets_a_group_read_the_log_of_another(wiped):
 
 
 @pytest.mark.parametrize(("cut_s", "first_kind"), [(10, "put"), (45, "compacted")])
-def test_a_watch_waits_a_while_for_the_leaders_that_have_its_writes(cut_s, first_kind):
+def test_a_watch_waits_a_while_for_the_leaders_that_have_its_writes(cut_s, first_kind, monkeypatch):
+    fail_feed_copies(monkeypatch)
     with SimCluster(3, mode="multileader", partitions=1) as cluster:
         db = cluster.client(near="n1")
         with db.watch() as watch:
@@ -223,7 +225,8 @@ def test_a_watch_waits_a_while_for_the_leaders_that_have_its_writes(cut_s, first
 
 
 @pytest.mark.parametrize("wiped", ["n1 n2 n3", "n2 n3 n1", "n3 n1 n2"])
-def test_a_group_continues_in_the_longest_log_if_all_leaders_have_a_gap(wiped):
+def test_a_group_continues_in_the_longest_log_if_all_leaders_have_a_gap(wiped, monkeypatch):
+    fail_feed_copies(monkeypatch)
     with SimCluster(3, mode="multileader", partitions=1) as cluster:
         db = cluster.client(near="n1")
         consume(db)

@@ -6,9 +6,9 @@ import pytest
 
 from kvstore.client.results import EventKind
 from kvstore.core.errors import FeedCompacted, InvalidRequest
-from kvstore.node.feeds import split_feeds
+from kvstore.node.feeds import causal_feeds
 from kvstore.testing import SimCluster
-from tests.support.client.split_watches import Reader, Writer, both_modes, drain, keys_of, pairs
+from tests.support.client.split_watches import Reader, Writer, both_modes, drain, keys_of, overflow_the_log, pairs
 
 BEFORE = pairs(b"before", 20)
 AFTER = pairs(b"after", 20)
@@ -106,19 +106,14 @@ def test_a_cursor_continues_when_the_children_have_moved(mode):
 
 
 @both_modes
-@pytest.mark.parametrize("cause", ["lag", "restart"])
 @pytest.mark.detects("child-refuses-unknown-positions")
-def test_a_cursor_whose_changes_are_gone_gets_an_error_or_a_snapshot(mode, cause, monkeypatch):
-    if cause == "lag":
-        monkeypatch.setattr(split_feeds, "CHANGES_MAX", len(BEFORE) - 1)
-    with SimCluster(1, mode=mode, partitions=1) as cluster:
+def test_a_cursor_whose_changes_are_gone_gets_an_error_or_a_snapshot(mode):
+    with SimCluster(1, mode=mode, partitions=1, settings={mode: {"log_bytes_max": 1 << 17}}) as cluster:
         db = cluster.client()
         cursor = cursor_of(db)
         db.put_many(BEFORE)
         db.alter_keyspace("default", partitions=2)
-        if cause == "restart":
-            cluster.stop("n1")
-            cluster.start("n1")
+        overflow_the_log(cluster, db)
         with pytest.raises(FeedCompacted, match=r"'default' was split.*watch again with a snapshot"):
             events_since(db, cursor)
         notice, *rows = events_since(db, cursor, snapshot=True)
@@ -126,10 +121,25 @@ def test_a_cursor_whose_changes_are_gone_gets_an_error_or_a_snapshot(mode, cause
 
 
 @both_modes
-@pytest.mark.detects("fence-advances-cursors")
-def test_a_watch_of_quiet_keys_is_not_left_behind_by_other_writes(mode, monkeypatch):
-    monkeypatch.setattr(split_feeds, "CHANGES_MAX", 5)
+@pytest.mark.parametrize("crashes_after_s", [0.05, 0.15, 0.3, 0.6, 5])
+@pytest.mark.each_value_once
+def test_a_cursor_continues_after_a_crash_during_or_after_the_split(mode, crashes_after_s, monkeypatch):
+    monkeypatch.setattr(causal_feeds, "PAGE_BATCHES_MAX", 3)
+    with SimCluster(1, mode=mode, partitions=1) as cluster:
+        db = cluster.client(timeout=30)
+        cursor = cursor_of(db)
+        db.put_many(BEFORE)
+        db.splits.start("default", 4)
+        cluster.sleep(crashes_after_s)
+        cluster.kill("n1")
+        cluster.start("n1")
+        db.alter_keyspace("default", partitions=4)
+        db.put_many(AFTER)
+        assert keys_of(events_since(db, cursor)) == [*AFTER, *BEFORE]
 
+
+@both_modes
+def test_a_watch_of_quiet_keys_is_not_left_behind_by_other_writes(mode):
     async def scenario(db):
         reader = Reader(db.watch(prefix="after", snapshot=True))
         await asyncio.sleep(0.5)
@@ -183,31 +193,15 @@ def test_a_cursor_continues_at_a_replica_that_has_restarted_since_the_split(mode
 
 
 @both_modes
-@pytest.mark.parametrize("can_catch_up", [True, False])
-def test_a_split_waits_a_limited_time_for_a_watch_that_is_behind(mode, can_catch_up, monkeypatch):
-    monkeypatch.setattr(split_feeds, "CHANGES_MAX", 5)
+def test_a_watch_that_is_far_behind_does_not_delay_a_split(mode, monkeypatch):
+    monkeypatch.setattr(causal_feeds, "PAGE_BATCHES_MAX", 7)
     monkeypatch.setattr("kvstore.node.feeds.change_search.EXAMINED_MAX", 2)
-    loaded = pairs(b"loaded", 20 if can_catch_up else 200)
-
-    def read_slowly(watch):
-        for _ in loaded:
-            yield next(watch)
-            cluster.sleep(0.25)
-
+    loaded = pairs(b"loaded", 100)
     with SimCluster(1, mode=mode, partitions=1) as cluster:
         db = cluster.client()
         cursor = cursor_of(db)
         db.put_many(loaded)
-        with db.watch(since=cursor) as watch:
-            events = read_slowly(watch)
-            first = next(events)
-            db.splits.start("default", 2)
-            cluster.sleep(1)
-            assert db.splits.show().running.waits_for == ("n1 lets a watch catch up with partition 0",)
-            if can_catch_up:
-                assert keys_of([first, *events]) == list(loaded)
-            else:
-                with pytest.raises(FeedCompacted):
-                    list(events)
-        cluster.sleep(4)
-        assert len(db.partitions()) == 2
+        with db.watch(since=cursor, progress=1) as watch:
+            first = next(watch)
+            db.alter_keyspace("default", partitions=2, timeout=5)
+            assert keys_of([first, *drain(watch)]) == list(loaded)

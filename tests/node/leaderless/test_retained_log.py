@@ -2,7 +2,10 @@
 
 import pytest
 
+from kvstore.core.feed_retention import EarlyCuts
 from kvstore.data_model.log_entries import Entry
+from kvstore.node.feeds.inherited_feed import InheritedFeed
+from kvstore.node.feeds.kept_feed import KeptFeed
 from kvstore.node.feeds.reader_hold import HELD_FACTOR, PERIOD_MS
 from kvstore.node.leaderless.retained_log import ROW_OVERHEAD_BYTES, SEGMENTS_MAX, RetainedLog
 from kvstore.storage import entry_log
@@ -28,7 +31,8 @@ class Replica:
         self.log.is_watched = is_watched
 
     def start(self, row, log_id, last):
-        self.log = RetainedLog(self.engine, GROUP, row, log_id=log_id, last=last, bytes_max=self.bytes_max)
+        kept = KeptFeed(GROUP, InheritedFeed(self.engine, 1), None, self.bytes_max, EarlyCuts())
+        self.log = RetainedLog(self.engine, GROUP, row, log_id=log_id, last=last, bytes_max=self.bytes_max, kept=kept)
 
     def write(self, count, *, is_in_journal=False):
         batch = DiskBatch()

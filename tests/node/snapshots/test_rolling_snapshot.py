@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from kvstore.core.errors import Corruption
+from kvstore.core.feed_retention import EarlyCuts
 from kvstore.data_model.log_entries import LogPosition, PartitionSettings
 from kvstore.node.snapshots import rolling as rolling_snapshot
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
@@ -114,7 +115,7 @@ class Receiver:
 
     def restart(self):
         self.store = SnapshotStore(self.engine, 1_024, next_storage_id(self.engine))
-        archive = FeedArchive(self.engine, GROUP, NodeArchives(self.engine), rows_max=1, bytes_max=1)
+        archive = FeedArchive(self.engine, GROUP, NodeArchives(self.engine, EarlyCuts()), rows_max=1, bytes_max=1)
         self.receiver = SharedSnapshotReceiver(GROUP, self.store, {}, archive)
 
     @property

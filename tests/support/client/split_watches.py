@@ -68,3 +68,11 @@ class Reader:
         if not self._task.cancelled():
             self._task.result()
         return keys_of(self.events)
+
+
+def overflow_the_log(cluster, db):
+    """Write and delete more than readers can hold of a log with 128 KiB."""
+    for number in range(30):
+        db.put(f"filler{number}", bytes(100_000))
+        db.delete(f"filler{number}")
+        cluster.sleep(2)

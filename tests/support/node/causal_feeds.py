@@ -4,6 +4,7 @@ from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
 from kvstore.clocks.encoding import decode
 from kvstore.core.ids import NodeId
 from kvstore.data_model.change_feed import decode_records
+from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.requests.messages import FeedFound
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
@@ -19,3 +20,8 @@ def events(found: FeedFound) -> list[tuple[bytes, Versions]]:
 
 def values(found: FeedFound) -> list[tuple[bytes, list[bytes]]]:
     return [(key, sorted(versions.values)) for key, versions in events(found)]
+
+
+def fail_feed_copies(monkeypatch):
+    """Leave rebuilt replicas without the feed of their peers."""
+    monkeypatch.setattr(FeedCopies, "_sources_of", lambda self, replica: [])

@@ -5,9 +5,10 @@ that it stays short.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 
-from kvstore.core.errors import Corruption
+from kvstore.core.errors import Corruption, NotReady
 from kvstore.core.ids import Index, PartitionId
 from kvstore.data_model.log_entries import Entry, subentries_of
 from kvstore.node.leader.group.partition_group import PartitionGroup
@@ -78,6 +79,47 @@ def archive_next_slice(batch: DiskBatch, group: PartitionGroup, partition: Parti
     return end >= upto
 
 
+def writes_before(group: PartitionGroup, partition: PartitionId, upto: int) -> tuple[int, list[LoggedWrites]]:
+    """Return a position, and the writes of a partition from there up to `upto`: as many as one step may read.
+
+    The position is `upto` if this replica has nothing older. Raises NotReady.
+    """
+    offset = group.offset_of(partition)
+    start = group.log_start_of(partition)
+    if upto - offset > group.raft.commit or not group.archive.is_stored(partition):
+        raise NotReady("this replica does not have these writes on its disk yet")
+
+    found: list[LoggedWrites] = []
+    size_bytes = 0
+    newest_first = _logged_before(group, partition, upto) if upto - offset > start else None
+    for examined, (after, writes) in enumerate(newest_first or group.archive.read_back(partition, upto)):  # noqa: B007
+        if writes is None or examined >= SUBENTRIES_AT_ONCE or size_bytes >= BYTES_AT_ONCE:
+            break
+        found.append(writes)
+        size_bytes += sum(len(batch) for subentry in writes.subentries for batch in subentry.batches)
+    return after, found[::-1]
+
+
+def _logged_before(
+    group: PartitionGroup, partition: PartitionId, upto: int
+) -> Iterator[tuple[int, LoggedWrites | None]]:
+    """Like `FeedArchive.read_back`, for a slice of the log."""
+    offset = group.offset_of(partition)
+    index = Index(upto - offset)
+    first = max(group.log_start_of(partition), index - ENTRIES_AT_ONCE)
+    read_bytes = 0
+    with suppress(Corruption):
+        while index > first and read_bytes < BYTES_AT_ONCE:
+            (entry,) = group.raft.log.between(Index(index - 1), index)
+            read_bytes += len(entry.payload)
+            if entry.payload:
+                first_timestamp, subentries = subentries_of(entry.payload, group.id, partition.__eq__)
+                if subentries:
+                    yield index + offset, LoggedWrites(index + offset, first_timestamp, subentries)
+            index = Index(index - 1)
+    yield index + offset, None
+
+
 class FeedStarts:
     """Finds how far back in time the feeds of a group's partitions reach on this replica."""
 
@@ -89,6 +131,8 @@ class FeedStarts:
 
     def of(self, partition: PartitionId) -> int:
         """Return a timestamp that no write in the feed precedes."""
+        if self._group.archive.is_incomplete(partition):
+            return 0
         archived = self._group.archive.first_timestamp(partition)
         if archived is not None:
             return archived

@@ -5,13 +5,14 @@ The base class decides after each flush where to cut, and calls `cut`.
 The change feed of a partition is in the log of the group, and before that in the archive of the partition
 (`storage/feed_archive.py`). Entries go to the archive when the log is cut, and before a hand-over moves the partition
 to another group. A keyspace that still fills a large part of the log needs no archive. So the writes of the busiest
-keyspaces, which cause the cuts, are not written a second time; only those of quiet keyspaces are.
+keyspaces, which cause the cuts, are not written a second time; only those of quiet keyspaces are, and of those
+with a `feed_retention`.
 
 Most keyspaces never have a reader of their past writes. So a shared group retains the feed of a partition only after
-the entry `RetainFeeds`. Its leader proposes that for the first watch or backup of the keyspace, and returns no cursor
-before it is committed. A cut archives no writes of partitions without a retained feed. Hand-overs and snapshots may do
-so; such an archive is discarded when a cut drops later writes. If the group retains no feed at all, its log is short,
-unless a replica lags or is down.
+the entry `RetainFeeds`. Its leader proposes that for a keyspace with a retention, or at its first watch or backup, and
+returns no cursor before it is committed. A cut archives no writes of partitions without a retained feed. Hand-overs and
+snapshots may do so; such an archive is discarded when a cut drops later writes. If the group retains no feed at all,
+its log is short, unless a replica lags or is down.
 """
 
 from bisect import bisect_left
@@ -115,8 +116,13 @@ class SharedLogCompaction(LogCompaction):
         # `unarchived` are the partitions whose writes before the cut go to no archive.
         if whole:
             unarchived = {each for each, row in self._rows.items() if row.storage_id != NO_DATA}
+            for partition in unarchived if self._raft.log.damaged_upto <= start else ():
+                self._group.archive.on_full_disk(partition, out.now.wall)
         else:
             skipped, has_quiet = self._usage.before_cut(start, cut, self._count_retained)
+            if with_retention := set(filter(self._has_retention, skipped)):
+                skipped -= with_retention
+                has_quiet = True
             unarchived = {each for keyspace in skipped for each in self._stored_of(keyspace)}
             if not self._begin_archives(out.batch, unarchived):
                 self.cut_wanted = cut
@@ -138,6 +144,10 @@ class SharedLogCompaction(LogCompaction):
     def _find_keyspace(self, keyspace: int) -> Keyspace | None:
         """Return a keyspace as this node's copy of the cluster's metadata has it; None if it is unknown there."""
         return self._group.keyspaces.by_id(KeyspaceId(keyspace))
+
+    def _has_retention(self, keyspace: int) -> bool:
+        known = self._find_keyspace(keyspace)
+        return known is not None and known.settings.feed_retention is not None
 
     def _stored_of(self, keyspace: int) -> list[PartitionId]:
         """Return the partitions of a keyspace whose rows this group has."""

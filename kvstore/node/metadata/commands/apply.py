@@ -103,8 +103,11 @@ _COMMANDS: msgspec.msgpack.Decoder[MetadataCommand] = msgspec.msgpack.Decoder(Me
 
 def encode_command(command: MetadataCommand) -> bytes:
     body = _ENCODER.encode(command)
-    if isinstance(command, CreateKeyspace | CreateInGroups | AlterKeyspace) and command.settings.hash_tags:
-        return format_levels.add_level_prefix(Feature.HASH_TAGS.level, body)
+    if isinstance(command, CreateKeyspace | CreateInGroups | AlterKeyspace):
+        if command.settings.feed_retention_ms or command.settings.feed_bytes_max:
+            return format_levels.add_level_prefix(Feature.EXPIRING_CHANGES.level, body)
+        if command.settings.hash_tags:
+            return format_levels.add_level_prefix(Feature.HASH_TAGS.level, body)
     if isinstance(command, EnableTransactions):
         return format_levels.add_level_prefix(Feature.LEADERLESS_TRANSACTIONS.level, body)
     if isinstance(command, SwitchKeyspaces):

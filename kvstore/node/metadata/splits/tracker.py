@@ -200,7 +200,7 @@ def _unfinished_replicas(keyspace: Keyspace, stage: SplitStage, reports: Reports
 
 def _work_on(partition: Partition, stage: SplitStage, report: SplitReport) -> str:
     if any(parent.parent == partition.id and parent.waits_for_watch for parent in report.parents):
-        return "lets a watch catch up with"
+        return "divides the change feed of"
     return _WORK[stage]
 
 

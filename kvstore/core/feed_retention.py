@@ -1,0 +1,46 @@
+"""How long the change feeds of a keyspace keep its writes, and a node's record of feeds that have lost them sooner.
+
+Each mode keeps the writes where it has them anyway: leader mode in its archives (`storage/feed_archive.py`), and the
+other modes in their logs, which a move or a split continues (`node/feeds/inherited_feed.py`).
+"""
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from kvstore.core.ids import PartitionId
+
+FEED_BYTES_DEFAULT: Final = 1 << 30
+FEED_BYTES_LIMIT: Final = 16 << 30
+"""The largest `feed_bytes_max`. A leaderless log is deleted in parts that grow with it."""
+
+
+class Retention(NamedTuple):
+    """Each replica of a partition keeps its changes for `ms`, unless they take more than `bytes_max`."""
+
+    ms: int
+    bytes_max: int
+
+
+class CutCause(StrEnum):
+    """Why a feed has lost changes early, with the remedy."""
+
+    SIZE = "a partition has reached its size limit: raise it with `kvstore keyspace alter --feed-bytes-max`"
+    FULL_DISK = "the disk was full: free some space, or lower the retention"
+    NO_SOURCE = "no other replica has sent its older changes: let the consumers catch up before more replicas move"
+
+
+class EarlyCut(NamedTuple):
+    """The feed lacks the changes that were logged up to the wall time `upto_ms`."""
+
+    upto_ms: int
+    cause: CutCause
+
+
+class EarlyCuts:
+    """The last cut of each partition that was not due to age. The record ends with the process."""
+
+    def __init__(self) -> None:
+        self.by_partition: dict[PartitionId, EarlyCut] = {}
+
+    def record(self, partition: PartitionId, upto_ms: int, cause: CutCause) -> None:
+        self.by_partition[partition] = EarlyCut(upto_ms, cause)

@@ -1,0 +1,221 @@
+"""Completes the feed archives of leader keyspaces with a retention, from the other replicas.
+
+A snapshot brings only the newest writes of a partition, so that its size does not depend on the retention. The replica
+fetches the older ones afterwards, the newest first, until its archive covers the retention or no peer has more. It also
+asks after each start, so nothing of the copy is stored but the archive itself. Until then a cursor from before the
+archive gets NotReady, the results of old writes stay in the client table, and a move keeps its old replicas.
+"""
+
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.core.feed_retention import CutCause
+from kvstore.core.ids import Millis, NodeId, PartitionId, ReplicaSetId
+from kvstore.node.leader.group.archiving import writes_before
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.cluster_requests import ArchivePage, ArchiveRequest, ArchivesCopied
+from kvstore.node.requests.forwards import Forwards
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.disk_space import DiskSpace
+from kvstore.partitioning.keyspace_table import NO_KEYSPACES
+from kvstore.partitioning.replica_change import ReplicaChange
+from kvstore.storage.feed_archive import LoggedWrites
+
+RESEND_MS: Final = 1_000
+SILENCE_MS_MAX: Final = 60_000
+"""Time for which a copy waits for peers that are down or do not answer."""
+REQUESTS_MAX: Final = 8
+EXAMINED_AT_ONCE: Final = 64
+"""The most partitions that one heartbeat examines."""
+
+_WRITES = msgspec.msgpack.Decoder(list[LoggedWrites])
+
+
+@dataclass
+class _Copy:
+    before: int
+    """The position at which the feed of this replica begins."""
+    progressed_at: Millis
+    resend_at: int = 0
+    exhausted: set[NodeId] = field(default_factory=set)
+    """The peers that have nothing older."""
+    has_complete_peer: bool = False
+    """Whether one of them was not copying itself. Then the peers that are down are not awaited."""
+
+
+class ArchiveCopies:
+    """Both sides of the copies at one node."""
+
+    def __init__(
+        self, me: NodeId, replicas: Replicas, liveness: Liveness, forwards: Forwards, disk_space: DiskSpace
+    ) -> None:
+        self._me = me
+        self._replicas = replicas
+        self._archives = replicas.factory.archives
+        self._liveness = liveness
+        self._forwards = forwards
+        self._disk_space = disk_space
+        self._keyspaces = NO_KEYSPACES
+        self._copies: dict[PartitionId, _Copy] = {}
+        self._confirmed: dict[int, set[str]] = {}
+        """The new replicas that have their archives, by the number of the running move."""
+
+    def on_heartbeat(self, out: StepOutput) -> None:
+        self._follow_retentions()
+        if not self._archives.retentions:
+            return
+
+        incomplete = self._archives.incomplete
+        for partition in list(islice(incomplete, EXAMINED_AT_ONCE)):
+            incomplete[partition] = incomplete.pop(partition)  # moves it to the end of the line
+            self._advance(out, partition)
+
+        changes = self._replicas.metadata.changes
+        self._confirmed = {each.number: self._confirmed.get(each.number, set()) for each in changes}
+        for change in changes:
+            if self._me in change.arriving and self._has_archives(change.replica_set_id):
+                for node in change.before:
+                    self._forwards.notify(out, ArchivesCopied(change.number, self._me), node, after_fsync=True)
+
+    def _follow_retentions(self) -> None:
+        """Tell the archives which of them have a retention."""
+        keyspaces = self._replicas.metadata.keyspaces
+        if keyspaces is self._keyspaces:
+            return
+
+        retentions = self._archives.retentions
+        for before, after in keyspaces.changes_since(self._keyspaces):
+            retention = None if after is None or after.settings.mode != "leader" else after.settings.feed_retention
+            if retention is not None and after is not None:
+                self._archives.incomplete |= {each.id: None for each in after.partitions if each.id not in retentions}
+                retentions |= {each.id: retention for each in after.partitions}
+            elif before is not None and before.settings.feed_retention is not None:
+                for each in before.partitions:
+                    retentions.pop(each.id, None)
+                    self._end(each.id)
+        self._keyspaces = keyspaces
+
+    def _group_of(self, partition: PartitionId) -> SharedGroup | None:
+        group = self._keyspaces.shared_group_of(partition)
+        replica = None if group is None else self._replicas.by_id(group)
+        return replica if isinstance(replica, SharedGroup) else None
+
+    # ── the replica that copies ──────────────────────────────────────────────────────────────────────────────────────
+
+    def _advance(self, out: StepOutput, partition: PartitionId) -> None:
+        """Request the next page if that is due, or end the copy."""
+        now = out.now.monotonic
+        group = self._group_of(partition)
+        if group is None or group.data_of(partition) is None:
+            self._end(partition)  # the snapshot that brings the partition begins a copy
+            return
+
+        before = _start_of(group, partition)
+        copy = self._copies.get(partition)
+        if copy is None or copy.before != before:
+            copy = self._copies[partition] = _Copy(before, now)
+        if now < copy.resend_at:
+            return
+
+        replica_set = group.replica_set
+        peers = [each for each in replica_set.nodes if each not in {self._me, *replica_set.dead, *copy.exhausted}]
+        up = [each for each in peers if not self._liveness.is_down(each)]
+        has_asked_all = not peers or (copy.has_complete_peer and not up)
+        if has_asked_all or now - copy.progressed_at > SILENCE_MS_MAX or not self._has_room(out, group, partition):
+            self._end(partition)
+        elif sum(now < each.resend_at for each in self._copies.values()) >= REQUESTS_MAX:
+            copy.progressed_at = now  # waiting for its turn is no failure
+        elif up:
+            # A peer that does not answer is passed over after a while.
+            peer = up[(now - copy.progressed_at) // (2 * RESEND_MS) % len(up)]
+            copy.resend_at = now + RESEND_MS
+            self._forwards.notify(out, ArchiveRequest(partition, self._me, before), peer, after_fsync=True)
+
+    def _has_room(self, out: StepOutput, group: SharedGroup, partition: PartitionId) -> bool:
+        """Return whether there can be older writes that the limits of the archive allow."""
+        early_cuts = self._archives.early_cuts
+        oldest_ms = wall_of(Timestamp(group.archive.first_timestamp(partition) or 0))
+        if self._disk_space.is_full:
+            early_cuts.record(partition, oldest_ms or out.now.wall, CutCause.FULL_DISK)
+
+        # An archive that has made room on a full disk would fill it again.
+        cut = early_cuts.by_partition.get(partition)
+        if not _start_of(group, partition) or (cut is not None and cut.cause is CutCause.FULL_DISK):
+            return False
+
+        retention = self._archives.retentions[partition]
+        is_old_enough = 0 < oldest_ms < out.now.wall - retention.ms
+        return not is_old_enough and group.archive.size_of(partition) < retention.bytes_max
+
+    def _end(self, partition: PartitionId) -> None:
+        self._archives.incomplete.pop(partition, None)
+        self._copies.pop(partition, None)
+
+    def on_page(self, out: StepOutput, page: ArchivePage) -> None:
+        """Put older writes in front of the archive, and ask for more."""
+        partition = page.group
+        group = self._group_of(partition)
+        copy = self._copies.get(partition)
+        if group is None or copy is None or group.data_of(partition) is None:
+            return
+        if not page.before == copy.before == _start_of(group, partition):
+            return  # the answer to an earlier request
+
+        copy.resend_at = 0
+        if page.after < page.before:
+            group.archive.prepend(out.batch, partition, page.after, page.before, _WRITES.decode(page.writes))
+        else:
+            copy.exhausted.add(NodeId(page.sender))
+            copy.has_complete_peer |= page.is_complete
+        self._advance(out, partition)
+
+    # ── the source ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def on_request(self, out: StepOutput, request: ArchiveRequest) -> None:
+        """Send the last writes before a position. Raises NotReady."""
+        partition = request.group
+        group = self._group_of(partition)
+        after = request.before
+        writes: list[LoggedWrites] = []
+        is_complete = False
+        if group is not None and group.data_of(partition) is not None:
+            after, writes = writes_before(group, partition, request.before)
+            is_complete = partition not in self._archives.incomplete
+        page = ArchivePage(partition, self._me, after, request.before, msgspec.msgpack.encode(writes), is_complete)
+        self._forwards.notify(out, page, NodeId(request.sender))
+
+    # ── moves ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _retained_in(self, group: ReplicaSetId) -> list[PartitionId]:
+        return [each for each in self._archives.retentions if self._keyspaces.shared_group_of(each) == group]
+
+    def _has_archives(self, replica_set_id: ReplicaSetId) -> bool:
+        """Return whether this replica of a group has partitions with a retention, and all their older writes."""
+        group = self._replicas.by_id(replica_set_id)
+        retained = self._retained_in(replica_set_id)
+        if not isinstance(group, SharedGroup) or not retained:
+            return False
+        return all(group.data_of(each) is not None and each not in self._archives.incomplete for each in retained)
+
+    def on_copied(self, out: StepOutput, notice: ArchivesCopied) -> None:
+        if notice.change in self._confirmed:
+            self._confirmed[notice.change].add(notice.sender)
+
+    def waits_for(self, change: ReplicaChange) -> str:
+        """At the leader of a group: return what a move waits for when its new replicas have the rows; "" if nothing."""
+        if change.present_step.name != "copying" or not self._retained_in(change.replica_set_id):
+            return ""
+        copying = [each for each in change.arriving if each not in self._confirmed.get(change.number, ())]
+        return f"waits until {copying[0]} has copied the retained change feeds" if copying else ""
+
+
+def _start_of(group: SharedGroup, partition: PartitionId) -> int:
+    """Return the position after which a replica has all writes of a partition."""
+    archived_after = group.archive.after(partition)
+    return group.log_start_of(partition) + group.offset_of(partition) if archived_after is None else archived_after

@@ -1,0 +1,91 @@
+"""Decides what a leaderless or multileader replica keeps of its change feed: its inherited feed, and then its log.
+
+Every replica keeps `log_bytes_max` for its watches. The retention of the keyspace only adds to that. Entries have the
+time at which this replica logged them, so a write that has arrived late is kept as long as any other.
+"""
+
+from typing import Final
+
+from kvstore.core.feed_retention import CutCause, EarlyCuts, Retention
+from kvstore.core.ids import PartitionId
+from kvstore.node.feeds.inherited_feed import InheritedFeed
+from kvstore.node.feeds.reader_hold import HELD_FACTOR
+from kvstore.storage.engine import DiskBatch
+
+INHERITED_FACTOR: Final = 2
+"""A feed with an inherited part may have this multiple of `log_bytes_max`: pages can be larger than their entries."""
+
+
+class KeptFeed:
+    """The limits of one replica's feed."""
+
+    def __init__(
+        self,
+        partition: PartitionId,
+        inherited: InheritedFeed,
+        retention: Retention | None,
+        log_bytes_max: int,
+        early_cuts: EarlyCuts,
+    ) -> None:
+        self._partition = partition
+        self.inherited = inherited
+        self.retention = retention
+        self._log_bytes_max = log_bytes_max
+        self._early_cuts = early_cuts
+        self.trusted_wall_ms = 0
+        """The last time of a clock that was known to be right. A wrong one must not end the retention."""
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the replica keeps its log for watches, even before it has seen one."""
+        return self.retention is not None or self.inherited.header.is_watched
+
+    def is_retained(self, logged_ms: int) -> bool:
+        """Return whether the retention covers a change of this time."""
+        return self.retention is not None and logged_ms >= self.trusted_wall_ms - self.retention.ms
+
+    def retains_entry(self, logged_ms: int) -> bool:
+        """Like `is_retained`, for the log. It has to continue the inherited feed, whose end may be younger."""
+        header = self.inherited.header
+        return self.is_retained(logged_ms if header.continues_at is None else max(logged_ms, header.last_logged_ms))
+
+    def on_cut(self, logged_ms: int, cause: CutCause) -> None:
+        """Handle that the changes up to this time are lost."""
+        if self.is_retained(logged_ms):
+            self._early_cuts.record(self._partition, logged_ms, cause)
+
+    def on_log_cut(self, batch: DiskBatch, begins: int) -> None:
+        """Drop the inherited feed if the log, which now begins after this entry, no longer continues it."""
+        continues_at = self.inherited.header.continues_at
+        if continues_at is not None and continues_at < begins:
+            self.inherited.clear()
+            self.inherited.store(batch)
+
+    def trim(self, batch: DiskBatch, log_bytes: int, *, is_held: bool, is_disk_full: bool = False) -> bool:
+        """Delete some inherited pages beyond the limits. Return whether there were any.
+
+        `log_bytes` is the size of the log after them. `is_held`: the feed has running readers.
+        """
+        header = self.inherited.header
+        if header.deleted == header.end:
+            return False
+        if is_disk_full and header.first < header.end:
+            self.on_cut(header.last_logged_ms, CutCause.FULL_DISK)
+            self.inherited.clear()
+
+        def is_surplus(logged_ms: int, later_bytes: int) -> bool:
+            kept_bytes = self._log_bytes_max * (HELD_FACTOR if is_held else INHERITED_FACTOR)
+            if self.retention is not None and self.is_retained(logged_ms):
+                kept_bytes = max(kept_bytes, self.retention.bytes_max)
+            if later_bytes + log_bytes < kept_bytes:
+                return False
+            self.on_cut(logged_ms, CutCause.SIZE)
+            return True
+
+        return self.inherited.trim(batch, is_surplus)
+
+    def for_child(self, inherited: InheritedFeed) -> "KeptFeed":
+        """Return the same limits for the feed that a child of a split inherits."""
+        child = KeptFeed(self._partition, inherited, self.retention, self._log_bytes_max, self._early_cuts)
+        child.trusted_wall_ms = self.trusted_wall_ms
+        return child
