@@ -6,6 +6,7 @@
     verbs/                 the commands of the command line and the shell
     splits/                the commands that give a keyspace more partitions
     copying/               the command that makes a keyspace equal to another one
+    salvage/               the command that turns damaged data directories into a backup
     bench/                 the command that measures a cluster
     shell/                 the interactive shell, its backslash commands and scripts
     commandline.py         the registry as a click program; the shell uses the same parser

@@ -10,11 +10,17 @@ from typing import Final, NamedTuple
 from kvstore.core.text_format import format_names
 
 RECOVERY_ADVICE: Final = "keep the other nodes running, or run kvstore cluster recover if their disks are lost, too"
-SALVAGE: Final = "Afterwards `kvstore node salvage MOVED_DIR NEW_DIR` saves the keys that no other node has"
+SALVAGE: Final = (
+    "If keys have no intact replica, stop the application until `kvstore node salvage MOVED_DIR NEW_DIR` has saved "
+    "them and they are back"
+)
 LAST_RESORT: Final = "Restore a backup only if no copy is intact"
-LAST_WRITES: Final = (
-    "A file that you skip would bring deleted keys back. If the intact replicas were down or behind, it may also have "
-    "writes that they lack. To find those, run `kvstore import -k NEW_KEYSPACE FILE`, and compare the two keyspaces."
+RESTORE_SALVAGE: Final = (
+    "Keep the application stopped, or it will take the missing keys for absent. Restore once `kvstore status` is "
+    "healthy, and then start the application:"
+)
+SALVAGE_SCOPE: Final = (
+    "A new cluster gets all keyspaces and users. The former cluster gets only the partitions that it has lost."
 )
 
 
@@ -60,7 +66,7 @@ def for_last_replicas(down: Collection[str], keyspaces: Collection[str]) -> str:
 def for_lost_replicas(keyspaces: Collection[str]) -> str:
     return (
         f"the lost disk had the only replica of some partitions of {format_names(keyspaces)}. If its files are left, "
-        f"kvstore node salvage saves their keys. {LAST_RESORT}"
+        f"kvstore node salvage saves their keys; stop the application until they are restored. {LAST_RESORT}"
     )
 
 
@@ -75,17 +81,10 @@ def for_damaged_directory(path: str, *, has_peers: bool) -> str:
     folder = shlex.quote(path)
     if not has_peers:
         return (
-            f"No other node has this data: `kvstore node salvage {folder} NEW_DIR` saves what is intact. For the rest, "
-            "restore a backup"
+            f"No other node has this data: `kvstore node salvage {folder} NEW_DIR` saves what is intact. Stop the "
+            "application, and restore that; or restore a backup, if it is more complete"
         )
     return (
         f"Keep these files: move {folder} away and start this node again. It then fetches what other replicas have. "
         f"If too few are intact, `kvstore status` asks for `kvstore cluster recover`. {SALVAGE}. {LAST_RESORT}"
     )
-
-
-def for_salvaged_keys(replicas: Sequence[str]) -> str:
-    """Say when to import them. Beside an intact replica, an import would bring back the keys that it has deleted."""
-    if len(replicas) == 1:
-        return "No other node has them, so import them:"
-    return f"Skip them unless the disks of {', '.join(replicas)} were ALL damaged or lost:"

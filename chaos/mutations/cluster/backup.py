@@ -7,10 +7,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.backup import blocks, pages, predecessor, restore, retention, take
+from kvstore.client.backup import blocks, pages, predecessor, refill, restore, retention, take
 from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.in_place import InPlaceDestination
+from kvstore.client.backup.losses import Losses
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
 from kvstore.clocks import encoding
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
@@ -19,6 +20,7 @@ from kvstore.node.backup.causal_sources import LeaderlessSource
 from kvstore.node.backup.raft_source import ExecutedWrites
 from kvstore.node.backup.service import BackupService
 from kvstore.node.pending_writes import PendingWrites
+from kvstore.node.storage import salvaged_rows
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.server.admin.backup import BackupApi
 from kvstore.server.admin.timestamp_floor import TimestampFloor
@@ -191,6 +193,21 @@ RULES = (
         "switches-pass-on-groups",
         "The consumer groups of a replaced keyspace get every write after the switch.",
         replace_with(predecessor, "store_group_starts", _skip),
+    ),
+    Rule(
+        "salvage-prefers-the-newest",
+        "An older directory supplies only the keys that the newer ones are known to have lost.",
+        replace_with(salvaged_rows, "_may_lack", lambda replica, key, timestamp: True),
+    ),
+    Rule(
+        "refills-spare-intact-partitions",
+        "A salvage is restored only in the partitions that its cluster has lost.",
+        replace_with(Losses, "includes", lambda self, keyspace, partition: True),
+    ),
+    Rule(
+        "refills-spare-covered-writes",
+        "A salvage brings back no multileader write that a present leader has applied.",
+        replace_with(refill, "descends", lambda vector, context: False),
     ),
     Rule(
         "prune-keeps-ancestors",

@@ -1,7 +1,6 @@
 """kvstore node and kvstore merge: run a node in this process, and check its configuration, functions and data."""
 
 import os
-import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
 from pathlib import Path
@@ -16,13 +15,10 @@ from kvstore.cli.node_process import has_cluster_in_environment, read_node_confi
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
-from kvstore.core.recovery_advice import LAST_WRITES, for_salvaged_keys
-from kvstore.core.text_format import format_names
 from kvstore.system import require_posix
 
 if TYPE_CHECKING:
     from kvstore.node.config import NodeConfig
-    from kvstore.server.storage.salvage import KeyFile, Salvaged
 
 DAMAGED = 1
 INLINE_COLUMNS_MAX = 100
@@ -175,55 +171,9 @@ def verify(context: Context, parsed: Parsed) -> CliResult:
 
 
 def salvage(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.server.storage.salvage import salvage_directory
+    from kvstore.cli.salvage import command
 
-    source = str(parsed.word("dir"))
-    target = str(parsed.word("new_dir"))
-    found = salvage_directory(Path(source), Path(target))
-
-    lines = [f"{target} has what is intact of {source}."]
-    if found.lost_rows or found.lost_entries or not found.gaps:
-        entries = f"log entries, each with one or more writes, {found.lost_entries:,}"
-        lines.append(f"Known to be lost: rows {found.lost_rows:,}; {entries}.")
-    lines += [f"An unknown number of keys may be lost: {gap}." for gap in dict.fromkeys(found.gaps)]
-    lines.append("Keys may be missing or outdated, and deleted ones may be back.")
-    lines += import_steps(found)
-    if found.manifest is not None:
-        lines += ["", f"Import into a new database. {target} also opens as a data directory, but only for an export."]
-
-    document = {
-        "dir": source,
-        "new_dir": target,
-        "lost_rows": found.lost_rows,
-        "lost_log_entries": found.lost_entries,
-        "gaps": found.gaps,
-        "files": [{"file": str(f.path), "keys": f.keys, "replicas": f.replicas} for f in found.files.values()],
-    }
-    return ReportResult(blocks=[StyledLine(line) for line in lines], document=document)
-
-
-def import_steps(found: "Salvaged") -> Iterator[str]:
-    """Yield when each salvaged file should be imported, and the commands."""
-    if found.elsewhere:
-        yield f"Only other nodes have some partitions of {format_names(found.elsewhere)}."
-    for file in found.files.values():
-        yield from ("", *_steps_for(file))
-    if any(len(file.replicas) > 1 for file in found.files.values()):
-        yield from ("", LAST_WRITES)
-
-
-def _steps_for(file: "KeyFile") -> Iterator[str]:
-    path = shlex.quote(str(file.path))
-    count = format_count(file.keys, "key")
-    if (settings := file.settings) is None:
-        yield f"{count} of an unknown keyspace. Import them into a new keyspace, and compare:"
-        yield f"  kvstore import -k NEW_KEYSPACE {path}"
-        return
-
-    create = f"  kvstore keyspace create {settings.name} --if-absent --mode {settings.mode} -n {settings.replicas}"
-    yield f"{settings.name}: {count}. {for_salvaged_keys(file.replicas)}"
-    yield create if settings.mode == "leader" else f"{create} --conflicts {settings.conflicts}"
-    yield f"  kvstore import -k {settings.name} {path}{'' if settings.merges else ' --if-absent'}"
+    return command.salvage([str(word) for word in parsed.words("dir")], str(parsed.word("new_dir")))
 
 
 def accept_older(context: Context, parsed: Parsed) -> CliResult:
@@ -407,18 +357,28 @@ COMMANDS = (
     ),
     CliCommand(
         ("node", "salvage"),
-        "save the intact keys of a damaged data directory, for an import",
+        "save what is intact of damaged data directories as a backup",
         salvage,
         section="nodes",
         where=Availability.CLI,
         advice={"ConfigError": "", "Corruption": "", "Unavailable": ""},
         arguments=(
-            Argument("dir", ArgumentType.FOLDER, metavar="DIR", help="the damaged directory, which is not changed"),
-            Argument("new_dir", ArgumentType.FOLDER, metavar="NEW_DIR", help="a new folder for the keys"),
+            Argument(
+                "dir",
+                ArgumentType.FOLDER,
+                metavar="DIR",
+                many=True,
+                help="of one cluster; they are not changed",
+            ),
+            Argument("new_dir", ArgumentType.FOLDER, metavar="NEW_DIR", help="a new folder for the backup"),
         ),
-        examples=(Example("node salvage ./notes ./notes-salvaged"),),
-        about="Writes files of keys for each keyspace, and says what is lost and which files to import. For a single\n"
-        "node or an embedded database, NEW_DIR also opens as a data directory.",
+        examples=(Example("node salvage ./notes ./notes-salvaged"), Example("node salvage ./n1 ./n2 ./n3 ./salvaged")),
+        about="Says what is lost. `cluster restore NEW_DIR` brings the rest back, with settings and users. Each\n"
+        "partition comes from its newest directory. An older one adds only the rows that are known to be lost\n"
+        "there, and leaderless or multi-leader writes that never arrived there.\n"
+        "NEW_DIR needs room for a copy of each DIR, and for twice the keys: it also gets them as files for\n"
+        "`import`. Those of an unknown keyspace are only in `_unknown-N.jsonl`. For a single node or an embedded\n"
+        "database, NEW_DIR also opens as a data directory.",
     ),
     CliCommand(
         ("node", "accept-older"),

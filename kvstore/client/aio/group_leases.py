@@ -30,7 +30,7 @@ from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.options import Options
 from kvstore.client.recipes.renewal import complete_all
 from kvstore.client.records import Record
-from kvstore.client.rpc.connection_pool import find_route
+from kvstore.client.rpc.connection_pool import call_admin, find_route
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -41,6 +41,7 @@ from kvstore.core.ids import PartitionId
 from kvstore.core.ranges import range_after
 from kvstore.data_model.change_feed import ByPartition, Positions, by_partition
 from kvstore.data_model.watch_groups import WATCH_GROUPS, parse_state_key
+from kvstore.v1 import admin_pb2
 
 SCANNED: Final = "/scanned"
 """In place of a node among the positions of a partition: the last handled key of its unfinished snapshot."""
@@ -97,6 +98,12 @@ async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float
         while rows := await scan.chunk():
             names |= {state.group for key, _ in rows if (state := parse_state_key(key))}
     return sorted(name.decode(errors="replace") for name in names)
+
+
+async def create_state_keyspace(runtime: ClientRuntime, deadline: float) -> None:
+    request = admin_pb2.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
+    if WATCH_GROUPS not in runtime.cluster_map.names:
+        runtime.cluster_map.add_keyspace(await call_admin(runtime, request, deadline, repeatable=True))
 
 
 async def store_group_starts(runtime: ClientRuntime, route: Route, groups: Iterable[str], timeout_s: float) -> None:

@@ -18,14 +18,13 @@ from typing import Any, ClassVar, Final, TypeVar
 
 from kvstore.client import codecs
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.group_leases import SCANNED, PartitionAssignment
+from kvstore.client.aio.group_leases import SCANNED, PartitionAssignment, create_state_keyspace
 from kvstore.client.aio.group_subscription import Subscription, SubscriptionGuard, bind_to_tag
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.options import Options
 from kvstore.client.recipes.renewal import TIMER_S_MIN, Heartbeat
 from kvstore.client.results import Event, EventKind
-from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import ScanCursor
@@ -34,7 +33,6 @@ from kvstore.core.ids import PartitionId
 from kvstore.data_model.change_feed import ByPartition, Cursor, Positions, by_partition
 from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.partitioning.hashing import hash_tag, hashed_part
-from kvstore.v1 import admin_pb2
 
 V = TypeVar("V")
 NOTICES: Final = (EventKind.PROGRESS, EventKind.LAGGING, EventKind.COMPACTED)
@@ -88,7 +86,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
         route = await self._first_route()
         claims = self._assign(route)
-        await self._create_state_keyspace()
+        await create_state_keyspace(self._runtime, self._view.deadline(None))
         if route.info.hash_tags:
             await self._bind_to_tag(route)
 
@@ -201,13 +199,6 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._remove_partitions(overdue)
         if (left_s := claims.seconds_until_overdue()) is not None:
             self._lease_timer = self._runtime.loop.call_later(max(left_s, TIMER_S_MIN), self._drop_overdue, claims)
-
-    async def _create_state_keyspace(self) -> None:
-        request = admin_pb2.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
-        if WATCH_GROUPS not in self._runtime.cluster_map.names:
-            self._runtime.cluster_map.add_keyspace(
-                await call_admin(self._runtime, request, self._view.deadline(None), repeatable=True)
-            )
 
     def _group_state(self, keyspace_id: int) -> AsyncDataSpace[bytes]:
         """Return the space of the group's state."""

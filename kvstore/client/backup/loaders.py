@@ -1,5 +1,6 @@
 """Loaders: each writes the rows of one restored partition, in the way that its mode requires."""
 
+from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -11,16 +12,21 @@ from kvstore.client.options import Acks, WriteMode
 from kvstore.client.records import WRITE_ACKS
 from kvstore.client.rpc.bulk import Bulk, WriteColumns
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import KvError, Unavailable
+from kvstore.clocks import encoding
+from kvstore.clocks.causality import Versions
+from kvstore.core.errors import KvError, PreconditionFailed, Unavailable
 from kvstore.core.ids import PartitionId
-from kvstore.core.limits import TTL_MS_MAX
-from kvstore.data_model.commands import Kind
+from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
+from kvstore.data_model.commands import Condition, Kind
 from kvstore.partitioning.keyspaces import majority_of
 from kvstore.v1 import admin_pb2 as pb
 
 
 class Loader:
     """Writes rows in leader mode as puts, to any partitions. They get new timestamps, and keep their expiry."""
+
+    is_in_service = False
+    """Whether clients can write to the keyspace. A row then replaces no value of theirs."""
 
     def __init__(self, calls: Calls, route: Route, partition_id: PartitionId, wall_offset_ms: float) -> None:
         self._calls = calls
@@ -33,15 +39,21 @@ class Loader:
         runtime = self._calls.runtime
         wall = int(self._wall_offset_ms + 1000 * runtime.clock())
         rows = [row for row in rows if len(row) == 3 or not 0 < expiry_of(row) <= wall]
-        ttls = {
-            at: (int(Kind.PUT), 0, 0, b"", min(TTL_MS_MAX, row[3] - wall))
-            for at, row in enumerate(rows)
-            if len(row) > 3 and row[3]
-        }
-        columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], ttls, {})
+
+        # A plain put would give a permanent key the default ttl of a keyspace that is in service.
+        is_plain = not (self.is_in_service and self._route.info.ttl_ms)
+        condition = int(Condition.ABSENT) if self.is_in_service else 0
+        fields = {}
+        for at, row in enumerate(rows):
+            if expires := expiry_of(row):
+                fields[at] = (int(Kind.PUT), condition, 0, b"", min(TTL_MS_MAX, expires - wall))
+            elif self.is_in_service:
+                fields[at] = (int(Kind.PUT if is_plain else Kind.PUT_UNTIL), condition, 0, b"", 0)
+
+        columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], fields, {})
         bulk = Bulk(runtime, self._route, runtime.clock() + self._calls.patience_s)
         for outcome in await bulk.write(columns, WriteMode(WRITE_ACKS[Acks.MAJORITY])) if rows else ():
-            if isinstance(outcome, KvError):
+            if isinstance(outcome, KvError) and not isinstance(outcome, PreconditionFailed):
                 raise outcome
         return len(rows)
 
@@ -97,3 +109,31 @@ class MultileaderLoader(Loader):
 
 
 LOADERS: Final = {"leader": Loader, "leaderless": LeaderlessLoader, "multileader": MultileaderLoader}
+
+
+def in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[list[Row]]:
+    """Split records with siblings into parts that fit into a request. Of a larger record the newest siblings remain."""
+    if sum([len(row[1]) for row in rows]) <= VALUE_BYTES_MAX // 2:
+        return [rows]
+    parts: list[list[Row]] = [[]]
+    size = 0
+    for key, record in rows:
+        if len(record) > REQUEST_BYTES_MAX:
+            record = _newest_that_fit(record)
+            warnings.append(
+                f"{keyspace}: the siblings of {key!r} exceed 16 MiB together, so only the newest were restored"
+            )
+        if size + len(key) + len(record) > VALUE_BYTES_MAX // 2:
+            parts = [*parts, []]
+            size = 0
+        parts[-1].append((key, record))
+        size += len(key) + len(record)
+    return parts
+
+
+def _newest_that_fit(record: bytes) -> bytes:
+    versions = encoding.decode(record)
+    newest = sorted(versions.siblings, key=lambda each: each.timestamp, reverse=True)
+    sizes = accumulate(len(each.value or b"") for each in newest)
+    kept = newest[: max(1, sum(size <= VALUE_BYTES_MAX for size in sizes))]
+    return encoding.encode(Versions(versions.context, tuple(each for each in versions.siblings if each in kept)))

@@ -4,14 +4,16 @@ Its consumer groups get a start in the new keyspace before the switch, so they m
 makes the switch passes on the fencing tokens (`server/admin/timestamp_floor.py`), except after a drop.
 """
 
+from collections.abc import Collection
 from typing import Final
 
-from kvstore.client.aio.group_leases import consumer_groups, store_group_starts
+from kvstore.client.aio.group_leases import consumer_groups, create_state_keyspace, store_group_starts
 from kvstore.client.backup.calls import Calls, run_all
 from kvstore.client.rpc.routing import Route
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import ClockTooFarAhead, KvError, UnknownKeyspace
 from kvstore.core.ids import Millis, PartitionId
+from kvstore.core.text_format import format_names
 from kvstore.v1 import admin_pb2 as pb
 
 MARKS_AT_ONCE: Final = 32
@@ -85,3 +87,17 @@ class Predecessor:
 
         await run_all(mark, route.partition_ids, MARKS_AT_ONCE)
         return timestamps
+
+
+async def begin_salvaged_groups(calls: Calls, route: Route, groups: Collection[str], warnings: list[str]) -> None:
+    """Give a start to those groups of a salvaged keyspace whose positions the cluster has lost."""
+    if not groups:
+        return
+    runtime = calls.runtime
+    deadline = runtime.clock() + calls.patience_s
+    try:
+        await create_state_keyspace(runtime, deadline)
+        known = await consumer_groups(runtime, route.info.name, deadline)
+        await store_group_starts(runtime, route, set(groups).difference(known), calls.patience_s)
+    except KvError as error:
+        warnings.append(f"start the consumer groups {format_names(groups)} before the writers, because {error}")

@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
-from itertools import accumulate
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -20,10 +19,11 @@ from kvstore.client.backup.catalog import Catalog, Layer, verify_backups
 from kvstore.client.backup.destination import StagedDestination
 from kvstore.client.backup.in_place import InPlaceDestination
 from kvstore.client.backup.intents import records_by_partition, with_actor
-from kvstore.client.backup.loaders import LOADERS
-from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Setting
+from kvstore.client.backup.loaders import LOADERS, in_requests
+from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Salvage, Setting
 from kvstore.client.backup.pages import Row
-from kvstore.client.backup.predecessor import Predecessor
+from kvstore.client.backup.predecessor import Predecessor, begin_salvaged_groups
+from kvstore.client.backup.refill import Refill
 from kvstore.client.backup.replay import expiry_of, rows_at
 from kvstore.client.backup.results import (
     BackupProgress,
@@ -53,8 +53,8 @@ from kvstore.core.errors import (
     UnknownKeyspace,
 )
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.ids import Millis, PartitionId
-from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
+from kvstore.core.ids import Millis, PartitionId, has_same_origin
+from kvstore.core.limits import VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.partitioning.hashing import check_partitions
 from kvstore.partitioning.keyspaces import MERGE_FUNCTION_PREFIX, SERIALIZABLE, majority_of
@@ -216,9 +216,27 @@ async def restore_backup(runtime: ClientRuntime, location: Location, options: Re
 
     await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
     await fetch_ring(runtime, runtime.clock() + options.patience_s, latest=True)
+
+    manifest = selection.manifest
+    if manifest.salvage is not None and has_same_origin(manifest.timeline, runtime.cluster_map.timeline):
+        if not (options.rename or options.replace or options.partitions or options.replicas):
+            refill = Refill(Calls(runtime, options.patience_s), catalog, manifest, manifest.salvage)
+            return await refill.run(selection.keyspaces)
+        _check_salvage_is_whole(manifest.salvage, selection.keyspaces, options)
+
     task = create_task(RestoreRun(runtime, catalog, selection, options).run(location))
     runtime.await_on_close(task)  # if it is cancelled, it still has to drop its keyspaces
     return await task
+
+
+def _check_salvage_is_whole(salvage: Salvage, keyspaces: Sequence[KeyspaceCopy], options: RestoreOptions) -> None:
+    """Raise InvalidRequest if the restore would delete partitions that only the cluster has."""
+    partial = [each.name for each in keyspaces if salvage.missing(each.id) and options.rename in ("", each.name)]
+    if partial and options.replace:
+        raise InvalidRequest(
+            f"the salvage has only some partitions of {format_names(partial)}, so it cannot replace all; nothing was "
+            "changed. Without replace (--replace), it fills those that the cluster has lost"
+        )
 
 
 def _check_new_partitions(keyspaces: Sequence[KeyspaceCopy], partitions: int) -> None:
@@ -305,6 +323,8 @@ class RestoreRun:
                 await self._destination.alter(name, settings)
             for name, predecessor in self._predecessors.items():
                 await predecessor.pass_on(self._destination.route(name))
+            if manifest.salvage is not None:
+                await self._finish_salvage(manifest.salvage)
             await self._destination.publish()
             users = await self._restore_users()
         except BaseException as error:
@@ -319,6 +339,15 @@ class RestoreRun:
         keys = self._keys.total()
         size = self._done_bytes.total()
         return RestoreResult(manifest.name, time_of(instant), names, keys, size, warnings, users)
+
+    async def _finish_salvage(self, salvage: Salvage) -> None:
+        for keyspace in self._selection.keyspaces:
+            name = self._names[keyspace.id]
+            if missing := salvage.missing(keyspace.id):
+                self._warnings.append(f"{name}: the partitions {missing} are empty, because no directory had them")
+            if name == keyspace.name:
+                groups = salvage.groups.get(keyspace.id, ())
+                await begin_salvaged_groups(self._calls, self._destination.route(name), groups, self._warnings)
 
     async def _drop_first(self, names: list[str], location: Location, requests: list[pb.CreateKeyspaceRequest]) -> None:
         """Drop the present keyspaces, if the backup is intact and the cluster has its merge functions."""
@@ -509,7 +538,7 @@ class RestoreRun:
             while (chunk := await to_thread(next, chunks, None)) is not None:
                 for partition_id, rows in records_by_partition(chunk[0], route).items():
                     loader = LOADERS[route.info.mode](self._calls, route, partition_id, self._wall_offset_ms)
-                    for part in _in_requests(with_actor(rows, self._actor, self._began), name, self._warnings):
+                    for part in in_requests(with_actor(rows, self._actor, self._began), name, self._warnings):
                         await loader.write(part)
 
     async def _write_partition(self, keyspace: KeyspaceCopy, number: int) -> None:
@@ -533,7 +562,7 @@ class RestoreRun:
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
                 await self._lift_value_limit(name, keyspace.settings["value_bytes_max"])
 
-            for part in _in_requests(rows, name, self._warnings) if route.is_causal else [rows]:
+            for part in in_requests(rows, name, self._warnings) if route.is_causal else [rows]:
                 written = await loader.write(part) if part else 0
                 self._keys[keyspace.id] += written
 
@@ -579,34 +608,6 @@ def _without_expired_values(versions: Versions, wall: Millis) -> Versions:
         return alive
     siblings = (each if each in alive.siblings else replace(each, value=None) for each in versions.siblings)
     return Versions(versions.context, tuple(siblings))
-
-
-def _in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[list[Row]]:
-    """Split records with siblings into parts that fit into a request. Of a larger record the newest siblings remain."""
-    if sum([len(row[1]) for row in rows]) <= VALUE_BYTES_MAX // 2:
-        return [rows]
-    parts: list[list[Row]] = [[]]
-    size = 0
-    for key, record in rows:
-        if len(record) > REQUEST_BYTES_MAX:
-            record = _newest_that_fit(record)
-            warnings.append(
-                f"{keyspace}: the siblings of {key!r} exceed 16 MiB together, so only the newest were restored"
-            )
-        if size + len(key) + len(record) > VALUE_BYTES_MAX // 2:
-            parts = [*parts, []]
-            size = 0
-        parts[-1].append((key, record))
-        size += len(key) + len(record)
-    return parts
-
-
-def _newest_that_fit(record: bytes) -> bytes:
-    versions = encoding.decode(record)
-    newest = sorted(versions.siblings, key=lambda each: each.timestamp, reverse=True)
-    sizes = accumulate(len(each.value or b"") for each in newest)
-    kept = newest[: max(1, sum(size <= VALUE_BYTES_MAX for size in sizes))]
-    return encoding.encode(Versions(versions.context, tuple(each for each in versions.siblings if each in kept)))
 
 
 def _size_of(layers: Sequence[Layer]) -> int:

@@ -9,7 +9,7 @@ from enum import IntEnum
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.core.ids import KeyspaceId, NodeId, ReplicaSetId
 from kvstore.planning.cluster_plan import Grouping, SetReplicas, SetWeight, StagedChange
 
 
@@ -49,6 +49,8 @@ class PlanState(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether a split has left its partitions on the nodes of their parents."""
     groupings: dict[KeyspaceId, Grouping] = {}
     """The keyspaces that stay in one Raft group, or must not. The next plan removes those that were dropped."""
+    emptied: tuple[tuple[int, tuple[ReplicaSetId, ...]], ...] = ()
+    """The last recoveries that have let replica sets begin without data: the number of each change, and these sets."""
 
     @property
     def awaits_balancing(self) -> bool:

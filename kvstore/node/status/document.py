@@ -261,6 +261,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """The last split, if it was cancelled in the last hour."""
     version: str = ""
     """The version of kvstore that the node runs. Simulated nodes have none."""
+    emptied: tuple[tuple[int, tuple[int, ...]], ...] = ()
+    """The last recoveries that have let replica sets begin without data: the number of each change, and these sets."""
     busiest: Busiest | None = None
     """Only administrators get it."""
     has_expired_certificate: bool = False

@@ -115,6 +115,7 @@ def cluster_section(replicas: Replicas, metadata_leader: MetadataLeader, splits:
         "zones": present_zone_losses(ring) if ring is not None else (),
         "split": splits.running,
         "cancelled_split": splits.cancelled,
+        "emptied": plan.emptied,
     }
 
 

@@ -18,6 +18,7 @@ Space and health:
     growth.py           estimates whether a write grows a keyspace that is at its quota
     scrubber.py         searches for damaged rows; `damage_reports.py` reports them until they are repaired
     stored_keys.py      reads the keys of a damaged disk, for a salvage
+    salvaged_rows.py    combines the replicas of a partition that were found on several such disks
 
 Disks that are older copies:
 

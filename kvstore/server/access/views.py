@@ -21,7 +21,7 @@ PUBLIC_STATUS: Final = frozenset({
     "node", "cluster", "timeline", "zone", "incarnation", "founded", "ready", "healthy", "epoch", "leads", "replicas",
     "requests_open", "bytes_open", "storage_bytes", "storage_bytes_max", "clock_ahead_ms", "peers", "hints", "hedged",
     "scrub", "conflicts", "transactions", "format_level", "unlisted", "keyspaces", "members",
-    "takes_backups", "leader_zone", "version", "archive_bytes", "has_expired_certificate",
+    "takes_backups", "leader_zone", "version", "archive_bytes", "has_expired_certificate", "emptied",
     "partitions_lacking_replicas", "operations", "call_durations", "storage_free_bytes", "storage_file_bytes", "redis",
 })  # fmt: skip
 """The fields of a status report that contain no keys and no names of keyspaces."""

@@ -13,6 +13,7 @@ Start reading at `disk_writer.py`, which decides the order of writes.
     compaction.py      shrinks the data file of a stopped node
     damage.py          what a node does about damaged files
     salvage.py         copies what is intact of a damaged directory
+    lost_rows.py       records which rows it is known to have lost
     verify.py          checks a data directory that no node uses
 """
 

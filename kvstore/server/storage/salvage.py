@@ -1,29 +1,22 @@
-"""`kvstore node salvage`: saves the intact keys of a damaged data directory in files for `kvstore import`.
+"""Copies the intact rows of a damaged data directory, for `kvstore node salvage` (`cli/salvage`).
 
-It first copies the intact rows. That copy may lack keys, and have old values or deleted keys. Other replicas would take
-that for the truth, so it stays as a data directory only for a single node or an embedded database.
+The copy may lack keys, and have old values or deleted keys. Other replicas would take that for the truth, so it is a
+data directory only for a single node or an embedded database.
 """
 
 import shutil
-import time
-from collections import Counter
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from itertools import chain
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from kvstore.core.errors import ConfigError, Corruption, InvalidRequest
-from kvstore.core.ids import Index, Millis
+from kvstore.core.errors import ConfigError, Corruption
+from kvstore.core.ids import Index
 from kvstore.core.recovery_advice import LAST_RESORT
-from kvstore.core.staged_names import is_hidden
 from kvstore.data_model.log_entries import Entry
 from kvstore.node.storage.state_rows import load_applied
-from kvstore.node.storage.stored_keys import StoredKeys
-from kvstore.partitioning.keyspaces import Settings
-from kvstore.replication.crdt.exports import exported_value
 from kvstore.replication.multileader.log import decode_step, encode_step
 from kvstore.server.storage.data_directory import (
     ENGINE_FOLDER,
@@ -34,113 +27,70 @@ from kvstore.server.storage.data_directory import (
     read_manifest,
     translate_errors,
 )
-from kvstore.server.storage.lost_write_files import import_line
+from kvstore.server.storage.lost_rows import LostRows
 from kvstore.server.storage.verify import locked_for_reading, row_problem
 from kvstore.storage import entry_log, replica_metadata
-from kvstore.storage.engine import AFTER_ALL_KEYS, ROW_KEY_BYTES_MAX, DiskBatch, Engine
+from kvstore.storage.engine import AFTER_ALL_KEYS, ROW_KEY_BYTES_MAX, DiskBatch
 from kvstore.storage.journal import PendingRows, intact_records, load_position, read_records
 from kvstore.storage.keys import JOURNAL_POSITION, log_range
 from kvstore.storage.lmdb_engine import DATA_FILE, MAP_BYTES_MAX_DEFAULT, LmdbEngine
 from kvstore.storage.lmdb_engine.key_checksums import KEY_CHECKSUM_BYTES, SUMMARY_KEY, Summary, has_key_checksum
 from kvstore.storage.lmdb_engine.pages import has_consecutive_commits, readable_rows, row_count
-from kvstore.system.files import fsync, fsync_folder
+from kvstore.system.files import fsync_folder
 
 _BATCH_BYTES: Final = 8 << 20
 
 
 @dataclass(slots=True)
-class KeyFile:
-    """The keys of one keyspace that had the same replicas. It has no `settings` if the keyspace is unknown."""
-
-    path: Path
-    settings: Settings | None
-    replicas: tuple[str, ...]
-    keys: int = 0
-
-
-@dataclass(slots=True)
 class Salvaged:
     manifest: Manifest | None = None
-    """None unless the copy is a data directory."""
+    """None if it is damaged."""
     lost_rows: int = 0
     """The rows that are known to be lost. They are of all tables, so not each is a key."""
     lost_entries: int = 0
     """The log entries that are known to be missing. Each may have had many writes."""
     gaps: list[str] = field(default_factory=list)
     """The losses that cannot be counted."""
-    files: dict[tuple[str, ...], KeyFile] = field(default_factory=dict)
-    elsewhere: list[str] = field(default_factory=list)
-    """The keyspaces of which the node had only some partitions, or none."""
+    lost: LostRows = field(default_factory=LostRows)
+
+    @property
+    def is_data_directory(self) -> bool:
+        return self.manifest is not None and not self.manifest.has_peers
 
 
 def salvage_directory(source: Path, target: Path) -> Salvaged:
-    """Raises ConfigError, InvalidRequest, Unavailable (open in a node), Corruption (no row is found) or StorageFull."""
+    """Raises ConfigError, Unavailable (open in a node), Corruption (no row is found) or StorageFull."""
     file = source / ENGINE_FOLDER / DATA_FILE
     if not file.exists():
         raise ConfigError(f"{source} is not a data directory: it has no {ENGINE_FOLDER}/{DATA_FILE}")
-    if target.exists():
-        raise InvalidRequest(f"{target} exists: name a new folder")
 
     salvaged = Salvaged()
     with translate_errors(source):
         with suppress(Corruption):  # the keys can be read without the manifest
-            manifest = read_manifest(source)
-            salvaged.manifest = None if manifest is None or manifest.has_peers else manifest
-        if not any(readable_rows(file)):
+            salvaged.manifest = read_manifest(source)
+        if not any(key for key, _ in readable_rows(file)):
             raise Corruption(f"no key can be found, because the root of {file} is unreadable. {LAST_RESORT}")
 
     with locked_for_reading(source), translate_errors(target):
-        target.mkdir(mode=0o700, parents=True)
-        folder = target / ENGINE_FOLDER
-        limit_bytes = max(MAP_BYTES_MAX_DEFAULT, shutil.disk_usage(target).total)
-        with closing(LmdbEngine.open(folder, map_bytes_max=limit_bytes)) as engine:
+        target.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with closing(open_copy(target)) as engine:
             _copy_rows(file, engine, salvaged)
-        with closing(LmdbEngine.open(folder, map_bytes_max=limit_bytes)) as engine:  # now it finds the split rows
-            salvaged.lost_rows += _drop_damaged_values(engine)
+        with closing(open_copy(target)) as engine:  # now it finds the split rows
+            _drop_damaged_values(engine, salvaged)
             _replay_journal(source / ENGINE_FOLDER / JOURNAL_FILE, engine, salvaged)
             salvaged.lost_entries = _fill_logs(engine)
 
-            # The manifest follows the rows, so that no node starts on an unfinished copy.
-            for name in PROTECTED_FILE, MANIFEST_FILE:
-                if salvaged.manifest is not None and (source / name).exists():
-                    shutil.copy(source / name, target / name)
-            write_key_files(engine, target, salvaged)
-
-        if salvaged.manifest is None:
-            shutil.rmtree(folder)
+        # The manifest follows the rows, so that no node starts on an unfinished copy.
+        for name in PROTECTED_FILE, MANIFEST_FILE:
+            if salvaged.is_data_directory and (source / name).exists():
+                shutil.copy(source / name, target / name)
         fsync_folder(target)
     return salvaged
 
 
-def write_key_files(engine: Engine, target: Path, salvaged: Salvaged) -> None:
-    stored = StoredKeys(engine, Millis(time.time_ns() // 1_000_000), salvaged.gaps)
-    partitions: Counter[str] = Counter()
-    for storage_id, place, keys in stored.partitions():
-        keyspace = "" if place is None else place.keyspace.name
-        partitions[keyspace] += 1
-        present = ((key, values) for key, values in keys if values)
-        if (first := next(present, None)) is None:
-            continue
-        if is_hidden(keyspace):
-            salvaged.gaps.append(f"the unfinished transactions or the restore in {keyspace} are left out")
-            continue
-
-        # Each set of nodes gets its own file, because only one without an intact replica may be imported.
-        name = keyspace or f"_unknown-{storage_id}"
-        replicas = tuple(sorted(place.partition.replicas)) if place else ()
-        earlier = sum(each[0] == name for each in salvaged.files)
-        path = target / (f"{name}+{earlier}.jsonl" if earlier else f"{name}.jsonl")
-        settings = place.keyspace.settings if place else None
-        saved = salvaged.files.setdefault((name, *replicas), KeyFile(path, settings, replicas))
-
-        with saved.path.open("ab") as file:
-            for key, values in chain([first], present):
-                exported = [(exported_value(key, value), expires) for value, expires in values]
-                file.write(import_line("", key, exported))  # without a keyspace, so that any can import it
-                saved.keys += 1
-            file.flush()
-            fsync(file.fileno())
-    salvaged.elsewhere = [each.name for each in stored.keyspaces if partitions[each.name] < len(each.partitions)]
+def open_copy(target: Path) -> LmdbEngine:
+    limit_bytes = max(MAP_BYTES_MAX_DEFAULT, shutil.disk_usage(target).total)
+    return LmdbEngine.open(target / ENGINE_FOLDER, map_bytes_max=limit_bytes)
 
 
 def _copy_rows(file: Path, engine: LmdbEngine, salvaged: Salvaged) -> None:
@@ -150,6 +100,7 @@ def _copy_rows(file: Path, engine: LmdbEngine, salvaged: Salvaged) -> None:
     batch = DiskBatch()
     for key, row in readable_rows(file):
         if not 0 < len(key) <= ROW_KEY_BYTES_MAX:
+            salvaged.lost.on_damaged(row)
             continue
         missing -= 1
 
@@ -161,26 +112,32 @@ def _copy_rows(file: Path, engine: LmdbEngine, salvaged: Salvaged) -> None:
         elif has_key_checksum(key, row):
             checksum_difference -= int.from_bytes(row[:KEY_CHECKSUM_BYTES])
             batch.put(key, row[KEY_CHECKSUM_BYTES:])
+            salvaged.lost.on_intact(key)
         else:
             batch.put(key, row)
+            if row_problem(key, row):
+                salvaged.lost.on_damaged(row)
+            else:
+                salvaged.lost.on_intact(key)
         if batch.size_bytes >= _BATCH_BYTES:
             engine.commit(batch)
             batch = DiskBatch()
 
     engine.commit(batch)
+    salvaged.lost.on_end()
     salvaged.lost_rows = max(0, missing)
     if checksum_difference or not has_consecutive_commits(file):
         salvaged.gaps.append("the readable rows may not be those of the last commit")
 
 
-def _drop_damaged_values(engine: LmdbEngine) -> int:
-    """Return their number."""
+def _drop_damaged_values(engine: LmdbEngine, salvaged: Salvaged) -> None:
     batch = DiskBatch()
     for key, value in engine.scan(b"", AFTER_ALL_KEYS):
         if row_problem(key, value):
             batch.delete(key)
+            salvaged.lost.keys.add(key)
     engine.commit(batch)
-    return len(batch.operations)
+    salvaged.lost_rows += len(batch.operations)
 
 
 def _replay_journal(file: Path, engine: LmdbEngine, salvaged: Salvaged) -> None:

@@ -88,7 +88,10 @@ def row_count(file: Path) -> int:
 
 
 def readable_rows(file: Path) -> Iterator[Row]:
-    """Yield the stored rows that can be reached from the root. Those of damaged pages may have any content."""
+    """Yield the stored rows that can be reached from the root. Those of damaged pages may have any content.
+
+    A row with an empty key stands in the place of a page that cannot be read.
+    """
     with file.open("rb") as data:
         pages = _Pages(data)
         if pages.metas:
@@ -111,13 +114,14 @@ class _Pages:
         self.metas.sort(key=lambda meta: -meta.transaction)
 
     def rows(self, root: int) -> Iterator[Row]:
-        """Yield the rows of a tree in order, and skip what cannot be read."""
+        """Yield the rows of a tree in order, and an empty one for each page that cannot be read."""
         waiting = [root]
         visited = set()
         while waiting:
             number = waiting.pop()
             page = self._read(number, self._page_bytes)
             if len(page) < _HEAD_BYTES or number in visited:
+                yield b"", b""
                 continue
             visited.add(number)
 
@@ -125,7 +129,9 @@ class _Pages:
             offsets = [
                 at for (at,) in iter_unpack("<H", page[_HEAD_BYTES : lower & ~1]) if at + _NODE.size <= len(page)
             ]
-            if flags & _BRANCH:
+            if not offsets:
+                yield b"", b""
+            elif flags & _BRANCH:
                 waiting += [int.from_bytes(page[at : at + 6], "little") for at in reversed(offsets)]
             else:
                 yield from (self._row_at(page, at) for at in offsets)

@@ -7,8 +7,9 @@ import pytest
 from kvstore import codecs, errors, list_backups
 from kvstore.client.backup import destination, restore
 from kvstore.client.backup.destination import Destination
+from kvstore.client.backup.loaders import in_requests
 from kvstore.client.backup.manifest import KeyspaceCopy
-from kvstore.client.backup.restore import RestoreRun, _in_requests, fitted_settings
+from kvstore.client.backup.restore import RestoreRun, fitted_settings
 from kvstore.clocks.causality import Sibling, Versions
 from kvstore.clocks.encoding import encode
 from kvstore.core import format_levels
@@ -175,7 +176,7 @@ def test_a_record_that_exceeds_a_request_keeps_its_newest_siblings():
     old, new = (Sibling(actor, 1, actor, bytes(9 << 20), 0, 0) for actor in (1, 2))
     large, fitted = (encode(Versions({1: 1, 2: 1}, siblings)) for siblings in ((old, new), (new,)))
     warnings = []
-    parts = _in_requests([(b"a", b"small"), (b"b", large), (b"c", fitted)], "big", warnings)
+    parts = in_requests([(b"a", b"small"), (b"b", large), (b"c", fitted)], "big", warnings)
     assert parts == [[(b"a", b"small")], [(b"b", fitted)], [(b"c", fitted)]]
     assert len(warnings) == 1 and "b'b'" in warnings[0]
 

@@ -1,130 +1,27 @@
 """An operator who does only what the messages say gets a healthy cluster, with every key that some disk had intact."""
 
 import re
-import shlex
-import shutil
+from contextlib import suppress
 from itertools import product
 
 import pytest
 
-from kvstore.cli.verbs.nodes import import_steps
-from kvstore.core.recovery_advice import for_damaged_directory
+from kvstore.client.backup.refill import Refill
+from kvstore.client.results import settings_of
+from kvstore.errors import DeadlineExceeded, Unavailable
 from kvstore.local.process import wait_until
 from kvstore.server.monitoring.event_log import ClusterEventLog
-from kvstore.server.storage.salvage import Salvaged, write_key_files
 from kvstore.sim.machine import Machine
-from kvstore.storage.engine import AFTER_ALL_KEYS
 from kvstore.testing import LocalCluster, SimCluster
-from tests.support.cli.fake_client import CommandLine
-from tests.support.cli.real_client import command_line_on
+from tests.support.keyspace_settings import EXAMPLES, create_examples
+from tests.support.server.operator import RealOperator, SimulatedOperator
 
-KEYSPACES = {f"{mode}-{n}": (mode, n) for mode in ("leader", "leaderless", "multileader") for n in (1, 3)}
+MODES = ["leader", "leaderless", "multileader"]
+KEYSPACES = {f"{mode}-{n}": (mode, n) for mode in MODES for n in (1, 3)}
+CARTS = [f"carts-{mode}" for mode in MODES]
 KEYS = [b"key:%02d" % number for number in range(24)]
 ALL_STATES = [" ".join(each) for each in product(["intact", "down", "damaged", "empty"], repeat=3)]
 QUICK_STATES = ["intact damaged intact", "damaged empty down", "damaged damaged empty", "down empty empty"]
-
-
-class Operator:
-    """It knows no remedy of its own. Subclasses have the disks and the logs."""
-
-    def __init__(self, cluster, folder):
-        self.cluster = cluster
-        self.folder = folder
-        self.moved = []
-        self.lost_disks = set()
-        self.was_down = False
-        self.recoveries = ""
-        self.salvage_reports = ""
-
-    def kvstore(self, command):
-        with self.cluster.client(timeout=30) as db:
-            return command_line_on(db)(*shlex.split(command), "-o", "table", "--yes")
-
-    def follow_advice(self):
-        waits = 0
-        for _ in range(30):
-            self.cluster.sleep(3)
-            stopped = [node for node in self.cluster.nodes if self.cluster.state(node) != "up"]
-            if len(stopped) < len(self.cluster.nodes):  # otherwise the client's error says to start the cluster
-                status = self.kvstore("status")
-                if status.code == 0:
-                    return
-                text = " ".join(status.text.split())
-                stopped = re.findall(r"(n\d) is down, .*?Start it again", text)
-                waits = waits + 1 if "kvstore cluster recover" in text and not stopped else 0
-
-            for node in stopped:
-                self.start(node)
-            if waits == 3:  # its first advice is to keep the nodes running
-                self.recoveries += self.kvstore("cluster recover").text
-        pytest.fail(f"the advice has no end:\n{status.text}")
-
-    def start(self, node):
-        if advice := self.verify(node):
-            assert re.search(r"move .* away and start this node again.*node salvage.*backup only if", advice)
-            self.moved.append(self.move_away(node))
-        self.cluster.start(node, wait=False)
-
-    def import_salvaged(self):
-        with self.cluster.client(timeout=30) as db:
-            present = [each.name for each in db.list_keyspaces()]
-        for number, disk in enumerate(self.moved):
-            text = self.salvage(disk, self.folder / f"keys{number}")
-            assert "unknown keyspace" not in text
-            if not KEYSPACES.keys() & present:  # a new cluster knows nothing of the old one
-                self.salvage_reports += "".join(re.findall(r"Only other nodes .*", text))
-            for name, when, commands in re.findall(r"(?m)^(\S+): \d+ keys?\. (.*)((?:\n  kvstore .*)+)", text):
-                if not self.lost_disks.issuperset(re.findall(r"\bn\d\b", when)):
-                    if not self.was_down:
-                        continue
-                    assert "kvstore import -k NEW_KEYSPACE FILE" in text
-                    commands = commands.replace(f" {name} ", f" {name}-compared ")
-                for command in commands.split("\n  kvstore ")[1:]:
-                    done = self.kvstore(command)
-                    assert done.code == 0, done.err
-
-
-class SimulatedOperator(Operator):
-    def engine(self, node):
-        return self.cluster._machine(node).disk.engine
-
-    def damage(self, node):
-        self.engine(node).damaged_gaps.append((b"", AFTER_ALL_KEYS))
-
-    def verify(self, node):
-        return for_damaged_directory(node, has_peers=True) if self.engine(node).damaged_gaps else ""
-
-    def move_away(self, node):
-        disk = self.engine(node).copy()
-        self.cluster.wipe(node)
-        return disk
-
-    def salvage(self, disk, target):
-        target.mkdir()
-        write_key_files(disk, target, found := Salvaged())
-        assert not found.gaps
-        return "\n".join(import_steps(found))
-
-
-class RealOperator(Operator):
-    def damage(self, node):
-        file = self.cluster.processes.data_path(node) / "data/data.mdb"
-        content, count = re.subn(rb"(?s)(v\0\0..victi)m", rb"\1l", file.read_bytes())
-        assert count
-        file.write_bytes(content)
-
-    def verify(self, node):
-        done = CommandLine()("node", "verify", str(self.cluster.processes.data_path(node)), "-o", "table")
-        return " ".join(done.text.split()) if done.code == 1 else ""
-
-    def move_away(self, node):
-        return shutil.move(self.cluster.processes.data_path(node), self.folder / node)
-
-    def salvage(self, disk, target):
-        text = CommandLine()("node", "salvage", str(disk), str(target), "-o", "table").text
-        assert "Known to be lost: rows 1;" in text
-        assert {file.suffix for file in target.iterdir()} == {".jsonl"}, "no node can start on it"
-        return text
 
 
 def fill(cluster):
@@ -143,8 +40,8 @@ def check_recovery(operator, states, read_logs):
     cluster = operator.cluster
     holders = fill(cluster)
     state_of = dict(zip(cluster.nodes, states.split(), strict=True))
-    if states.count("down") == 1:  # that node misses a write
-        operator.was_down = True
+    misses_a_write = states.count("down") == 1
+    if misses_a_write:
         cluster.kill(*(node for node, state in state_of.items() if state == "down"))
         with cluster.client(timeout=60) as db:
             for name in (name for name, (_, replicas) in KEYSPACES.items() if replicas == 3):
@@ -160,11 +57,11 @@ def check_recovery(operator, states, read_logs):
         if state == "empty":
             cluster.wipe(node)
 
-    operator.lost_disks = {node for node, state in state_of.items() if state in ("damaged", "empty")}
+    lost_disks = {node for node, state in state_of.items() if state in ("damaged", "empty")}
     operator.follow_advice()
 
-    # Before the imports, the application deletes and changes keys that had an intact replica.
-    served = [each for each, nodes in holders.items() if {node.id for node in nodes} - operator.lost_disks]
+    # Before the restore, the application deletes and changes keys that had an intact replica.
+    served = [each for each, nodes in holders.items() if {node.id for node in nodes} - lost_disks]
     changed = dict.fromkeys(served[::3]) | dict.fromkeys(served[1::3], b"newer")
     with cluster.client(timeout=60) as db:
         for (name, key), value in changed.items():
@@ -173,7 +70,11 @@ def check_recovery(operator, states, read_logs):
             else:
                 db.keyspace(name).put(key, value, replace=True)
     cluster.sleep(1)
-    operator.import_salvaged()
+    if operator.moved:
+        restored = operator.restore_salvaged()
+        for name in KEYSPACES if misses_a_write else ():
+            assert "under another name (--as), and compare" in restored.err
+            assert operator.kvstore(f"cluster restore {operator.salvaged} {name} --as {name}-compared").code == 0
     cluster.sleep(3)  # new keyspaces elect their leaders
 
     kept = {key for key, nodes in holders.items() if any(state_of[node.id] != "empty" for node in nodes)}
@@ -189,11 +90,7 @@ def check_recovery(operator, states, read_logs):
         assert value == changed.get((name, key), key if (name, key) in kept else None), (name, key)
 
     lost = {name for name, _ in holders.keys() - kept}
-    reports = (
-        "".join(re.findall(r"the lost disk .*had the only .*", read_logs()))
-        + operator.salvage_reports
-        + operator.recoveries
-    )
+    reports = "".join(re.findall(r"the lost disk .*had the only .*", read_logs())) + operator.reports
     if set(state_of.values()) != {"empty"}:  # otherwise nothing is left that could know
         assert {name for name in lost if name not in reports} == set()
 
@@ -220,19 +117,199 @@ def test_simulated_nodes(states, tmp_path, monkeypatch, caplog):
         check_recovery(SimulatedOperator(cluster, tmp_path), states, read_logs)
 
 
-def test_only_the_partitions_without_an_intact_replica_are_imported(tmp_path):
+@pytest.mark.detects("refills-spare-intact-partitions", "refills-spare-covered-writes")
+@pytest.mark.parametrize("mode", MODES)
+def test_only_the_partitions_without_an_intact_replica_come_back(tmp_path, mode):
     with SimCluster(5, seed=1) as cluster:
         operator = SimulatedOperator(cluster, tmp_path)
         with cluster.client(timeout=60) as db:
-            db.put_many({key: key for key in KEYS}, acks="all")
-            holders = {key: {node.id for node in db.where(key).replicas} for key in KEYS}
-            operator.lost_disks = holders[KEYS[0]]
-            operator.moved = [operator.engine(node).copy() for node in sorted(operator.lost_disks)]
-            for key in KEYS:
-                db.delete(key)
+            db.create_keyspace("photos", mode=mode, replicas=2, partitions=8, ttl="1h")
+            db.keyspace("photos").put_many({key: key for key in KEYS})
+            db.keyspace("photos").persist(KEYS[0])
+            holders = {key: {node.id for node in db.keyspace("photos").where(key).replicas} for key in KEYS}
+        lost = [key for key in KEYS if holders[key] == holders[KEYS[0]]]
+        assert 1 < len(lost) < len(KEYS)
 
-            operator.import_salvaged()
-            assert dict(db.scan()).keys() == {key for key in KEYS if holders[key] == operator.lost_disks} != set(KEYS)
+        cluster.sleep(7)
+        for node in sorted(holders[KEYS[0]]):
+            cluster.kill(node)
+            operator.damage(node)
+        operator.follow_advice()
+
+        with cluster.client(timeout=60) as db:
+            photos = db.keyspace("photos")
+            for key in set(KEYS) - set(lost):
+                photos.delete(key)
+            photos.put(lost[1], b"newer")
+
+            assert f"and keep them: {lost[1].decode()!r}" in operator.restore_salvaged().err
+            assert dict(photos.scan()) == {key: key for key in lost} | {lost[1]: b"newer"}
+            assert [key for key in lost if photos.read(key).expires is None] == [KEYS[0]]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_an_interrupted_restore_of_lost_partitions_can_be_repeated(tmp_path, mode, monkeypatch):
+    async def fail_after_a_key(self, route, rows):
+        if written:
+            raise Unavailable("interrupted")
+        written.extend(rows[:1])
+        return rows[:1]
+
+    with SimCluster(3, seed=1) as cluster:
+        operator = SimulatedOperator(cluster, tmp_path)
+        with cluster.client(timeout=60) as db:
+            db.create_keyspace("photos", mode=mode, replicas=1, partitions=8)
+            db.keyspace("photos").put_many({key: key for key in KEYS})
+            node = db.keyspace("photos").where(KEYS[0]).replicas[0].id
+        cluster.sleep(1)
+        cluster.kill(node)
+        operator.damage(node)
+        operator.follow_advice()
+        operator.salvage()
+
+        written = []
+        with monkeypatch.context() as patch:
+            patch.setattr(Refill, "_without_present", fail_after_a_key)
+            assert "run it again" in operator.kvstore(f"cluster restore {operator.salvaged}").err
+        assert "only some partitions" in operator.kvstore(f"cluster restore {operator.salvaged} --replace").err
+        assert operator.kvstore(f"cluster restore {operator.salvaged}").code == 0
+        assert written and dict(cluster.client().keyspace("photos").scan()) == {key: key for key in KEYS}
+
+
+class Shop:
+    """An application with counters, deletes, jobs and a consumer group, in keyspaces with unusual settings."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.rounds = 0
+        with cluster.client(timeout=60) as db:
+            create_examples(db)
+            for name in CARTS:
+                db.create_keyspace(name, mode=name.removeprefix("carts-"))
+            db.create_keyspace("jobs")
+            db.create_keyspace("hits", mode="multileader", conflicts="crdt")
+            db.create_keyspace("visits", mode="leaderless", conflicts="crdt")
+            self.settings = self._settings(db)
+
+            for name in *EXAMPLES, *CARTS:
+                db.keyspace(name).put_many({key: key for key in KEYS}, ttl="1h")
+            for key in KEYS[:6]:
+                db.keyspace("jobs").queue("mails").put(key)
+            self._new_events(db)
+
+    def _settings(self, db):
+        return {each.name: settings_of(each) for each in db.list_keyspaces() if each.name != "watch-groups"}
+
+    def _new_events(self, db):
+        keys = []
+        with db.watch(group="mailer", timeout=2) as events, suppress(DeadlineExceeded):
+            keys += (event.key for event in events if event.key)
+        return keys
+
+    def work(self):
+        """Do one round, in which the counters and the queue must continue where the last one has ended."""
+        with self.cluster.client(timeout=60) as db:
+            key = KEYS[self.rounds]
+            self.rounds += 1
+            assert db.increment("invoice") == self.rounds
+            assert db.keyspace("hits").increment("page") == db.keyspace("visits").increment("page") == self.rounds
+            for name in CARTS:
+                db.keyspace(name).delete(key)
+            with db.keyspace("jobs").queue("mails").take(timeout=5) as job:
+                assert job.value == key
+            db.put(b"order:" + key, b"tea")
+            assert b"order:" + key in self._new_events(db)
+        self.cluster.sleep(7)  # the rows reach the disks
+
+    def check(self):
+        with self.cluster.client(timeout=60) as db:
+            assert self._settings(db) == self.settings
+            for name in *EXAMPLES, *CARTS:
+                left = KEYS[self.rounds :] if name in CARTS else KEYS
+                assert dict(db.keyspace(name).scan()) == {key: key for key in left}, name
+        self.work()
+
+
+def fail_one_after_the_other(operator, rebuilds):
+    """The newest directories have lost a key, beside which the oldest has keys that were deleted."""
+    cluster = operator.cluster
+    shop = Shop(cluster)
+    shop.work()
+
+    cluster.kill("n1")
+    operator.damage("n1", KEYS[9])
+    if rebuilds:
+        operator.follow_advice()
+    shop.work()
+    shop.work()
+
+    cluster.kill("n2", "n3")
+    operator.damage("n2", KEYS[3])
+    operator.damage("n3", KEYS[3])
+    operator.follow_advice()
+    if rebuilds:  # n1 has everything, and so no key may come back
+        shop.work()
+    operator.restore_salvaged()
+    shop.check()
+
+
+@pytest.mark.detects("salvage-prefers-the-newest")
+@pytest.mark.parametrize("rebuilds", [False, True])
+def test_an_application_continues_after_its_nodes_failed_one_after_the_other(tmp_path, rebuilds):
+    with SimCluster(3, seed=1) as cluster:
+        fail_one_after_the_other(SimulatedOperator(cluster, tmp_path), rebuilds)
+
+
+def test_a_partition_that_was_emptied_before_its_next_node_failed_comes_from_the_older_directory(tmp_path):
+    with SimCluster(3, seed=1) as cluster:
+        operator = SimulatedOperator(cluster, tmp_path)
+        with cluster.client(timeout=60) as db:
+            db.create_keyspace("photos", replicas=1, partitions=1)
+            db.keyspace("photos").put("first", b"1")
+        for key in "second", "third":
+            node = cluster.client().keyspace("photos").where("first").replicas[0].id
+            cluster.sleep(1)
+            cluster.kill(node)
+            operator.damage(node)
+            operator.follow_advice()
+            cluster.client(timeout=60).keyspace("photos").put(key, b"1")
+
+        operator.restore_salvaged()
+        assert sorted(dict(cluster.client().keyspace("photos").scan())) == [b"first", b"second", b"third"]
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_writes_that_reached_only_one_disk_are_combined(tmp_path, mode):
+    with SimCluster(3, seed=1, mode=mode, partitions=1) as cluster:
+        operator = SimulatedOperator(cluster, tmp_path)
+        cluster.client().put_many({"deleted": b"old", "changed": b"old"}, write="all")
+        clients = {node: cluster.client(near=node, write=1, read=1) for node in cluster.nodes}
+        for db in clients.values():
+            db.get("changed")
+        cluster.partition(["n1"], ["n2"], ["n3"])
+        cluster.sleep(3)
+        clients["n1"].put("changed", b"new", replace=True)
+        for node, db in clients.items():
+            db.put(node, b"new")
+        clients["n3"].delete("deleted")
+        cluster.sleep(1)
+
+        cluster.kill(*cluster.nodes)
+        cluster.heal()
+        for node in cluster.nodes:
+            operator.damage(node)
+        operator.follow_advice()
+        operator.restore_salvaged()
+        assert dict(cluster.client().scan()) == dict.fromkeys([b"changed", b"n1", b"n2", b"n3"], b"new")
+
+
+@pytest.mark.cluster
+@pytest.mark.heavy
+def test_an_application_continues_on_real_files(tmp_path):
+    with LocalCluster(3, settings={"storage": {"flush_interval_ms": 100}}) as cluster:
+        cluster.client().access.add_user("clerk", password="a long enough password")
+        fail_one_after_the_other(RealOperator(cluster, tmp_path), rebuilds=False)
+        assert "clerk" in repr(cluster.client().access.describe())
 
 
 @pytest.mark.cluster
@@ -248,10 +325,10 @@ def test_only_the_partitions_without_an_intact_replica_are_imported(tmp_path):
 def test_real_files(states, tmp_path):
     with LocalCluster(3) as cluster:
         cluster.client(timeout=60).put("victim", b"", acks="all")
-        files = [cluster.processes.data_path(node) / "data/data.mdb" for node in cluster.nodes]
-        assert wait_until(lambda: all(re.search(rb"(?s)v\0\0..victim", file.read_bytes()) for file in files), 60)
+        operator = RealOperator(cluster, tmp_path)
+        assert wait_until(lambda: all(operator.has_on_disk(node, b"victim") for node in cluster.nodes), 60)
 
         def read_logs():
             return "".join(cluster.processes.logs(node, 0) for node in cluster.nodes)
 
-        check_recovery(RealOperator(cluster, tmp_path), states, read_logs)
+        check_recovery(operator, states, read_logs)

@@ -1,7 +1,11 @@
 """A salvage saves what an export would, and says what it could not read."""
 
 import json
+import mmap
+import re
 import shlex
+import shutil
+from pathlib import Path
 
 import lmdb
 import pytest
@@ -32,23 +36,80 @@ def salvage(folder, form="table"):
     return CommandLine()("node", "salvage", str(folder), str(folder.with_name("keys")), "-o", form)
 
 
-def test_the_printed_commands_restore_all_kinds_of_values_and_keep_newer_ones(folder):
+def check_values(db, rewritten):
+    for mode in MODES:
+        space = db.keyspace(mode)
+        assert dict(space.scan()) == {b"\xff": b"\xfe", b"empty": b"", b"expiring": b"x", b"rewritten": rewritten}
+        assert space.read("expiring").expires
+        assert db.keyspace(f"{mode}-crdt").counter("visits").value() == 5
+
+
+def test_the_printed_command_restores_all_kinds_of_values(folder):
     (folder / "manifest.json").write_text("{")
     text = salvage(folder).text
     assert "unknown" not in text
+    assert [each.state for each in kvstore.verify_backups(folder.with_name("keys"))] == ["complete"]
 
+    with kvstore.open(folder.with_name("new")) as db:
+        (command,) = (line for line in text.splitlines() if line.startswith("  kvstore"))
+        assert command_line_on(db)(*shlex.split(command)[1:]).code == 0
+        check_values(db, b"old")
+
+
+def test_the_files_of_keys_can_be_imported_beside_newer_values(folder):
+    files = json.loads(salvage(folder, "json").text)["files"]
     with kvstore.open(folder.with_name("new")) as db:
         for mode in MODES:
             db.create_keyspace(mode, mode=mode)
+            db.create_keyspace(f"{mode}-crdt", mode=mode, **({} if mode == "leader" else {"conflicts": "crdt"}))
             db.keyspace(mode).put("rewritten", b"new")
-        for command in (line for line in text.splitlines() if line.startswith("  kvstore")):
-            assert command_line_on(db)(*shlex.split(command)[1:]).code == 0
+        for path in (Path(each["file"]) for each in files):
+            assert command_line_on(db)("import", "-k", path.stem, str(path), "--if-absent").code == 0
+        check_values(db, b"new")
 
-        for mode in MODES:
-            space = db.keyspace(mode)
-            assert dict(space.scan()) == {b"\xff": b"\xfe", b"empty": b"", b"expiring": b"x", b"rewritten": b"new"}
-            assert space.read("expiring").expires
-            assert db.keyspace(f"{mode}-crdt").counter("visits").value() == 5
+    with kvstore.open(folder.with_name("keys")) as db:
+        check_values(db, b"old")
+
+
+@pytest.mark.parametrize("damage", ["key", "value", "page"])
+@pytest.mark.parametrize("mode", MODES)
+def test_an_older_directory_supplies_only_what_the_newer_has_lost(tmp_path, mode, damage):
+    old, new, salvaged = (tmp_path / name for name in ("old", "new", "salvaged"))
+    rows = {b"row:%03d" % number: b"value of %03d" % number + bytes(100) for number in range(300)}
+    with kvstore.open(new) as db:
+        db.create_keyspace("rows", mode=mode, partitions=1)
+        db.keyspace("rows").put_many(rows)
+    shutil.copytree(new, old)
+    with kvstore.open(new, keyspace="rows") as db:
+        for key in [b"row:001", b"row:299"] + ([] if damage == "page" else [b"row:149", b"row:151"]):
+            db.delete(key)
+            del rows[key]
+        db.put(b"row:002", b"newer", replace=True)
+        rows[b"row:002"] = b"newer"
+
+    file = new / "data/data.mdb"
+    content = bytearray(file.read_bytes())
+    for found in list(re.finditer(rb"(?s)v\0\0..row:150(.{0,60}?value of 150)", content)):
+        if damage == "page":
+            start = found.start() // mmap.PAGESIZE * mmap.PAGESIZE
+            content[start : start + mmap.PAGESIZE] = bytes(mmap.PAGESIZE)
+        else:
+            content[(found.start(1) if damage == "key" else found.end()) - 1] = ord("!")
+    file.write_bytes(content)
+
+    done = CommandLine()("node", "salvage", str(old), str(new), str(salvaged), "-o", "json")
+    assert json.loads(done.text)["lost_rows"]
+    with kvstore.open(tmp_path / "restored") as db:
+        db.restore(salvaged)
+        assert dict(db.keyspace("rows").scan()) == rows
+
+
+def test_a_failed_salvage_leaves_no_folder(folder):
+    kvstore.open(other := folder.with_name("other")).close()
+    target = folder.with_name("keys")
+    for second, message in (other, "different clusters"), (folder, "named twice"), (folder.parent, "not a data dir"):
+        done = CommandLine()("node", "salvage", str(folder), str(second), str(target))
+        assert done.code and message in done.err and not target.exists()
 
 
 @pytest.mark.parametrize("table", [b"g", b"j", b"l", b"m", b"s", b"v\0\0\0\1"])

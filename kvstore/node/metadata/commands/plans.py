@@ -44,7 +44,8 @@ def with_plan(state: Metadata, command: SetPlan) -> Metadata:
         if (keyspace := table.by_id(number)) is not None and keyspace.settings.replicas != count:
             table = table.with_keyspace(altered(keyspace, replace(keyspace.settings, replicas=count)))
     trial = None if command.plan.activity else state.trial
-    return replace(state, epoch=state.epoch + 1, plan=command.plan, keyspaces=table, trial=trial)
+    plan = replace(command.plan, emptied=state.plan.emptied)  # only a recovery changes that
+    return replace(state, epoch=state.epoch + 1, plan=plan, keyspaces=table, trial=trial)
 
 
 def without_group(state: Metadata, group: RaftGroupId) -> Metadata:

@@ -22,6 +22,7 @@ from kvstore.partitioning.replica_change import Lineage
 
 NUMBERS_SKIPPED: Final = 1 << 16
 """Lost entries of group 0 may have used the next numbers, and clients or the logs of other groups may have them."""
+EMPTIED_RECORDS_MAX: Final = 8
 
 
 class Recover(msgspec.Struct, frozen=True, tag="recover"):
@@ -56,6 +57,11 @@ def recovered(state: Metadata, command: Recover) -> Metadata:
     elif hand_over is not None and hand_over.target in command.replicas:
         hand_over = replace(hand_over, replicas=command.replicas[hand_over.target])
 
+    # The restore of a salvage fills only these replica sets (`client/backup/losses.py`).
+    emptied = state.plan.emptied
+    if command.emptied:
+        emptied = (*emptied, (number, command.emptied))[-EMPTIED_RECORDS_MAX:]
+
     nodes_after = tuple(
         replace(node, standing=MembershipState.DEAD) if node.id in command.lost_nodes else node for node in state.nodes
     )
@@ -74,5 +80,5 @@ def recovered(state: Metadata, command: Recover) -> Metadata:
         lineages=lineages,
         hand_over=hand_over,
         trial=None,
-        plan=replace(state.plan, activity=max(state.plan.activity, Activity.REPAIR)),
+        plan=replace(state.plan, activity=max(state.plan.activity, Activity.REPAIR), emptied=emptied),
     )

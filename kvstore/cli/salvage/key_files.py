@@ -1,0 +1,76 @@
+"""Writes salvaged keys as files for `kvstore import`.
+
+Keys of an unknown keyspace can be saved only in this way. The files of the others are for scripts of version 0.8.
+"""
+
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO, TypeVar
+
+from kvstore.core.ids import Millis
+from kvstore.node.storage.stored_keys import Row, Values, values_of
+from kvstore.partitioning.keyspace_table import Place
+from kvstore.replication.crdt import causal_records
+from kvstore.replication.crdt.exports import exported_value
+from kvstore.server.storage.lost_write_files import import_line
+from kvstore.system.files import fsync
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class KeyFile:
+    """The keys of one keyspace that had the same replicas. It has no `replicas` if the keyspace is unknown."""
+
+    path: Path
+    replicas: tuple[str, ...]
+    keys: int = 0
+
+
+class KeyFiles:
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._now = Millis(time.time_ns() // 1_000_000)
+        self.files: dict[tuple[str, ...], KeyFile] = {}
+
+    def saving(self, place: Place, rows: Iterable[Row]) -> Iterator[Row]:
+        """Yield the rows of a partition, and save their keys meanwhile."""
+        settings = place.keyspace.settings
+
+        def with_values(row: Row) -> tuple[Row, bytes, Values]:
+            if settings.mode == "leader":
+                return row, row[0], [(row[2], row[3])]
+            return row, row[0], values_of(causal_records.visible_at(row[1], self._now) if settings.merges else row[1])
+
+        return self._write(settings.name, tuple(sorted(place.partition.replicas)), map(with_values, rows))
+
+    def save_unknown(self, name: str, keys: Iterable[tuple[bytes, Values]]) -> None:
+        for _ in self._write(name, (), ((None, key, values) for key, values in keys)):
+            pass
+
+    def _write(self, name: str, replicas: tuple[str, ...], items: Iterable[tuple[T, bytes, Values]]) -> Iterator[T]:
+        """Append the keys that have values to their file, which is created for the first one. Yield all items."""
+        with ExitStack() as stack:
+            file: BinaryIO | None = None
+            for item, key, values in items:
+                if values:
+                    saved = self._file_of(name, replicas)
+                    file = file or stack.enter_context(saved.path.open("ab"))
+                    exported = [(exported_value(key, value), expires) for value, expires in values]
+                    file.write(import_line("", key, exported))  # without a keyspace, so that any can import it
+                    saved.keys += 1
+                yield item
+
+            if file is not None:
+                file.flush()
+                fsync(file.fileno())
+
+    def _file_of(self, name: str, replicas: tuple[str, ...]) -> KeyFile:
+        if (name, *replicas) not in self.files:
+            earlier = sum(each[0] == name for each in self.files)
+            path = self._folder / (f"{name}+{earlier}.jsonl" if earlier else f"{name}.jsonl")
+            self.files[name, *replicas] = KeyFile(path, replicas)
+        return self.files[name, *replicas]
