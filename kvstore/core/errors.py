@@ -153,6 +153,11 @@ class TransactionError(KvError, definite=True, exit_code=7):
 class TransactionConflict(TransactionError, definite=True, retryable=True, exit_code=7):
     """Another client changed data that the transaction uses; nothing was written. Run the whole transaction again."""
 
+    @classmethod
+    def of_split(cls) -> Self:
+        """Return the conflict of a transaction whose checks or locks name partitions that a split has replaced."""
+        return cls("a keyspace of the transaction was split meanwhile; nothing was written: run it again")
+
 
 class TransactionTooLarge(TransactionError, definite=True, exit_code=2):
     """The transaction has more operations or bytes than allowed; nothing was written. Split it into several."""

@@ -116,23 +116,24 @@ class _Transaction:
         leaderless = await self._read_leaderless()
         branches = self._branches(client, sequence, leaderless)
 
-        primary, first = branches[0]
-        message: PrepareRequest | CommitRequest = first
-        if len(branches) > 1:
-            message = CommitRequest(
-                client, 0, sequence, [(partition_id, encode(branch)) for partition_id, branch in branches]
-            )
+        def rebuild() -> WriteRequest:
+            branches[:] = self._branches(client, sequence, leaderless)
+            return _commit_of(branches)
 
-        write = WriteRequest(primary, encode(message))
-        result, receipt = await self.writer.write(self.call, write, repeatable=self.request.operation.client != 0)
+        repeatable = self.request.operation.client != 0
+        result, receipt = await self.writer.write(
+            self.call, _commit_of(branches), repeatable=repeatable, rebuild=rebuild
+        )
+        primary, first = branches[0]
         if result.status != Status.WRITTEN:
             otherwise = leaderless.mismatch or await self._find_mismatch(result, first)
             return pb.TransactReply(otherwise=otherwise, receipt=receipt)
 
         await leaderless.complete_commit(result, self.write_level)
-        version = Version(
-            self.call.versions_of(self._operations()[0].keyspace).timeline, primary, Timestamp(result.timestamp)
-        )
+        deciding = self._operations()[0]
+        versions = self.call.versions_of(deciding.keyspace)
+        version_id = primary if versions.is_causal else versions.version_id_of(deciding.key)
+        version = Version(versions.timeline, version_id, Timestamp(result.timestamp))
         return pb.TransactReply(committed=True, version=str(version), committed_ms=version.wall, receipt=receipt)
 
     async def _read_leaderless(self) -> LeaderlessKeys:
@@ -211,6 +212,14 @@ class _Transaction:
         except KvError as error:
             raise _conflict(key) from error
         raise _conflict(key)
+
+
+def _commit_of(branches: list[tuple[PartitionId, PrepareRequest]]) -> WriteRequest:
+    primary, first = branches[0]
+    if len(branches) == 1:
+        return WriteRequest(primary, encode(first))
+    encoded = [(partition_id, encode(branch)) for partition_id, branch in branches]
+    return WriteRequest(primary, encode(CommitRequest(first.client, 0, first.sequence, encoded)))
 
 
 def _conflict(key: bytes) -> TransactionConflict:

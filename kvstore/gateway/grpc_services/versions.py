@@ -31,6 +31,13 @@ class KeyspaceVersions:
     def partition_id_of(self, key: bytes) -> PartitionId:
         return self.keyspace.partitions[self.keyspace.partition_of(key)].id
 
+    def version_id_of(self, key: bytes) -> PartitionId:
+        """Return the partition that the versions of a key name in leader mode: the one from before all splits."""
+        keyspace = self.keyspace
+        if not keyspace.ancestors:
+            return self.partition_id_of(key)
+        return keyspace.ancestors[0].partition_id_of(keyspace.partition_of(key), len(keyspace.partitions))
+
     def is_older_than(self, context: str) -> bool:
         """Return whether a context may be from a split that this node has not applied. Raises InvalidRequest."""
         # Partition ids only grow, so a higher one was created after the partitions that this node knows.
@@ -53,9 +60,9 @@ class KeyspaceVersions:
 
     def version(self, key: bytes, timestamp: int, context: bytes = NOTHING_SEEN) -> str:
         """Return the token of a version of a key."""
-        partition_id = self.partition_id_of(key)
         if not self.is_causal:
-            return str(Version(self.timeline, partition_id, Timestamp(timestamp)))
+            return str(Version(self.timeline, self.version_id_of(key), Timestamp(timestamp)))
+        partition_id = self.partition_id_of(key)
         return str(CausalVersion(self.timeline, partition_id, Timestamp(timestamp), key_hash(key), context))
 
     def written(self, key: bytes, result: Result) -> str:
@@ -92,7 +99,7 @@ class KeyspaceVersions:
             return WriteCondition()
         version = Version.parse(if_version)
         version.check(self.timeline)
-        version.check_group(self.partition_id_of(key), key)
+        version.check_group(self.version_id_of(key), key)
         return WriteCondition(Condition.TIMESTAMP.value, version.stamp)
 
     def causal_version(self, key: bytes, token: str) -> CausalVersion:

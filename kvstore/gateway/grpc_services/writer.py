@@ -43,17 +43,24 @@ class Writer:
         return OperationId(self._client, next(self._sequences))
 
     async def write(
-        self, call: Call, request: WriteRequest, *, repeatable: bool, once: bool = False, key: bytes = b""
+        self,
+        call: Call,
+        request: WriteRequest,
+        *,
+        repeatable: bool,
+        once: bool = False,
+        key: bytes = b"",
+        rebuild: Callable[[], WriteRequest] | None = None,
     ) -> tuple[Result, pb.Receipt]:
         """Submit one write, with retries while leaders change. Raises KvError or MaybeApplied.
 
         `repeatable`: the caller may send the call again. `once`: not even the node repeats the write after an attempt
-        that may have been applied. A leaderless or multi-leader write follows its `key` to a new partition if the
-        keyspace is split.
+        that may have been applied. If the keyspace is split, the write follows its `key` to a new partition. For a
+        transaction, `rebuild` returns the request for the new partitions.
         """
         runtime = self._runtime
         arrived = time.perf_counter()
-        send = self._sender_of(call, request, key)
+        send = self._sender_of(call, request, lambda attempt: self._follow_split(attempt, key, rebuild))
         answer = await retry(
             send,
             remaining_ms(call.context),
@@ -84,20 +91,24 @@ class Writer:
             self._runtime.unwatch_ring(changed.set)
         return changed.is_set()
 
-    def _sender_of(self, call: Call, request: WriteRequest, key: bytes) -> Callable[[int], Awaitable[Answer]]:
+    def _sender_of(
+        self, call: Call, request: WriteRequest, follow_split: Callable[[WriteRequest], WriteRequest]
+    ) -> Callable[[int], Awaitable[Answer]]:
         """Return the function that makes one attempt, given the remaining milliseconds."""
         submit = partial(self._runtime.gate.guard.request, call.caller, current_call().share)
         ring = self._runtime.node.ring
         place = None if ring is None else ring.place_of(request.group)
-        if place is None or place.keyspace.settings.mode == "leader":
-            return partial(submit, request)
 
         def submit_to_key(attempt: WriteRequest, left_ms: int) -> Awaitable[Answer]:
-            return submit(self._follow_split(attempt, key), left_ms)
+            return submit(follow_split(attempt), left_ms)
 
+        if place is None or place.keyspace.settings.mode == "leader":
+            return partial(submit_to_key, request)
         return WriteAttempts(request, submit_to_key, self._runtime.clock.monotonic).send
 
-    def _follow_split(self, request: WriteRequest, key: bytes) -> WriteRequest:
+    def _follow_split(
+        self, request: WriteRequest, key: bytes, rebuild: Callable[[], WriteRequest] | None
+    ) -> WriteRequest:
         """Address a write to the partition that has its key now. It keeps its operation id."""
         ring = self._runtime.node.ring
         if ring is None or ring.place_of(request.group) is not None:
@@ -105,4 +116,6 @@ class Writer:
         keyspace = ring.keyspaces.successor_of(request.group)
         if keyspace is None:
             return request
+        if rebuild is not None:
+            return rebuild()
         return msgspec.structs.replace(request, group=ring.partition_of(keyspace.name, key).id)

@@ -25,8 +25,10 @@ from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.read_requests import MultiGetCall, reads_may_span
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX, OPERATION_BYTES, RequestBatch
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.transactions.attempt import Attempt, Precedence, Strategy
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import (
     KvError,
     PermissionDenied,
@@ -87,6 +89,10 @@ class _UndividedReads(MultiGetCall):
     def split_by_partition(self) -> Sequence[RequestBatch]:
         self.fail(TransactionConflict("the keys cannot be read in one call"))
         return ()
+
+    def on_keyspace_split(self, runtime: ClientRuntime) -> bool:
+        runtime.dispatcher.fail(self, TransactionConflict.of_split())
+        return True
 
 
 class _CachingTransaction(AsyncTransaction[bytes]):
@@ -187,6 +193,12 @@ class Database(AsyncSpace[bytes]):
         if not fits or not runtime.in_flight_limit.try_acquire(1, len(key) + len(stored) + OPERATION_BYTES):
             return None
         return batcher.add(_PUT, key, stored, 0, 0, runtime.clock() + self._view.options.timeout_s, b"", ttl_ms)
+
+    def note_put(self, key: bytes, version: Version) -> None:
+        """Record a put of `start_put` for WAIT. After a split, its version names a former partition."""
+        route = self._runtime.cluster_map.used_routes.get(self.name)
+        is_split = route is not None and route.ancestors
+        self.written[route.partition_id_of(key) if route and is_split else PartitionId(version.group)] = key
 
     async def read_at_once(self, keys: list[bytes]) -> dict[bytes, StoredValue | None] | None:
         """Return the rows of one instant; None if the keys need several calls. The keyspace has a leader.

@@ -172,7 +172,7 @@ async def _reaches_all(database: Database, route: Route, seconds: float) -> bool
     """
 
     async def confirm(partition_id: PartitionId, key: bytes) -> None:
-        impossible = Version(route.timeline, route.partition_id_of(key), Timestamp(1))
+        impossible = Version(route.timeline, route.version_id_of(key), Timestamp(1))
         try:
             await database.erase(key, if_version=impossible, acks="all", timeout=seconds)
         except PreconditionFailed:

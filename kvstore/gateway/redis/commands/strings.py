@@ -6,7 +6,6 @@ from typing import Any
 
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import NotANumber, NumberOutOfRange, WrongType
-from kvstore.core.ids import PartitionId
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.data_model.commands import StoredValue
 from kvstore.data_model.edits import Append, Assign, Expire, Increment, IncrementFloat, Take, parse_integer
@@ -79,7 +78,7 @@ def _start_setex(database: Database, words: list[bytes]) -> Future[Any] | None:
 
 
 def _finish_set(database: Database, words: list[bytes], version: Version) -> Reply:
-    database.written[PartitionId(version.group)] = words[1]
+    database.note_put(words[1], version)
     return OK
 
 
