@@ -1,11 +1,14 @@
-"""Protects clients from before format level 3 (`core/format_levels.py`), which know neither hash tags nor splits.
+"""Protects clients that do not know hash tags or splits, by the level that they announce (`core/format_levels.py`).
 
-Such a client hashes whole keys. In a keyspace with hash tags it would ask the wrong partition, and a watch would
+A client from before level 3 knows neither. It hashes whole keys. In a keyspace with hash tags it would ask the wrong partition, and a watch would
 silently miss its events. So the node refuses it there.
 
 It also takes a split keyspace for one that was dropped and created again. So each node remembers which keyspaces its
 older clients use, and a split does not go on while there are any. One that first uses a keyspace after its split works,
 except in a consumer group: it would not find the positions from before the split.
+
+A client from before level 8 cannot follow a split in leader mode, and holds it up in the same way. It is refused in such
+a keyspace afterwards, too: it would name other partitions in its versions than newer clients, and refuse theirs.
 
 Only sessions and backups are checked. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
 
@@ -41,7 +44,12 @@ _MINUTE_MS: Final = 60_000
 
 def is_older(level: int) -> bool:
     """Return whether a client that announces this level is an older one. Released clients announce none, which is 0."""
-    return not Feature.HASH_TAGS.is_at(level)
+    return not Feature.LEADER_SPLITS.is_at(level)
+
+
+def follows_splits(level: int, keyspace: Keyspace) -> bool:
+    """Return whether a client that announces this level can follow a split of a keyspace."""
+    return (Feature.LEADER_SPLITS if keyspace.settings.mode == "leader" else Feature.SPLITS).is_at(level)
 
 
 def check_offline_copy(keyspace: Keyspace, *, knows_id: bool, has_hash_tags: bool) -> None:
@@ -123,6 +131,7 @@ class OlderClient(NamedTuple):
     address: str
     software: str
     user: str = ""
+    level: int = 0
 
     def __str__(self) -> str:
         user = f" as user {quoted(self.user)}" if self.user else ""
@@ -159,21 +168,26 @@ class OlderSession:
         for command in batch.commands if isinstance(batch, CommandBatch) else ():
             state = parse_state_key(command.key)
             watched = keyspaces.by_any_id(state.keyspace) if state else None
-            if watched is None or not self._sees(watched.name):
+            if watched is None or not self._sees(watched.name) or follows_splits(self.client.level, watched):
                 continue
             if watched.ancestors:
                 raise _refusal(watched, "was split, and a consumer group of this client would skip events")
             self.use(watched.first_partition)  # also for a member that has no partition to read yet
 
     def use(self, partition: PartitionId) -> None:
-        """Record a call to a partition. Raises VersionSkew if its keyspace has hash tags."""
+        """Record a call to a partition. Raises VersionSkew if this client cannot use its keyspace."""
         keyspaces = self._keyspaces()
         place = keyspaces.place_of(partition)
-        if place is None or not self._sees(place.keyspace.name):
+        keyspace = place.keyspace if place is not None else keyspaces.successor_of(partition)
+        if keyspace is None or not self._sees(keyspace.name):
             return  # the call fails for that reason
-        if place.keyspace.settings.hash_tags:
-            raise _refusal(place.keyspace, "has hash tags, which this client does not know")
-        self.used.add(place.keyspace.id)
+        if keyspace.settings.hash_tags and not Feature.HASH_TAGS.is_at(self.client.level):
+            raise _refusal(keyspace, "has hash tags, which this client does not know")
+        if follows_splits(self.client.level, keyspace):
+            return
+        if keyspace.ancestors and keyspace.settings.mode == "leader":
+            raise _refusal(keyspace, "was split, and this client does not know its versions")
+        self.used.add(keyspace.id)
         # Forget the keyspaces that no longer exist, so that the set stays bounded.
         if len(self.used) > 2 * len(keyspaces):
             self.used = set(filter(keyspaces.by_id, self.used))
