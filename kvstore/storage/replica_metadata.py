@@ -12,7 +12,8 @@ of moves have a cursor; others are dropped.
 In a hand-over a partition changes to another Raft group: the old group seals it, which ends its writes there, and the
 new one adopts its rows (`partitioning/hand_over.py`). Each partition of a shared group has a row, and so has its seal:
 
-    row s(group, partition) := record(msgpack [group, storage_id, settings, dropped_at, adopted_at, offset, hand_over])
+    row s(group, partition) := record(msgpack [group, storage_id, settings, dropped_at, adopted_at, offset, hand_over,
+                                              divided_by])
     row m(storage_id) s     := record(msgpack Seal)
 
 A group with a single partition has no row `s`: its metadata names the partition's data. A row is written when the entry
@@ -63,7 +64,9 @@ class PartitionRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     offset: int = 0
     """An index of the group's log plus this is the partition's position. So a hand-over lets no position fall."""
     hand_over: int = 0
-    """The number of the hand-over that brought it."""
+    """The number of the hand-over that brought it, or of the seal at which its parent was divided."""
+    divided_by: int = 0
+    """The number of the seal at which it was divided among its children; 0: it was not."""
 
     def with_data(self, storage_id: int) -> "PartitionRow":
         return msgspec.structs.replace(self, storage_id=storage_id)

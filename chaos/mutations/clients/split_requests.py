@@ -29,8 +29,8 @@ def _with_new_numbers(original: Follow) -> Follow:
 
 
 def _with_new_client_id(original: Callable[..., WriteRequest]) -> Callable[..., WriteRequest]:
-    def follow_split(self: Writer, request: WriteRequest, key: bytes) -> WriteRequest:
-        moved = original(self, request, key)
+    def follow_split(self: Writer, request: WriteRequest, key: bytes, rebuild: object) -> WriteRequest:
+        moved = original(self, request, key, rebuild)
         if moved is request:
             return request
         batch = decode_batch(moved.commands)

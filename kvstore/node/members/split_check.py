@@ -7,6 +7,7 @@ So a split is refused before anything is copied. During a split, the node's repo
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.text_format import format_size
+from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.members.keyspace_sizes import KeyspaceSizes
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import CountRowsRequest, SplitCheckRequest
@@ -57,16 +58,19 @@ class SplitCheck:
 
     def count_rows(self, request: CountRowsRequest) -> RowCount:
         """Unlike the sizes in `answer`, this includes the latest writes. Raises NotReady or Corruption."""
-        parent = self._replicas.causal_partition(request.partition)
-        if parent is None:
+        parent = self._replicas.partition(request.partition)
+        if parent is None or parent.state is None:
             raise NotReady(f"{self._me} has no replica of partition {request.partition}")
+        if isinstance(parent, LeaderPartition):
+            values, upto = parent.state.rows.page(request.start, b"", SLICE_ROWS, SLICE_BYTES, keys_only=False)
+            return RowCount(len(values), sum(len(key) + len(value) for key, _, value, *_ in values), upto)
         rows, upto = parent.state.page(request.start, b"", SLICE_ROWS, SLICE_BYTES)
         return RowCount(len(rows), sum(len(key) + len(record) for key, record in rows), upto)
 
     def obstacles(self, now: Millis, keyspace: Keyspace, *, force: bool) -> list[str]:
         """Return why a split must neither begin nor continue. `force` ignores older clients that have disconnected."""
         found = []
-        parents = (self._replicas.by_id(partition.id) for partition in keyspace.partitions)
+        parents = (self._replicas.replica_of(partition.id) for partition in keyspace.partitions)
         if any(parent is not None and parent.replica_metadata.is_recovering for parent in parents):
             found.append(f"{self._me} recovers its data: try again when `kvstore status` shows that it has")
         if clients := self._older_clients.obstacle(keyspace.id, now, force=force):

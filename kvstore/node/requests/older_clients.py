@@ -1,14 +1,14 @@
 """Protects clients that do not know hash tags or splits, by the level that they announce (`core/format_levels.py`).
 
-A client from before level 3 knows neither. It hashes whole keys. In a keyspace with hash tags it would ask the wrong partition, and a watch would
-silently miss its events. So the node refuses it there.
+A client from before level 3 knows neither. It hashes whole keys. In a keyspace with hash tags it would ask the wrong
+partition, and a watch would silently miss its events. So the node refuses it there.
 
 It also takes a split keyspace for one that was dropped and created again. So each node remembers which keyspaces its
 older clients use, and a split does not go on while there are any. One that first uses a keyspace after its split works,
 except in a consumer group: it would not find the positions from before the split.
 
-A client from before level 8 cannot follow a split in leader mode, and holds it up in the same way. It is refused in such
-a keyspace afterwards, too: it would name other partitions in its versions than newer clients, and refuse theirs.
+A client from before level 8 cannot follow a split in leader mode, and holds it up in the same way. It is refused in
+such a keyspace afterwards, too: it would name other partitions in its versions than newer clients, and refuse theirs.
 
 Only sessions and backups are checked. For single gRPC calls, HTTP and Redis, the node itself finds the partitions.
 

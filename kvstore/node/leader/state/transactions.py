@@ -49,6 +49,10 @@ def apply_prepare(state: PartitionState, branch: PrepareRequest, timestamp: int)
     if prepared is not None:  # even if an interrupted flush has recorded a later answer
         if fingerprints_differ(prepared.fingerprint, branch.fingerprint):
             return (_REUSED, 0, timestamp)
+        # A split has replaced its primary, and a retry names a child. That must not commit what this partition may
+        # abort at any moment, because the former primary is gone.
+        if branch.primary and branch.primary != prepared.primary:
+            return (_ABORTED, 0, timestamp)
         return (_WRITTEN, prepared.timestamp)
     known = earlier_answer(state, branch, timestamp)
     if known is not None:

@@ -250,7 +250,7 @@ def test_a_snapshot_does_not_cover_a_keyspace_from_the_proposal_of_a_seal_on(clu
 
     def observed_step(*arguments):
         step(*arguments)
-        if group.changes.being_sealed is not None:
+        if group.changes.being_sealed:
             found.append(spanning_requests.covers_keyspace(group, keyspace))
 
     monkeypatch.setattr(cluster, "step", observed_step)
@@ -313,9 +313,9 @@ def test_a_partition_that_is_being_sealed_refuses_writes(cluster):
     cluster.request("n1", HandOverRequest(cluster.partition_id_of(cluster.other_key), other))
     group = cluster.nodes[cluster.leader].replicas.partition(cluster.partition_id_of(KEYS[0])).raft_group
     for _ in steps(cluster):
-        if group.changes._sealing is not None:
+        if group.changes._sealing:
             break
-    assert group.state_of(group.changes._sealing) is not None, "the seal is proposed, and not applied"
+    assert group.state_of(*group.changes._sealing) is not None, "the seal is proposed, and not applied"
     assert_refused(cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v"))))
 
 
