@@ -60,6 +60,10 @@ def record_of(
     names = route.actor_names.among(known.context) if len(known.siblings) > 1 else route.actor_names
     is_alone = len(known.writes) == 1
 
+    values = found(known, None)
+    is_one_write = len(values) == 1 and route.info.conflicts == "siblings"
+    only_value = (values[0].dot, values[0].renewed) if is_one_write else None
+
     def version(context: Context, timestamp: int, value_count: int = 1, dot: Dot | None = None) -> CausalVersion:
         seen = encode_context(context)
         partition_id = route.partition_id_of(stored)
@@ -73,6 +77,7 @@ def record_of(
             value_count,
             dot,
             is_alone,
+            only_value,
         )
 
     siblings = tuple(
@@ -81,7 +86,7 @@ def record_of(
             version(context_for_writer(known, one.dot), one.timestamp, dot=one.dot),
             records.expiry_time(one.expires),
         )
-        for one in found(known, None)
+        for one in values
         if one.value is not None
     )
 
@@ -103,7 +108,7 @@ def _context_of_record(route: Route, known: Versions, receipt: Receipt | None) -
 
 
 def context_to_replace(known: Versions) -> bytes:
-    """Return the encoded context for a put that has just read these versions. It leaves out hidden values."""
+    """Return the encoded context for a write that has just read these versions."""
     return encode_context(context_for_reader(known))
 
 

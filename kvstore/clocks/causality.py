@@ -45,6 +45,8 @@ seen without all the writes before it. The context of a replica never is.
 
 ACTOR_MAX = 2**63 - 1
 """No replica has a larger actor, so that its negative number can be encoded."""
+OVERWRITE_MARK = 2**32 - 1
+"""Takes the place of the fingerprint in a value that hides the earlier ones of its client (`overwrites.py`)."""
 
 
 class Dot(NamedTuple):
@@ -85,6 +87,10 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """What twins have in common. Two replicas may each accept another write under one reused operation id."""
         return (self.client, self.sequence, self.fingerprint)
 
+    def follows_in_client(self, other: "Sibling") -> bool:
+        """Return whether the client of this write has made the other one before."""
+        return 0 != self.client == other.client and other.sequence < self.sequence
+
 
 class Versions(msgspec.Struct, frozen=True):
     """The state of a key. Siblings are in the order of their dots; the context covers their dots."""
@@ -99,12 +105,19 @@ class Versions(msgspec.Struct, frozen=True):
 
     @property
     def writes(self) -> tuple[Sibling, ...]:
-        """The siblings as clients see them: every write once, of twins the last renewed or the newest."""
+        """The siblings as clients see them: every write once, of twins the last renewed or the newest.
+
+        A value is left out if its own client has overwritten it at a replica that lacked it.
+        """
         if len(self.siblings) <= 1:
             return self.siblings
         oldest_first = sorted(self.siblings, key=lambda each: (each.renewed, write_order(each)))
         newest = {each.identity: each for each in oldest_first}
-        return tuple(each for each in self.siblings if not each.client or newest[each.identity] is each)
+        writes = [each for each in self.siblings if not each.client or newest[each.identity] is each]
+
+        for marked in [each for each in writes if each.fingerprint == OVERWRITE_MARK and each.value is not None]:
+            writes = [each for each in writes if not marked.follows_in_client(each)]
+        return tuple(writes)
 
     @property
     def values(self) -> list[bytes]:

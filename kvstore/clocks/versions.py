@@ -121,6 +121,8 @@ class CausalVersion(Version, frozen=True, gc=False):
     """The write of a sibling, if this is its version. Like `names`, it is not in the token."""
     is_alone: bool = False
     """Whether the key has no other sibling, not even a delete."""
+    only_value: tuple[Dot, int] | None = None
+    """The write and the last renewal of the value, if a read has found only this one. It is not in the token."""
 
     @property
     def seen(self) -> Context:
@@ -168,14 +170,27 @@ class CausalVersion(Version, frozen=True, gc=False):
         has_lost_value = len(known.values) < self.value_count
         return not (has_new_value or has_lost_value)
 
-    def _identity(self) -> tuple[int, int, int, bytes]:
-        return self.timeline, self.stamp, self.key_hash, self.context
+    def _identity(self) -> tuple[int, int, int]:
+        return self.timeline, self.stamp, self.key_hash
+
+    def _has_only_value_of(self, other: "CausalVersion") -> bool:
+        """The contexts of one value differ while expired values lie beside it (`causality.context_for_reader`)."""
+        if self.only_value is None or other.value_count != 1:
+            return False
+        if other.only_value is not None:
+            return self.only_value == other.only_value
+        dot, renewed = self.only_value
+        return not renewed and covers(other.seen, dot)
 
     def __hash__(self) -> int:
         return hash(self._identity())
 
     def __eq__(self, other: object) -> bool:
-        return self._identity() == other._identity() if isinstance(other, CausalVersion) else NotImplemented
+        if not isinstance(other, CausalVersion):
+            return NotImplemented
+        if self._identity() != other._identity():
+            return False
+        return self.context == other.context or self._has_only_value_of(other) or other._has_only_value_of(self)
 
     def __ne__(self, other: object) -> bool:
         return not self == other
@@ -184,7 +199,7 @@ class CausalVersion(Version, frozen=True, gc=False):
         if not isinstance(other, CausalVersion):
             return NotImplemented
         same = (self.timeline, self.key_hash) == (other.timeline, other.key_hash)
-        return same and includes(other.seen, self.seen)
+        return same and (includes(other.seen, self.seen) or self == other)
 
     def __ge__(self, other: Version) -> bool:
         return other.__le__(self) if isinstance(other, CausalVersion) else NotImplemented

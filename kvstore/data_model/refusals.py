@@ -114,7 +114,8 @@ def write_error(refusal: WriteRefusal, key: bytes) -> KvError:
         case TooManySiblings(count):
             return SiblingsExceeded(
                 f"{key!r} has {count} unresolved siblings, too many or too large for one more; nothing was "
-                "written: put with replace=True, or read the key, and put one value with context=record"
+                "written: put with replace=True, or read the key, and put one value with context=record; for many "
+                "concurrent writers of a key, create a keyspace with conflicts='lww'"
             )
         case InseparableDelete():
             return PreconditionFailed(

@@ -7,9 +7,7 @@ becomes a sibling or the last writer. Of two copies of a value, a merge keeps th
 
 The renewal uses up a dot that no sibling has. Sessions, watches and the vectors of leaders track it by that dot.
 
-A replica may have missed a renewal. So it only hides a value that it finds expired: a put leaves it, and the context of
-a read does not cover it (`causality.context_for_reader`). The value is removed when no renewal can arrive any more, or
-when its key has no room for a put otherwise.
+A replica may have missed a renewal. So it only hides a value that it finds expired (`hidden_values.py`).
 """
 
 from collections.abc import Iterable

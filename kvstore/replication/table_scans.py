@@ -103,6 +103,8 @@ SCAN_RECORDS_MAX: Final = 2_000
 SCAN_INTERVAL_MS: Final = 50
 """Time between two steps of the scan."""
 SCAN_BYTES: Final = 1 << 20
+PILE_SIBLINGS: Final = 16
+"""A key with more siblings is due when its first one has expired, however recent its last write is."""
 POPPED_MAX: Final = 2_000
 """Limit for the keys that are collected at once to keep up with writers."""
 
@@ -192,6 +194,9 @@ class Tombstones:
         gone = self._gone_from(versions)
         if gone is None:
             return None
+        if gone and len(versions.siblings) > PILE_SIBLINGS:
+            return gone  # a key that is written all the time would otherwise keep all its expired values
+
         newest = max((sibling.timestamp for sibling in versions.siblings), default=0)
         return Millis(max(gone, wall_of(Timestamp(newest)) + self._after_ms))
 

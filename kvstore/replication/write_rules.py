@@ -12,13 +12,25 @@
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from kvstore.clocks.causality import Context, Sibling, Versions, context_for_writer, with_single_write
-from kvstore.clocks.encoding import decode_context, encode_context
+from kvstore.clocks.causality import (
+    OVERWRITE_MARK,
+    Context,
+    Dot,
+    Sibling,
+    Versions,
+    context_for_writer,
+    covers,
+    with_single_write,
+    without_expired,
+)
+from kvstore.clocks.encoding import encode_context, has_context, may_expire
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp, wall_of
+from kvstore.clocks.overwrites import OWN, PREFIXES, STRANDED, context_of_write
 from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
 from kvstore.core.ids import Instant, Millis
 from kvstore.core.write_status import Status
@@ -27,10 +39,11 @@ from kvstore.crdt.maps import value_at
 from kvstore.crdt.state import Refusal, merge_states
 from kvstore.crdt.updates import INTEGER_MAX, Type
 from kvstore.data_model import edits
-from kvstore.data_model.commands import RETURNS_SUM, Command, Kind, fingerprints_differ
+from kvstore.data_model.commands import RETURNS_SUM, Command, Kind, PutBatch, fingerprints_differ
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.crdt.causal_records import content_at
 from kvstore.replication.dropped_values import DroppedValue, Reason
+from kvstore.replication.hidden_values import is_hidden
 from kvstore.replication.renewals import renewed_values, with_renewals
 
 Result = tuple[int, int, int, bytes]
@@ -107,6 +120,8 @@ class Resolution(NamedTuple):
     lost: Sequence[DroppedValue]
     renewed: tuple[Sibling, ...] = ()
     """The values whose expiry a renewal changes. Its `sibling` is not stored."""
+    removed: Sequence[Dot] = ()
+    """In multi-leader mode, further values that the write removes, which `replaces` cannot name."""
 
 
 Resolver = Callable[[Proposal, Sibling, Millis], Resolution | Refusal]
@@ -134,7 +149,7 @@ def client_context(writer: Writer, key: bytes, encoded: bytes) -> Context:
     if not encoded:
         return {}
     try:
-        context = decode_context(encoded)
+        context = context_of_write(encoded)
     except Corruption as error:
         raise InvalidRequest(f"{error}; read the key again", key=key) from error
     # A negative actor names a single write, without the earlier ones of that actor (`clocks/causality.py`).
@@ -144,10 +159,14 @@ def client_context(writer: Writer, key: bytes, encoded: bytes) -> Context:
     return context
 
 
-def exceeds_limits(settings: Settings, known: Versions, after: Versions) -> bool:
+def exceeds_limits(settings: Settings, known: Versions, after: Versions, wall: Millis) -> bool:
     """Return whether a write exceeds the sibling or size limit. A key that is above a limit may stay as large."""
     if len(after.siblings) <= 1:
         return False
+
+    # Hidden values have a limit of their own (`hidden_values.py`).
+    known = without_expired(known, wall)
+    after = without_expired(after, wall)
     if len(after.siblings) > max(settings.siblings_max, len(known.siblings)):
         return True
     return sum(map(len, after.values)) > max(settings.record_bytes_max, sum(map(len, known.values)))
@@ -219,11 +238,12 @@ def decide_batch(
         )
 
         # The conflict policy may refuse the write, or the limits may. Only an accepted write uses up counters.
-        write = resolve(Proposal(command, context, known), sibling, wall)
+        resolve_one = partial(_resolve_overwrite, resolve) if command.context.startswith(PREFIXES) else resolve
+        write = resolve_one(Proposal(command, context, known), sibling, wall)
         if isinstance(write, Refusal):
             decisions.append(Decision((write.status, write.detail, timestamp, _NOTHING_SEEN), known))
-        elif not was_accepted and exceeds_limits(writer.settings, known, write.after):
-            decisions.append(_too_many_siblings(command.key, known, write.sibling))
+        elif not was_accepted and exceeds_limits(writer.settings, known, write.after, wall):
+            decisions.append(_too_many_siblings(command.key, known, write.sibling, wall))
         else:
             counter = write.counter
             latest[command.key] = write.after
@@ -234,6 +254,34 @@ def decide_batch(
     if request.atomic and not was_accepted and not all(each.is_accepted for each in decisions):
         return list(map(_withdrawn, decisions, proposals))
     return decisions
+
+
+def _resolve_overwrite(resolve: Resolver, proposal: Proposal, sibling: Sibling, wall: Millis) -> Resolution | Refusal:
+    """Resolve a put that also replaces the earlier values of its client (`clocks/overwrites.py`)."""
+    command, context, known = proposal
+    if command.context.startswith(STRANDED) and not sibling.fingerprint:
+        sibling = replace(sibling, fingerprint=OVERWRITE_MARK)
+
+    missed = (each for each in known.siblings if not (covers(context, each.dot) or is_hidden(each, wall)))
+    own = [each.dot for each in missed if sibling.follows_in_client(each)]
+    others = Versions(known.context, tuple(each for each in known.siblings if each.dot not in own))
+    write = resolve(Proposal(command, context, others), sibling, wall)
+    return write if isinstance(write, Refusal) else write._replace(removed=[*write.removed, *own])
+
+
+def contexts_for_fast_path(puts: PutBatch, records: list[bytes]) -> list[bytes] | None:
+    """Return the contexts of puts without prefixes; None if their stored records need the rules of this module."""
+    if any(map(may_expire, records)):
+        return None  # values may be hidden
+    if not puts.contexts:
+        return [b""] * len(records)
+
+    # An overwrite is like any other put if it has seen the whole record.
+    contexts = [context.removeprefix(OWN) for context in puts.contexts]
+    if contexts != puts.contexts or any(context.startswith(STRANDED) for context in contexts):
+        have_seen_all = len(set(puts.keys)) == len(records) and all(map(has_context, records, contexts))
+        return contexts if have_seen_all else None
+    return contexts
 
 
 def _sum_after(command: Command, after: Versions, wall: Millis) -> int | None:
@@ -289,10 +337,11 @@ def _repeated(known: Versions, operation: tuple[int, int], timestamp: int) -> De
     return Decision((_WRITTEN, timestamp, timestamp, _NOTHING_SEEN), known)
 
 
-def _too_many_siblings(key: bytes, known: Versions, sibling: Sibling) -> Decision:
+def _too_many_siblings(key: bytes, known: Versions, sibling: Sibling, wall: Millis) -> Decision:
     """Refuse a write that would exceed the sibling or size limit."""
     lost = [DroppedValue(key, Reason.TOO_MANY_SIBLINGS, sibling)] if sibling.value is not None else []
-    return Decision((_TOO_MANY, len(known.siblings), sibling.timestamp, _NOTHING_SEEN), known, lost=lost)
+    count = len(without_expired(known, wall).siblings)
+    return Decision((_TOO_MANY, count, sibling.timestamp, _NOTHING_SEEN), known, lost=lost)
 
 
 def _withdrawn(decision: Decision, proposal: Proposal) -> Decision:

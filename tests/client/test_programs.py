@@ -32,6 +32,7 @@ from tests.support.programs.grammar import (
     states_of,
 )
 from tests.support.programs.orders import first_unexplained_step
+from tests.support.programs.rewrites import check_rewrites
 from tests.support.programs.run import observe
 from tests.support.seeds import heavy_after
 
@@ -99,6 +100,12 @@ def test_each_pair_of_concurrent_calls(kind, state, client):
 @each_kind
 def test_each_call_around_an_expiry(kind):
     check(World(kind), enumerated.calls_around_an_expiry(kind))
+
+
+@pytest.mark.parametrize("seed", heavy_after(2, range(6)))
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_watched_key_that_is_rewritten_after_each_of_many_expiries(mode, seed):
+    check_rewrites(World(Kind(mode, "siblings"), seed=seed))
 
 
 @each_kind

@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvstore.client.aio.view import view_of
 from kvstore.testing import SimCluster
 
 MODES = ["leaderless", "multileader"]
@@ -42,14 +43,53 @@ def resolve_siblings(db, key):
     db.resolve(db.read(key), b"jam")
 
 
+def resolve_in_session(db, key):
+    db.put(key, b"oil")
+    db.put(key, b"salt")
+    session = db.session()
+    session.read(key)
+    session.put(key, b"milk")
+    session.put(key, b"jam")
+
+
+def put_after_event(db, key):
+    with db.watch(key) as events:
+        db.put(key, b"oil")
+        db.put(key, b"jam", context=next(events).version)
+
+
+def delete_and_put(db, key):
+    db.put(key, b"oil")
+    db.delete(key)
+    db.put(key, b"salt")
+    with db.batch() as batch:
+        batch.delete(key)
+        batch.put(key, b"jam")
+
+
+def delete_in_transaction(db, key):
+    db.put(key, b"oil")
+    with db.transaction(level="causal") as tx:
+        tx.delete(key)
+    db.put(key, b"jam")
+
+
+def overwrite_with_short_lives(db, key):
+    for _ in range(105):
+        db.put(key, b"oil", ttl=0.001, replace=True)
+    db.put(key, b"jam", replace=True)
+
+
+@pytest.mark.detects("writes-leave-hidden-values")
 @pytest.mark.parametrize("conflicts", ["siblings", "merge:lines@1"])
 @pytest.mark.parametrize("mode", MODES)
 def test_writes_at_a_replica_that_is_cut_off_leave_a_renewed_value(mode, conflicts):
-    writes = [put_often, update_twice, put_after_scan, put_in_session]
-    writes += [put_in_transaction] if mode == "multileader" else []
+    writes = [put_often, update_twice, put_after_scan, put_in_session, resolve_siblings, resolve_in_session]
+    writes += [put_after_event, delete_and_put]
+    writes += [put_in_transaction, delete_in_transaction] if mode == "multileader" else []
     # The value is from the replica that is cut off, or from another one.
     cases = {f"{write.__name__} {node}": (write, node) for write in writes for node in (1, 3)}
-    cases["resolve"] = (resolve_siblings, 1)
+    cases["short lives"] = (overwrite_with_short_lives, 3)
 
     quorums = {"read_quorum": 1, "write_quorum": 1} if mode == "leaderless" else {}
     with SimCluster(mode=mode, conflicts=conflicts, partitions=1, **quorums) as cluster:
@@ -68,6 +108,75 @@ def test_writes_at_a_replica_that_is_cut_off_leave_a_renewed_value(mode, conflic
         for db in clients.values():
             found = {key: {line for each in db.read(key).siblings for line in each.value.split()} for key in cases}
             assert found == {key: {b"tea", b"jam"} for key in cases}
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_write_removes_what_its_writer_has_seen_whatever_its_replica_hides(mode):
+    quorums = {"read_quorum": 1, "write_quorum": 1} if mode == "leaderless" else {}
+    with SimCluster(mode=mode, partitions=1, **quorums) as cluster:
+        here, there = cluster.client(near=1), cluster.client(near=3)
+        there.put_many({"seen": b"tea", "unseen": b"tea"}, ttl=3, write="all")
+        cluster.partition(["n3"])
+        assert here.persist("seen") and here.persist("unseen")
+        cluster.sleep(5)
+
+        there.put("seen", b"jam", context=here.read("seen"))
+        before_renewal = there.put("unseen", b"oil")
+        cluster.heal()
+        cluster.settle()
+        there.put("unseen", b"jam", context=before_renewal)
+        cluster.settle()
+
+        assert here.get("seen") == b"jam"
+        assert [each.value for each in here.read("unseen").siblings] == [b"tea", b"jam"]
+
+
+@pytest.mark.parametrize("writer", [1, 3])
+@pytest.mark.parametrize("mode", MODES)
+def test_the_version_of_a_put_beside_a_hidden_value_is_that_of_its_reads_and_its_event(mode, writer):
+    with SimCluster(mode=mode, partitions=1) as cluster:
+        db = cluster.client(near=1)
+        expired = cluster.client(near=writer).put("report", b"old", ttl=1)
+        cluster.sleep(2)
+        with db.watch("report") as events:
+            mine = db.put("report", b"new")
+            event = next(events)
+        early = db.read("report").version
+        cluster.sleep(15)
+        late = db.read("report").version
+
+        assert len({mine, event.version, early, late}) == 1 and mine <= late <= mine
+        assert str(mine) == str(event.version) and late != expired
+        db.put("report", b"other")
+        assert db.read("report").version != mine
+
+
+def test_no_put_waits_for_a_slow_replica_and_the_hidden_values_do_not_pile_up():
+    with SimCluster(mode="leaderless", partitions=1) as cluster:
+        db = cluster.client(near=1).with_options(timeout=0.3)
+        cluster.slow(3, 400)
+        for _ in range(24):
+            db.put("page", b"", ttl=1)
+            cluster.sleep(2)
+        cluster.mend()
+
+        async def stored_siblings(view):
+            known, _ = await view.read_siblings(b"page", view.deadline(None))
+            return known.siblings
+
+        assert len(cluster.run(stored_siblings(view_of(cluster.async_client())))) < 16
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_large_hidden_values_do_not_fill_their_record(mode):
+    with SimCluster(mode=mode, partitions=1) as cluster:
+        db = cluster.client(near=1)
+        cluster.kill("n3")
+        for _ in range(40):
+            db.put("page", bytes(2**20), ttl=0.05)
+            cluster.sleep(0.1)
+        db.put("page", b"last")
+        assert db.get("page") == b"last"
 
 
 @pytest.mark.parametrize("mode", MODES)

@@ -103,7 +103,8 @@ class DataSpace(EditableSpace[V]):
         With a leader, every put overwrites. In the other modes, `replace=True` reads the key first and replaces all
         values found, as `db[key] = value` does. A put with a `context` replaces the values that it covers; the returned
         version is a context for the next put. With neither, a put replaces nothing. Values that are not replaced, such
-        as those of concurrent puts, remain as siblings.
+        as those of another client's concurrent put, remain as siblings. So several writers of a key still need a
+        resolver, or a keyspace with `conflicts="lww"`.
 
         `write` is the number of replicas that must have the value on disk (`one`, `quorum`, `all`, or a number). With
         `sloppy`, hints for replicas that are down count, too.
@@ -294,7 +295,7 @@ class DataSpace(EditableSpace[V]):
         """
         with self._inner._view.time_limit(timeout):
             record, value = self._thread.run_direct(
-                self._inner._view.read_for_update(key, read=read, resolver=resolver)
+                self._inner._view.read_for_update(key, read=read, write=write, resolver=resolver)
             )
             if isinstance(record.version, CausalVersion):
                 value = change(value)

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kvstore.clocks.causality import Context, Versions, covers
-from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.hybrid_clock import timestamp_at
+from kvstore.clocks.overwrites import context_of_write
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import Millis
 from kvstore.crdt import updates
@@ -107,7 +107,7 @@ class Growth:
         elif writes.is_transaction or self._settings.conflicts == "lww":
             replaced = row.context
         else:
-            replaced = decode_context(command.context) if command.context else {}
+            replaced = context_of_write(command.context)
 
         removed = [each.value for each in row.writes if covers(replaced, each.dot)]
         return _size_of(key, value) - sum(_size_of(key, each) for each in removed)

@@ -9,12 +9,12 @@ The replica writes as a new actor (its id in vector clocks) whenever it may have
 from collections.abc import Callable, Container
 from random import Random
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, merged
+from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, expired_as_tombstones, merged
 from kvstore.clocks.encoding import decode, encode
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
 from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR, draw_node_actor
 from kvstore.core.errors import Corruption, QuorumUnreachable
-from kvstore.core.ids import Index, Instant, Millis, NodeId
+from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.replication.dropped_values import keep_newest
 from kvstore.replication.expired_values import ExpiredValues
@@ -231,7 +231,10 @@ class ReplicaState:
                     continue
             self.store(key, record, both, new_writes)
             latest[key] = record
-            self.step_log.log([(key, record)])
+            if _has_only_freed_values(known, both):
+                self.step_log.log_freed()
+            else:
+                self.step_log.log([(key, record)])
 
     def merge_each(self, records: list[Record]) -> None:
         """Merge records one by one. Where a row of this replica is damaged, request the key from all other replicas."""
@@ -316,4 +319,12 @@ class ReplicaState:
         for key, versions in self.expired_values.pop_reduced(now):
             record = encode(versions)
             self.table.put(key, record)
-            self.step_log.log([(key, record)])
+            self.step_log.log_freed()
+
+
+def _has_only_freed_values(before: Versions, after: Versions) -> bool:
+    """Return whether a merge has only removed expired values, or put tombstones in their place."""
+    if before.context != after.context:
+        return False  # the usual case
+    old, new = (set(expired_as_tombstones(each, NEVER).siblings) for each in (before, after))
+    return new <= old and all(each.expires for each in old - new)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from kvstore.clocks.causality import EMPTY_VERSIONS, Context, context_for_reader, expired_as_tombstones
+from kvstore.clocks.causality import EMPTY_VERSIONS, Context
 from kvstore.clocks.encoding import visible_at
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Instant
@@ -59,7 +59,7 @@ def commit_each(
                 # A retry of a committed transaction is not checked again: its own writes may have changed the keys.
                 is_repeated = state.table.outcome(request.client, commands[0].sequence) is not None
                 changed = None if is_repeated else _first_changed(state, now, transaction)
-                proposals = [_proposal(state, now, *each) for each in zip(commands, contexts[own], strict=True)]
+                proposals = [_proposal(state, *each) for each in zip(commands, contexts[own], strict=True)]
             decisions += write(proposals) if changed is None else _refused(transaction, Status.CONFLICT, changed)
         except KvError:
             if not any(each.is_accepted for each in decisions):
@@ -84,13 +84,10 @@ def _first_changed(state: ReplicaState, now: Instant, transaction: CausalCommit)
     return None
 
 
-def _proposal(state: ReplicaState, now: Instant, command: Command, context: Context) -> Proposal:
+def _proposal(state: ReplicaState, command: Command, context: Context) -> Proposal:
     """Let a write replace all values of this leader. If the transaction has read the key, it has seen exactly those."""
     known = state.table.known(command.key)
-    seen = known.context
-    if command.is_put and state.settings.policy is SIBLINGS:
-        seen = context_for_reader(expired_as_tombstones(known, state.clock.expiry_time(now.wall)))
-    return Proposal(command, context or seen, known)
+    return Proposal(command, context or known.context, known)
 
 
 def _refused(transaction: CausalCommit, status: Status, detail: int = 0) -> list[Decision]:

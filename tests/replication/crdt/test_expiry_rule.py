@@ -28,7 +28,7 @@ def of_kind(view, kind):
 
 
 def undeleted(view):
-    return of_kind(view.difference(*(each.context for each in view)), "add")
+    return of_kind(view.difference(*(each.context - each.spared for each in view)), "add")
 
 
 class Calls(Histories):
@@ -72,6 +72,13 @@ class Values(Calls):
 
     def execute(self, operation, records):
         operation.found = self.alive(operation.past, operation.time)
+
+        # A replica keeps a value that it hides, if the context may cover it only for the sake of a later write.
+        hidden = self.deadlines(operation.past).keys() - operation.found
+        counters = records[operation.context].context
+        covered = (each for each in operation.context if each.number < counters.get(each.actor, 0))
+        operation.spared = frozenset(each for each in covered if each.number in hidden)
+
         if operation.kind == "expire" and operation.deadline == inf:  # `persist` writes only what expires
             operation.found = {number for number, deadline in operation.found.items() if deadline < inf}
         return super().execute(operation, records)
@@ -164,7 +171,7 @@ class Crdts(Calls):
         known, dot, now = records[operation.past], (operation.actor, operation.number), operation.time
         if operation.kind == "add":
             return self.mode.execute(known, operation, self.command_of(operation, records), final_until=now)
-        return Change(b"k", Sibling(*dot, now, removal_of(known, dot, now, now, vector_of(operation.stable))))
+        return [Change(b"k", Sibling(*dot, now, removal_of(known, dot, now, now, vector_of(operation.stable))))]
 
     def check_rule_itself(self, operation):
         """At its own replica, each operation does what it does in Redis."""

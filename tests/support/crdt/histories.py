@@ -7,8 +7,11 @@ computed with each of its operations that can arrive last, so by induction all o
 
 from collections import Counter
 from dataclasses import dataclass, field
+from functools import reduce
 from math import inf
 from types import SimpleNamespace
+
+from msgspec.structs import replace
 
 from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling
@@ -37,6 +40,8 @@ class Operation:
     deadline: float = inf
     context: frozenset = NOTHING
     """The view that its client has read."""
+    spared: frozenset = NOTHING
+    """The values in `context` that it leaves."""
     stable: frozenset = NOTHING
     """A view that all replicas have received before it."""
     message: object = None
@@ -96,10 +101,12 @@ class Multileader:
     def execute(self, known, operation, command):
         replica = SimpleNamespace(settings=self.settings, vector=vector_of(operation.past), links=["peer"])
         write = multileader_writes._resolve(replica, NEWEST_LEVEL, *_arguments(known, operation, command))
-        return Change(command.key, write.sibling, write.replaces, write.renewed)
+        removal = replace(write.sibling, value=None, client=0)
+        removals = [Change(command.key, removal, {-actor: counter}) for actor, counter in write.removed]
+        return [*removals, Change(command.key, write.sibling, write.replaces, write.renewed)]
 
     def deliver(self, known, message):
-        return self.settings.policy.after(known, message)
+        return reduce(self.settings.policy.after, message, known)
 
     def transfer(self, known, view, other, other_view):
         return self.settings.policy.merged(known, vector_of(view), other, vector_of(other_view))

@@ -1,0 +1,24 @@
+"""Overwrites: puts with `replace=True`, which also replace the earlier writes of their own client.
+
+Such a put has the context of a read. That read misses the client's concurrent puts, and after a failover those that
+only another multi-leader replica has. So from format level 8 on, a prefix of the context asks for more:
+
+    OWN        the replica that accepts the put removes the earlier values of the client that it has
+    STRANDED   so it does, and it marks the new value, which then hides those that arrive later (`Versions.writes`)
+"""
+
+from typing import Final
+
+from kvstore.clocks.causality import Context
+from kvstore.clocks.encoding import decode_context
+
+OWN: Final = b"\xc1\x01"
+STRANDED: Final = b"\xc1\x02"
+PREFIXES: Final = (OWN, STRANDED)
+"""MessagePack never uses their first byte."""
+
+
+def context_of_write(encoded: bytes) -> Context:
+    """Decode the context of a command, which may be empty or have a prefix. Raises Corruption."""
+    rest = encoded[len(OWN) :] if encoded.startswith(PREFIXES) else encoded
+    return decode_context(rest) if rest else {}
