@@ -7,7 +7,7 @@ import pytest
 from kvstore.core import format_levels
 from kvstore.core.errors import KvError, NotReady, OutcomeUnknown
 from kvstore.server.admin.api import AdminApi
-from kvstore.testing import SimCluster
+from kvstore.testing import LocalCluster, SimCluster
 
 NODES = ("n1", "n2", "n3")
 CALLS = {
@@ -150,3 +150,15 @@ def test_the_replicas_of_a_key_are_listed_while_one_is_frozen(mode):
         began = cluster.now
         assert "down, cut off or too slow" in str(db.replicas("colour"))
         assert cluster.now - began < 2
+
+
+@pytest.mark.cluster
+def test_admin_calls_leave_a_frozen_process():
+    with LocalCluster(3) as cluster:
+        db = cluster.client(timeout=60)
+        db.list_keyspaces()
+        frozen = serving_node(db)
+        cluster.pause(frozen)
+
+        assert CALLS["create"](db).name == "carts"  # it cannot be repeated, so it must not go to that node
+        assert {report["node"] for report in db.status().nodes if "groups" not in report} == {frozen}

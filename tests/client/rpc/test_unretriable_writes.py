@@ -3,6 +3,7 @@
 import pytest
 
 from kvstore.core.errors import OutcomeUnknown
+from kvstore.faults import SlowDisk
 from kvstore.testing import SimCluster
 from kvstore.testing.sim_transport import SimSession
 
@@ -10,12 +11,12 @@ MODES = ("leaderless", "multileader")
 
 
 def lose_next_write(monkeypatch, *, is_executed):
-    """Lose the next write on its way to the node, or its answer on the way back."""
-    on_request, send_response, lost = SimSession.on_request, SimSession._send_response, []
+    """Lose the next write on its way to the node, or its answer on the way back. Return a function that delivers it."""
+    on_request, send_response, lost = SimSession.on_request, SimSession._send_response, {}
 
     def receive(self, request):
         if not lost and any(call.HasField("write") for call in request.calls):
-            lost.append((self, request.calls[0].id))
+            lost[self, request.calls[0].id] = request
             if not is_executed:
                 return
         on_request(self, request)
@@ -26,6 +27,7 @@ def lose_next_write(monkeypatch, *, is_executed):
 
     monkeypatch.setattr(SimSession, "on_request", receive)
     monkeypatch.setattr(SimSession, "_send_response", respond)
+    return lambda: [on_request(session, request) for (session, _), request in lost.items()]
 
 
 @pytest.mark.detects("lost-additions-are-repeated")
@@ -40,6 +42,31 @@ def test_a_lost_addition_is_repeated_and_counts_once(monkeypatch, mode, is_execu
         assert cluster.now - began < 2
         cluster.settle()
         assert counter.value() == 1
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_an_addition_that_is_only_slow_counts_once_although_it_is_repeated(mode):
+    with SimCluster(seed=1, mode=mode, conflicts="crdt") as cluster:
+        counter = cluster.client(timeout=60).counter("likes")
+        for node in cluster.nodes:
+            cluster.inject(SlowDisk(node, 1_500_000, 2_500_000))
+        for _ in range(3):
+            counter.add(1)
+        cluster.mend()
+        cluster.settle()
+        assert counter.value() == 3
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_an_addition_that_its_repetition_overtakes_counts_once(monkeypatch, mode):
+    with SimCluster(seed=1, mode=mode, conflicts="crdt") as cluster:
+        counter = cluster.client(timeout=60).counter("likes")
+        deliver_first = lose_next_write(monkeypatch, is_executed=False)
+        counter.add(1)
+        counter.add(10)
+        deliver_first()
+        cluster.settle()
+        assert counter.value() == 11
 
 
 @pytest.mark.detects("abandoned-additions-expire")
