@@ -5,7 +5,7 @@ The simulator stands in for the server's connections to the cluster, so their re
 
 from typing import Final
 
-from chaos.liveness.probes import TIMEOUT_S, Probes, wait_until
+from chaos.liveness.probes import Probes, wait_until
 from chaos.runner.sim_cluster import PinnedTransport
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import parse_url
@@ -18,6 +18,8 @@ from kvstore.testing.sim_cluster import AsyncSimClient
 
 NAME: Final = NodeId("laptop")
 NOTES: Final = "notes"
+TIMEOUT_S: Final = 2.0
+"""For the local write. Simulated faults of clients also hit it, although a real one crosses no network."""
 
 
 async def start_offline_probe(cluster: SimCluster, probes: Probes) -> None:

@@ -15,14 +15,16 @@ from chaos.liveness.probes import DATA, TIMEOUT_S, Probes, wait_until
 from chaos.liveness.stopwatch import STALL_S, Stopwatch
 from kvstore.client.options import ReplicationMode
 from kvstore.core.errors import KvError
-from kvstore.faults.catalog import CLIENT_NETWORK_FAULTS, NETWORK_FAULTS, PARTITIONS, PROCESSES
+from kvstore.faults.catalog import NETWORK_FAULTS, PARTITIONS, PROCESSES
 from kvstore.testing import SimCluster
 
 MODES: Final[tuple[ReplicationMode, ...]] = ("leader", "leaderless", "multileader")
 SIZES: Final = (3, 3, 3, 9)
 ROUNDS: Final = 4
-FAULTS: Final = (*PROCESSES, *PARTITIONS, *NETWORK_FAULTS, *CLIENT_NETWORK_FAULTS, "lagging-disk", "full-disk")
-"""Lost disks take as long as their data needs, and wrong clocks lengthen leases, so these are left out."""
+FAULTS: Final = (*PROCESSES, *PARTITIONS, *NETWORK_FAULTS, "client-delay", "client-reset", "lagging-disk", "full-disk")
+"""The default. A lost disk takes as long as its data needs, and a wrong clock lengthens leases. A client's connection
+is one TCP stream, which breaks but loses no single message; nodes do lose frames while they redial.
+"""
 FAULT_SECONDS: Final = (0.3, 1, 2, 4, 8, 14)
 
 
