@@ -125,3 +125,37 @@ def test_a_lone_value_has_the_clock_of_its_key_and_its_own_dot():
         db.put("a", b"2", context=before)
         (value,) = db.read("a").siblings
         assert value.clock.descends_from(before.clock) and value.dot.startswith("n3:")
+
+
+def change_each_key(session, **quorum):
+    session.put("a", b"new", replace=True, **quorum)
+    session.update("b", lambda old: old + b"!", **quorum)
+    assert session.delete("c", **quorum)
+    assert session.get_many("abc") == {"a": b"new", "b": b"old!"}
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause", "slow"])
+def test_a_session_needs_no_more_replicas_than_its_write(fault):
+    with SimCluster(mode="leaderless", write_quorum=1, read_quorum=3, partitions=1) as cluster:
+        session = cluster.client(near=1).session()
+        session.put_many(dict.fromkeys("abcde", b"old"))
+        getattr(cluster, fault)(3, *[20_000] * (fault == "slow"))
+
+        change_each_key(session)
+        assert session.expire("d", 60) and session.delete_range("e") == 1
+
+
+def test_a_session_writes_in_a_minority_if_its_call_needs_one_replica():
+    with SimCluster(mode="leaderless", partitions=1) as cluster:
+        session = cluster.client(near=1).session()
+        session.put_many(dict.fromkeys("abc", b"old"), write="all")
+        cluster.partition(["n1"])
+        change_each_key(session, write=1)
+
+
+def test_a_session_with_a_write_quorum_of_one_replaces_the_write_of_another_client():
+    with SimCluster(mode="leaderless", write_quorum=1, read_quorum=3, partitions=1) as cluster:
+        cluster.slow(3, 100)
+        session, other = cluster.client(near=1).session(), cluster.client(near=3)
+        other.put("a", b"old")
+        assert session.update("a", lambda old: old + b"!") == b"old!"

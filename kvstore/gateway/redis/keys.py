@@ -251,8 +251,7 @@ class Keys:
     async def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
         """Replace whatever the key holds by a string."""
         route = await self.database.route()
-        seen = await self.database.read(key) if route.is_causal else None
-        await self.database.put(key, escape(value), context=seen, ttl=timedelta(milliseconds=ttl_ms) or None)
+        await self.database.put(key, escape(value), replace=route.is_causal, ttl=timedelta(milliseconds=ttl_ms) or None)
         self._note_write(route, key)
 
     async def delete(self, key: bytes) -> bool:
