@@ -57,12 +57,12 @@ def consequences(plan: "SplitPlan") -> Iterator[str]:
     yield f"Atomic batches work only for {together}. Others are refused."
     if plan.mode == "multileader":
         yield f"Causal order holds only among {together}: a reader may see a write before one that it depends on."
-    yield "Watches continue, and events may repeat. A watch that is far behind gets FeedCompacted."
+    yield "Watches continue, and events may repeat."
     if plan.consumer_groups is None:
         yield "The consumer groups could not be listed. They continue like watches."
     elif plan.consumer_groups:
         names = format_names(plan.consumer_groups)
-        yield f"Consumer groups continue: {names}. One that is far behind gets a `compacted` event."
+        yield f"Consumer groups continue: {names}."
     yield "The next incremental backup stores the whole keyspace again."
 
 

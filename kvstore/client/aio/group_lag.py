@@ -2,7 +2,8 @@
 
 Groups store only positions (`group_leases.py`). So for each partition this peeks into the feed twice: the first watched
 change after the group's position gives its *lag*, and the first change of all gives the *reach* of the feed. The feed
-loses its oldest changes first, so the lag grows to the reach before the group loses anything.
+loses its oldest changes first, so the lag grows to the reach before the group loses anything. Both are times at which
+the log got a change, because its values can be much older.
 """
 
 from asyncio import gather
@@ -25,11 +26,10 @@ from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.clocks.causality import Versions
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, KvError
 from kvstore.core.ids import PartitionId
-from kvstore.data_model.change_feed import FEED_START, FeedChange, Positions, Source
+from kvstore.data_model.change_feed import FEED_START, Positions, Source
 from kvstore.data_model.watch_groups import WATCH_GROUPS, parse_state_key
 
 PAGES_MAX: Final = 8
@@ -62,13 +62,15 @@ async def list_groups(runtime: ClientRuntime, deadline: float) -> list[ConsumerG
         return []
 
     groups = []
+    silent: set[str] = set()
     for (keyspace, name), rows in sorted((await _read_states(runtime)).items()):
         members = [row.removeprefix(b"member/").decode(errors="replace") for row in rows if row.startswith(b"member/")]
         try:
             if runtime.clock() > deadline:
                 raise DeadlineExceeded("the group was not measured in time: use a longer timeout")
             route = runtime.cluster_map.route(keyspace)
-            backlogs = await gather(*(_backlog(runtime, route, each, rows) for each in route.partition_ids_under(b"")))
+            partition_ids = route.partition_ids_under(b"")
+            backlogs = await gather(*(_backlog(runtime, route, each, rows, silent) for each in partition_ids))
         except (KvError, msgspec.DecodeError) as error:
             groups.append(ConsumerGroup(keyspace, name, tuple(members), error=str(error)))
         else:
@@ -96,7 +98,9 @@ async def _read_states(runtime: ClientRuntime) -> dict[tuple[str, str], GroupRow
     return states
 
 
-async def _backlog(runtime: ClientRuntime, route: Route, partition_id: PartitionId, rows: GroupRows) -> Backlog:
+async def _backlog(
+    runtime: ClientRuntime, route: Route, partition_id: PartitionId, rows: GroupRows, silent: set[str]
+) -> Backlog:
     newest_first = [partition_id, *reversed(route.former_partition_ids(partition_id))]
     row = next(filter(None, (rows.get(b"partition/%d" % each) for each in newest_first)), None)
     if row is None:  # the group watches a key or a hash tag in another partition
@@ -109,9 +113,9 @@ async def _backlog(runtime: ClientRuntime, route: Route, partition_id: Partition
     if lease.timeline in (0, route.timeline):  # a recovery ends all positions
         polls = LongPolls(runtime, route, [partition_id], keys.key_or_prefix, is_key=keys.is_key, outage_s=0)
         positions = polls.positions_to_request({(partition_id, node): at for node, at in lease.positions})
-        lags = await _first_ages(polls, positions, skips_gaps=False)
+        lags = await _first_ages(polls, positions, silent, skips_gaps=False)
     polls = LongPolls(runtime, route, [partition_id], b"", is_key=False, outage_s=0)
-    reaches = await _first_ages(polls, dict.fromkeys(polls.sources, FEED_START), skips_gaps=True)
+    reaches = await _first_ages(polls, dict.fromkeys(polls.sources, FEED_START), silent, skips_gaps=True)
 
     # In leaderless mode each replica has a feed, and any of them can deliver the changes.
     reach_s = max([0.0, *reaches.values(), *lags.values()])
@@ -121,12 +125,19 @@ async def _backlog(runtime: ClientRuntime, route: Route, partition_id: Partition
     return Backlog(lag_s, reach_s, lag_s / reach_s if lag_s else 0.0)
 
 
-async def _first_ages(polls: LongPolls, positions: Positions, *, skips_gaps: bool) -> dict[Source, float]:
-    """Return the age of the first change after each position. Sources that have lost it are left out."""
+async def _first_ages(
+    polls: LongPolls, positions: Positions, silent: set[str], *, skips_gaps: bool
+) -> dict[Source, float]:
+    """Return the age of the first change after each position. Sources that have lost it are left out.
+
+    `silent` collects the leaderless replicas that have not answered, so that only the first group waits for them.
+    """
+    positions = {source: at for source, at in positions.items() if source[1] not in silent} or positions
     ages: dict[Source, float] = {}
     failure = None
     for _ in range(PAGES_MAX):
         responses = await polls.fetch(positions, peek=True)
+        silent.update(node for _, node in positions.keys() - responses.keys())
         positions = {}
         for source, response in responses.items():
             if isinstance(response, FeedPage):
@@ -147,10 +158,6 @@ def _age_s(page: FeedPage) -> float:
     if not (page.feed or page.behind_s):
         return 0.0
 
-    # Leaderless logs have no times, and a multi-leader row may be newer than its change. So the earlier time counts.
     last_write_s = wall_of(Timestamp(page.timestamp)) / 1_000
-    rows = [row for _, together in page.feed[:1] for _, row in together]
-    timestamps = [each.timestamp for row in rows if isinstance(row, Versions) for each in row.siblings]
-    timestamps += [row.timestamp for row in rows if isinstance(row, FeedChange)]
-    written_s = min([last_write_s - page.behind_s, *(wall_of(Timestamp(each)) / 1_000 for each in timestamps)])
-    return max(clocks.get().wall(), last_write_s) - written_s
+    logged_s = last_write_s - page.behind_s
+    return max(clocks.get().wall(), last_write_s) - logged_s

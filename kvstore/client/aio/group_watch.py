@@ -300,13 +300,16 @@ class AsyncGroupWatch(AsyncWatch[V]):
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
         """Report the lost changes of a partition with a COMPACTED event, and continue at its oldest kept change.
 
-        With `snapshot=True`, its keys follow again.
+        With `snapshot=True`, it continues at the present, and its keys follow again. The kept changes could have more
+        gaps, and each would repeat the snapshot.
         """
         assert self._cursor is not None, "it has begun"
         partition_id = PartitionId(error.facts["group"])
-        if "after_expirations" in error.facts and not self._snapshot:
+        if self._snapshot:
+            oldest = await polls.fetch_positions(polls.sources_of(partition_id))
+        elif "after_expirations" in error.facts:
             oldest = {(partition_id, ""): error.facts["after_expirations"]}
-        else:  # a snapshot replaces puts whose expirations are lost, or their keys would seem to exist for ever
+        else:
             oldest = await polls.positions_after_gap(partition_id)
         if all(owned != partition_id for owned, _ in polls.sources):
             return  # the next owner reports the gap

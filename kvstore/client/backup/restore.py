@@ -65,8 +65,8 @@ PARTITIONS_AT_ONCE: Final = 4
 ATTEMPTS_MAX: Final = 4
 CLOCKS_DIFFER_MAX: Final = timestamp_at(Millis(AHEAD_MS_MAX // 2))
 """How far a backup may be ahead of the cluster's clocks without a warning."""
-SET_LAST: Final = ("ttl_ms", "quota_bytes")
-"""Settings that would change or refuse the restored rows. They are set after the rows."""
+SET_LAST: Final = ("ttl_ms", "quota_bytes", "feed_retention_ms")
+"""Settings that would change, refuse or retain the restored rows. They are set after the rows."""
 NO_HISTORY: Final = 1
 """The `history_versions` of a leader keyspace while it is filled. Its history begins when they are raised."""
 

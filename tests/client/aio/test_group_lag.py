@@ -1,10 +1,12 @@
 """The list of consumer groups shows how far each is behind, before and after it loses events."""
 
 from itertools import takewhile
+from types import SimpleNamespace
 
 import pytest
 from pytest import approx
 
+from kvstore.client.aio import group_lag
 from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.testing import SimCluster
 
@@ -87,3 +89,57 @@ def test_a_group_with_unreadable_state_does_not_hide_the_others():
         state = db.keyspace(WATCH_GROUPS)
         state.put(next(each.key for each in state.scan_records() if b"/a/partition/" in each.key), b"nonsense")
         assert [each.state for each in db.cluster.consumer_groups()] == ["unknown", "stopped"]
+
+
+WRITES = {
+    "sibling": lambda db: db.put("mail:1", b"second"),
+    "renewal": lambda db: db.expire("mail:1", "1h"),
+    "delete": lambda db: db.delete("mail:1"),
+    "counter": lambda db: db.counter("mail:1").add(1),
+}
+
+
+@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("mode", MODES[1:])
+def test_a_change_is_as_old_as_its_log_entry_and_not_as_its_values(mode, write):
+    with SimCluster(1, mode=mode, partitions=1, conflicts="crdt" if write == "counter" else "siblings") as cluster:
+        db = cluster.client()
+        WRITES[write](db) if write == "counter" else db.put("mail:1", b"first", ttl="1h")
+        cluster.sleep(100)
+        consume(db)
+        WRITES[write](db)
+        cluster.sleep(20)
+        assert only_group(db).lag_s == approx(20, abs=1)
+
+        db.alter_keyspace("default", partitions=2)
+        assert only_group(db).lag_s == approx(21, abs=2)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_lag_of_months_is_measured(mode, monkeypatch):
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("mails", mode=mode, partitions=1, feed_retention="365d")
+        mails = db.keyspace("mails")
+        for key in ("other", "mail:1", "mail:2"):
+            if key == "mail:1":
+                consume(mails)
+            mails.put(key, b"")
+            cluster.shift_clock("n1", 60 * 86_400)
+            cluster.sleep(5)
+        wall = cluster.utcnow().timestamp() + 180 * 86_400  # the clock of the client was not shifted
+        monkeypatch.setattr(group_lag, "clocks", SimpleNamespace(get=lambda: SimpleNamespace(wall=lambda: wall)))
+        group = only_group(db)
+        assert (group.lag_s / 86_400, group.reach_s / 86_400) == approx((120, 180), abs=0.01)
+
+
+def test_only_the_first_group_waits_for_a_silent_replica():
+    with SimCluster(3, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        for number in range(12):
+            consume(db, f"group{number}")
+        cluster.pause("n3")
+        cluster.sleep(10)
+        began = cluster.now
+        assert [group.error for group in db.cluster.consumer_groups()] == [""] * 12
+        assert cluster.now - began < 4
