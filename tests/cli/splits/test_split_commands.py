@@ -103,7 +103,11 @@ def test_without_balancing_the_status_says_how_to_spread(kvstore):
 def test_the_advised_command_keeps_the_hash_tags_after_a_cancellation(cluster, kvstore):
     started = kvstore(*SPLIT, "--hash-tags", "--yes", "--no-wait", "-o", "table")
     advised = re.search("follow it: kvstore (.*)", started.text)[1]
+    cluster.kill("n4")  # or the split may end before the cancellation arrives
+    cluster.sleep(5)
     assert kvstore("keyspace", "cancel-split", "notes").code == 0
+    cluster.start("n4")
+    cluster.sleep(5)
     assert document(kvstore, *advised.split(), "--yes")["hash_tags"]
     assert "keyspace copy" in kvstore(*SPLIT, "--no-hash-tags").err
 
