@@ -1,4 +1,4 @@
-"""The JSON forms in which a field of a document may hold a value that `find` was given (pure).
+"""The JSON forms in which a field of a document may hold a value that `find` was given.
 
 An index has the hash of what was stored, so an argument has to pass through the same code as the field did. A value can
 have several forms: a `Decimal` keeps its zeros, and a document may be older than the serializer of its field.
@@ -15,6 +15,7 @@ from typing import Any, Final
 from msgspec.inspect import CollectionType, DecimalType, Metadata, Type, UnionType
 
 from kvstore.client.document_format import Field, as_json, indexed_form
+from kvstore.client.ignored_options import warn_once
 from kvstore.client.pydantic_models import STORED_FORM, declared_fields, is_model, json_text_of, json_value_of
 from kvstore.core.errors import CodecError, InvalidRequest
 
@@ -33,11 +34,13 @@ def stored_forms(kind: Any, field: Field, value: Any) -> list[Any]:
     elif model_field is not None and (is_model(kind) or is_model(field.owner)):
         forms = model_field.forms_of(value, field.default)
     else:
-        held = _as_decimal(value) if _holds_decimals(field.type) else value
+        holds_decimals = _holds_decimals(field.type)
+        held = _as_decimal(value) if holds_decimals else value
         if model_field is not None:  # outside a model, a pydantic dataclass is validated, but written by msgspec
             held = model_field.validated(held)
         plain_form = json_value_of if is_model(kind) else as_json
-        forms = [plain_form(each) for each in (value, *_equal_values(held))]
+        equal_values = _equal_values(held) if holds_decimals else [held]  # as texts, "3.1" and "3.10" differ
+        forms = [plain_form(each) for each in (value, *equal_values)]
 
     if any(isinstance(form, (*_COLLECTIONS, dict)) for form in forms):
         raise InvalidRequest("find compares single values, not lists or objects: pass one element of a list")
@@ -115,8 +118,26 @@ class _ModelField:
                     plain = json_value_of(shape)
                     if plain == default or _is_same(self._read(indexed_form(plain)), shape):
                         forms += _single(plain)
+                    elif self._is_stored_form(plain):
+                        return self._forms_of_ambiguous(value, _single(plain), forms)
                 return forms
         return []
+
+    def _is_stored_form(self, plain: Any) -> bool:
+        held = self._read(plain)
+        return held is not _NO_VALUE and bool(self._write(held) == plain)
+
+    def _forms_of_ambiguous(self, value: Any, as_stored: list[Any], as_held: list[Any]) -> list[Any]:
+        """Return the forms of a value that is also the stored form of another. Released programs mean the latter."""
+        if isinstance(value, str | bytes):
+            return as_stored + as_held
+
+        # With a serializer that scales numbers, the two meanings together would often match unrelated documents.
+        warn_once(
+            f"find takes an argument for {self._name!r} as its stored form, although the field could hold it, too: "
+            "pass what the field's serializer returns"
+        )
+        return as_stored
 
     def _forms_of_input(self, value: Any) -> list[Any]:
         """Return the forms of what the validators make of a value. It may also be a stored form already."""

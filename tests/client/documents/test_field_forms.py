@@ -57,7 +57,10 @@ def indexed(db, kind, field, *, unique=False, **documents):
         (IsoTime, NINE, NINE + timedelta(1), [NINE, NINE.isoformat()]),
         (IsoTime | None, None, NINE, [None]),
         (UtcTime, NINE, NINE + timedelta(1), [NINE.astimezone(timezone(timedelta(hours=2)))]),
-        (pydantic.Base64Bytes, b"aGVsbG8=", b"aG8=", [b"hello", "aGVsbG8="]),
+        (pydantic.Base64Bytes, b"aGVsbG8=", b"aG8=", [b"hello", "aGVsbG8=", b"aGVsbG8="]),
+        (pydantic.Base64Bytes, b"dGVzdA==", b"aG8=", [b"test"]),  # the value is valid Base64 itself
+        (pydantic.Base64Str, "aGk=", "aG8=", ["hi", "aGk="]),
+        (list[pydantic.Base64Str], ["aGk="], ["aG8="], ["hi", "aGk="]),
         (Lower, "Ada@Example.org", "bob", ["ADA@example.org", "ada@example.org"]),
         (list[Lower], ["Tea", "Cake"], ["Jam"], ["TEA", "cake"]),
         (set[IsoTime], {NINE}, set(), [NINE]),
@@ -78,6 +81,16 @@ def test_a_field_of_a_model_is_found_by_its_value_its_input_and_its_stored_form(
 
     for argument in [*(own if isinstance(own, list | set) else [own]), *arguments]:
         assert list(things.find(field=argument)) == [b"a"], argument
+
+
+def test_a_number_that_may_be_a_value_or_a_stored_form_is_the_stored_form(db, caplog):
+    to_seconds = pydantic.BeforeValidator(lambda time, info: time / 1000 if info.mode == "json" else time)
+    to_milliseconds = pydantic.PlainSerializer(lambda seconds: seconds * 1000)
+    kind = pydantic.create_model("Lap", lap_time=(Annotated[float, to_seconds, to_milliseconds], ...))
+    laps = indexed(db, kind, "lap_time", a=kind(lap_time=2.0), b=kind(lap_time=2000.0))
+
+    assert list(laps.find(lap_time=2000.0)) == [b"a"]
+    assert "an argument for 'lap_time' as its stored form" in caplog.text
 
 
 class Booking(pydantic.BaseModel, frozen=True, str_strip_whitespace=True):
@@ -161,6 +174,12 @@ def test_decimals_are_equal_by_value(db, define):
         assert list(items.find(price=argument)) == [b"a", b"b"]
     for argument in ("cheap", Decimal("NaN"), Decimal("1E+999999"), True):
         assert items.find(price=argument) == {}
+
+
+@pytest.mark.parametrize("kind", [dict, make_dataclass("Release", [("number", str)])])
+def test_only_a_field_of_decimals_ignores_trailing_zeros(db, kind):
+    releases = indexed(db, kind, "number", a=kind(number="3.1"), b=kind(number="3.10"))
+    assert list(releases.find(number=Decimal("3.10"))) == [b"b"]
 
 
 def test_the_advice_for_a_subclass_works():
