@@ -1,8 +1,11 @@
 """Chooses the keyspace for `kvstore.open(folder)` if neither `keyspace` nor `join` names one.
 
-That is `default`, which stays local even if the folder has joined a cluster with another keyspace. But a folder that
-was created by joining has no local use yet, so a file in it names the joined keyspace. The file is removed for good
-when `default` turns out to be in use: released programs keep local data there, which must not reach the cluster.
+That is `default`, which stays local even if the folder has joined a cluster with another keyspace. Released programs
+keep local data there, which must not reach the cluster.
+
+The exception is a folder that was created with the keyspace in the URL of `join`: its program may omit `join` later,
+and has no other argument that names the keyspace. So a file in the folder names it. The file is removed for good when
+`default` turns out to be in use.
 """
 
 from contextlib import suppress

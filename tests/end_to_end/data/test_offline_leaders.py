@@ -67,10 +67,10 @@ def test_the_first_sync_waits_for_a_replica_that_connects_later(cluster, notes, 
     assert [copy.values for copy in notes.replicas("a")] == [(b"1",)] * 3
 
 
-async def test_a_folder_that_was_created_by_joining_opens_that_keyspace(cluster, notes, tmp_path, caplog):
+async def test_a_folder_that_was_created_by_a_url_opens_its_keyspace(cluster, notes, tmp_path, caplog):
     with pytest.raises(UnknownKeyspace):
-        kvstore.open(tmp_path, join=cluster.url, keyspace="misspelt")
-    with kvstore.open(tmp_path, join=cluster.url, keyspace="notes") as laptop:
+        kvstore.open(tmp_path, join=cluster.url.rstrip("/") + "/misspelt")
+    with kvstore.open(tmp_path, join=cluster.url.rstrip("/") + "/notes") as laptop:
         laptop.put("monday", b"roof")
 
     with kvstore.open(tmp_path) as laptop:
@@ -86,7 +86,7 @@ async def test_a_folder_that_was_created_by_joining_opens_that_keyspace(cluster,
 def test_a_local_keyspace_stays_the_default_also_while_it_is_empty(cluster, notes, tmp_path, caplog, is_local_first):
     if is_local_first:
         kvstore.open(tmp_path).close()
-    with kvstore.open(tmp_path, join=cluster.url, keyspace="notes") as laptop:
+    with kvstore.open(tmp_path, join=cluster.url.rstrip("/") + "/notes") as laptop:
         if not is_local_first:
             laptop.keyspace("default").put("draft", b"private")
 
@@ -95,6 +95,14 @@ def test_a_local_keyspace_stays_the_default_also_while_it_is_empty(cluster, note
             assert laptop.info().name == "default"
             laptop.delete("draft")
     assert caplog.text.count("whose writes reach no cluster: pass keyspace='notes'") == 1
+
+
+def test_a_program_that_names_the_joined_keyspace_keeps_its_other_writes_local(cluster, notes, tmp_path, caplog):
+    kvstore.open(tmp_path, join=cluster.url, keyspace="notes").close()
+    with kvstore.open(tmp_path) as laptop:
+        laptop.put("draft", b"private")
+        assert laptop.keyspace("notes").get("draft") is None
+    assert "whose writes reach no cluster" in caplog.text
 
 
 def test_a_restore_does_not_replace_a_joined_keyspace(cluster, notes, tmp_path):
