@@ -5,6 +5,8 @@ from math import ceil, sqrt
 
 import msgspec
 
+from kvstore.core.limits import KEY_BYTES_MAX
+
 
 def range_after(prefix: bytes) -> bytes:
     """Return the first key after all keys with that prefix; empty if there is none.
@@ -14,6 +16,11 @@ def range_after(prefix: bytes) -> bytes:
     """
     shortened = prefix.rstrip(b"\xff")
     return shortened[:-1] + bytes([shortened[-1] + 1]) if shortened else b""
+
+
+def start_after(key: bytes) -> bytes:
+    """Return the start of the range of all greater keys. No key exceeds the limit, so the cut changes no result."""
+    return key[:KEY_BYTES_MAX] + b"\0"
 
 
 def is_within(key: bytes, start: bytes, end: bytes) -> bool:

@@ -10,7 +10,7 @@ from kvstore.client.records import Record, Verdict
 from kvstore.client.rpc.scan import Range
 from kvstore.core.errors import InvalidRequest, RequestTooLarge
 from kvstore.core.ids import ClientId, OperationId
-from kvstore.core.ranges import range_after
+from kvstore.core.ranges import range_after, start_after
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.direct_get import get_directly
 from kvstore.gateway.grpc_services.levels import reconciled_read
@@ -91,8 +91,13 @@ async def scan(call: Call, request: pb.ScanRequest) -> AsyncGenerator[pb.ScanRep
     keyspace = call.versions_of(request.keyspace).keyspace.name
     if request.prefix and (request.start or request.end):
         raise InvalidRequest("a scan takes either a prefix, or start and end")
+
+    start = request.prefix or request.start
+    if request.after:
+        start = max(start, start_after(request.after))
     end = range_after(request.prefix) if request.prefix else request.end
-    keys = Range(request.prefix or request.start, end, request.limit, request.keys_only)
+    keys = Range(start, end, request.limit, request.keys_only)
+
     async with aclosing(_space_of(call, request).scan_pages(keys)) as pages:
         while records := await _gather(pages, request.keys_only):
             for part in split_messages(records):

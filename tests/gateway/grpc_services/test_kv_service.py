@@ -277,6 +277,8 @@ async def test_a_scan_merges_all_partitions_in_key_order(cluster: InProcessClust
     assert [record.key for record in await scanned(cluster)] == [*keys, b"t"]
     assert [record.key for record in await scanned(cluster, start=b"s0100", limit=7)] == keys[100:107]
     assert [record.key for record in await scanned(cluster, prefix=b"s01")] == keys[100:200]
+    for after, rest in ((b"a", keys[100:200]), (b"s0150", keys[151:200]), (b"t" * 999, [])):
+        assert [record.key for record in await scanned(cluster, prefix=b"s01", after=after)] == rest
     with pytest.raises(grpc.RpcError, match="either a prefix, or start and end"):
         await scanned(cluster, prefix=b"s", end=b"t")
     only_keys = await scanned(cluster, start=b"s", limit=3, keys_only=True)

@@ -283,6 +283,9 @@ async def test_pages_end_at_the_limit_and_at_their_size(api, monkeypatch):
     assert await pages_of(api, "default/keys?prefix=p:&limit=2") == [["p:0", "p:1"], ["p:2", "p:3"]]
     assert await pages_of(api, "default/keys?start=p:3&end=p;1&keys_only=true&limit=1") == [["p:3"], ["p;0"]]
     assert (await api.get("default/keys?prefix=p;&limit=1&page=AA")).json["records"][0]["key"] == "p;0"
+    assert await pages_of(api, "default/keys?prefix=p:&after=p:0&limit=2") == [["p:1", "p:2"], ["p:3"]]
+    assert await pages_of(api, "default/keys?prefix=p;&after=p:0") == [["p;0", "p;1", "p;2", "p;3"]]
+    assert await pages_of(api, "default/keys?prefix=p:&after=" + "q" * 999) == [[]]
     monkeypatch.setattr(ranges, "PAGE_BYTES", 250)
     assert await pages_of(api, "default/keys?prefix=p:") == [["p:0", "p:1", "p:2"], ["p:3"]]
     monkeypatch.setattr(ranges, "SEARCHED_KEYS_MAX", 2)
