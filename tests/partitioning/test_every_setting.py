@@ -1,4 +1,4 @@
-"""Each setting of a keyspace survives the HTTP API, the creation, the ring, a backup and a restore."""
+"""Each setting of a keyspace survives the HTTP API, the creation, the ring, a backup, a salvage and a copy."""
 
 import json
 from types import SimpleNamespace
@@ -12,25 +12,10 @@ from kvstore.gateway.http import keyspaces as http
 from kvstore.partitioning.keyspaces import PUBLIC_SETTINGS, Keyspace, Partition, Settings
 from kvstore.testing import SimCluster
 from kvstore.wire.rings import decode_keyspace, encode_keyspace
+from tests.support.cli.real_client import command_line_on
+from tests.support.keyspace_settings import EXAMPLES, create_examples
+from tests.support.server.operator import SimulatedOperator
 
-EXAMPLES = {
-    "leader": {
-        "replicas": 2,
-        "partitions": 2,
-        "value_bytes_max": 777,
-        "history_versions": 0,
-        "history_seconds": 5,
-        "acks": "all",
-        "transactions": "pessimistic",
-        "ttl_ms": 60_000,
-        "quota_bytes": 1 << 30,
-        "hash_tags": True,
-        "feed_retention_ms": 3_600_000,
-        "feed_bytes_max": 1 << 25,
-    },
-    "leaderless": {"mode": "leaderless", "read_quorum": 3, "write_quorum": 1, "sloppy": True, "conflicts": "lww"},
-    "multileader": {"mode": "multileader", "topology": "star", "hub": "n2"},
-}
 SET_BY_RESTORES = {"is_incomplete": True}
 ALL = EXAMPLES["leader"] | EXAMPLES["leaderless"] | EXAMPLES["multileader"] | SET_BY_RESTORES
 
@@ -65,3 +50,40 @@ def test_settings_of_an_http_request_come_back_from_a_backup(mode, tmp_path):
         restored = db.describe_keyspace("shop")
     for found in (created, restored, settings_of(restored)):
         assert {name: getattr(found, name) for name in wanted} == wanted
+
+
+def check_examples(db, suffix=""):
+    for name, wanted in EXAMPLES.items():
+        found = db.describe_keyspace(name + suffix)
+        assert {setting: getattr(found, setting) for setting in wanted} == wanted
+
+
+def test_a_salvage_keeps_each_setting(tmp_path):
+    with SimCluster() as cluster:
+        create_examples(cluster.client())
+        operator = SimulatedOperator(cluster, tmp_path)
+        cluster.kill(*cluster.nodes)
+        for node in cluster.nodes:
+            operator.damage(node)
+        operator.follow_advice()
+        operator.restore_salvaged()
+        check_examples(cluster.client())
+
+
+def test_a_copy_keeps_each_setting():
+    with SimCluster() as cluster:
+        create_examples(db := cluster.client())
+        for name in EXAMPLES:
+            assert command_line_on(db)("keyspace", "copy", name, f"{name}2").code == 0
+        check_examples(db, "2")
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_copy_to_another_mode_keeps_each_setting_that_applies(mode):
+    only_with_a_leader = {"history_versions", "history_seconds", "acks", "transactions"}
+    with SimCluster() as cluster:
+        create_examples(db := cluster.client())
+        for source, target, target_mode in ("leader", "there", mode), ("there", "back", "leader"):
+            assert command_line_on(db)("keyspace", "copy", source, target, "--mode", target_mode).code == 0
+        found = db.describe_keyspace("back")
+    assert {name for name, value in EXAMPLES["leader"].items() if getattr(found, name) != value} == only_with_a_leader

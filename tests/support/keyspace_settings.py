@@ -15,6 +15,8 @@ EXAMPLES = {
         "ttl_ms": 60_000,
         "quota_bytes": 1 << 30,
         "hash_tags": True,
+        "feed_retention_ms": 3_600_000,
+        "feed_bytes_max": 1 << 25,
     },
     "leaderless": {"mode": "leaderless", "read_quorum": 3, "write_quorum": 1, "sloppy": True, "conflicts": "lww"},
     "multileader": {"mode": "multileader", "topology": "star", "hub": "n2"},

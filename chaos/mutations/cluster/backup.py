@@ -7,6 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.cli.copying.replacing import Replacement
 from kvstore.client.backup import blocks, pages, predecessor, refill, restore, retention, take
 from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
@@ -208,6 +209,11 @@ RULES = (
         "refills-spare-covered-writes",
         "A salvage brings back no multileader write that a present leader has applied.",
         replace_with(refill, "descends", lambda vector, context: False),
+    ),
+    Rule(
+        "replacing-waits-for-writers",
+        "A copy does not replace a keyspace that still gets writes.",
+        replace_with(Replacement, "check_no_writer", lambda self, copier: None),
     ),
     Rule(
         "prune-keeps-ancestors",

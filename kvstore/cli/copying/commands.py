@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.cli.connection import Connection
 from kvstore.cli.context import CommandRefused, Context
@@ -19,11 +19,14 @@ from kvstore.cli.formats import format_count
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult
+from kvstore.cli.verbs.keyspaces import CONFLICTS, MODES
 from kvstore.core.errors import KvError, UnknownKeyspace
 
 if TYPE_CHECKING:
     from kvstore.cli.copying.copier import Copier
+    from kvstore.cli.copying.replacing import Replacement
     from kvstore.cli.copying.writer import CopyWriter
+    from kvstore.client.records import KeyspaceInfo
     from kvstore.client.sync.space import Space
 
 REPORT_S: Final = 2.0
@@ -34,49 +37,100 @@ RUN_AGAIN: Final = "run it again, which writes only the keys that differ"
 
 def copy_keyspace(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.cli.copying.copier import Copier
+    from kvstore.cli.copying.replacing import Replacement
     from kvstore.cli.copying.writer import CopyWriter
 
     follows = parsed.flag("follow")
+    cluster = parsed.text("to")
+    is_elsewhere = cluster not in (None, context.settings.cluster)
+    if parsed.flag("replace") and (follows or is_elsewhere):
+        remedy = "follow until the writers have stopped, then run it with --replace, within one cluster"
+        raise CommandRefused("--replace excludes --follow and --to", remedy)
+
     source = _open(context, context.connection, str(parsed.word("source")))
+    replacement = Replacement(context, source.info()) if parsed.flag("replace") else None
 
     with ExitStack() as stack:
         there = context.connection
-        if (cluster := parsed.text("to")) not in (None, context.settings.cluster):
+        if is_elsewhere:
             there = stack.enter_context(closing(context.connect(replace(context.settings, cluster=cluster))))
+        _create_target(context, there, parsed, source.info())
         target = _open(context, there, str(parsed.word("target")))
 
         writer = CopyWriter(target, parsed.text("resolve"))
-        _check_target(context, there, source, target)
-        copier = stack.enter_context(closing(Copier(source, target, writer, follows=follows)))
+        _check_target(context, there, source, target, replacement)
+        watches = follows or replacement is not None
+        copier = stack.enter_context(closing(Copier(source, target, writer, follows=watches)))
+        if replacement is not None:
+            copier.finish()
 
         try:
             with _deferred_interrupt(copier) as interrupt:
-                _run(context, copier, writer, interrupt, retries=follows)
+                _run(context, copier, writer, interrupt, replacement, retries=follows)
         except KeyboardInterrupt:
             raise CommandRefused(f"interrupted; {INCOMPLETE}", RUN_AGAIN, INTERRUPTED) from None
         except CommandRefused as error:
+            if replacement is not None:
+                replacement.check_no_writer(copier)
             raise CommandRefused(f"{INCOMPLETE}: {error}", error.remedy, error.exit_code) from error
         except KvError as error:
             place = f" at {context.key_text(error.key)}" if error.key else ""
             what = f"{INCOMPLETE}{place}: {describe_error(error)}"
             raise CommandRefused(what, f"{remedy_for(error)}; then {RUN_AGAIN}", error.exit_code) from error
 
-    facts = {"compared": copier.compared, "written": writer.written, "deleted": writer.deleted}
-    return DoneResult(message=_counts(copier, writer), facts=facts)
+        facts: dict[str, Any] = {"compared": copier.compared, "written": writer.written, "deleted": writer.deleted}
+        if replacement is None:
+            return DoneResult(message=_counts(copier, writer), facts=facts)
+
+        name = source.info().name
+        copy = target.info()
+        warnings = replacement.switch(copy, copier)
+    message = f"{_counts(copier, writer)}; {copy.name} has replaced {name}, and has that name now"
+    return DoneResult(message=message, facts=facts | {"replaced": name}, notes=warnings)
+
+
+def _create_target(context: Context, there: Connection, parsed: Parsed, source: "KeyspaceInfo") -> None:
+    """Create the target if it does not exist. One that exists must have the settings of the options."""
+    from kvstore.cli.copying.replacing import TIMEOUT_S, changed_settings
+    from kvstore.client.backup.copies import create_like
+
+    name = _checked_name(str(parsed.word("target")))
+    given = {
+        "mode": parsed.text("mode"),
+        "conflicts": parsed.text("conflicts"),
+        "partitions": parsed.number("partitions"),
+    }
+    chosen = {setting: value for setting, value in given.items() if value is not None}
+    try:
+        present = there.client.keyspace(name).info()
+    except UnknownKeyspace:
+        there.client._run(create_like, name, source, chosen, context.settings.timeout or TIMEOUT_S)  # noqa: SLF001
+        changes = changed_settings(source, there.client.keyspace(name).info())
+        context.note(f"created {name} with the settings of {source.name}{f', but {changes}' if changes else ''}")
+        return
+
+    for setting, value in chosen.items():
+        if (found := getattr(present, setting)) != value:
+            remedy = f"--{setting} is for a TARGET that the copy creates: leave it out, or name a new TARGET"
+            raise CommandRefused(f"keyspace {name} exists, and has {setting} {found}", remedy)
+
+
+def _checked_name(name: str) -> str:
+    if "/" in name:
+        raise CommandRefused("SOURCE and TARGET are names of keyspaces", "give their clusters with -c and --to")
+    return name
 
 
 def _open(context: Context, connection: Connection, name: str) -> "Space[bytes]":
     """Return a keyspace. Outside leader mode it uses all replicas, because a stale read would lose or revive a key."""
     from kvstore.client import codecs
 
-    if "/" in name:
-        raise CommandRefused("SOURCE and TARGET are names of keyspaces", "give their clusters with -c and --to")
-
-    space = connection.client.keyspace(name).space(codec=codecs.stored).with_options(timeout=context.settings.timeout)
+    keyspace = connection.client.keyspace(_checked_name(name))
+    space = keyspace.space(codec=codecs.stored).with_options(timeout=context.settings.timeout)
     try:
         info = space.info()
     except UnknownKeyspace as error:
-        remedy = "both keyspaces must exist: `kvstore keyspace create NAME --mode MODE` creates a target"
+        remedy = "`kvstore keyspace list` shows the keyspaces"
         raise CommandRefused(f"there is no keyspace {name} in {connection.address}", remedy) from error
     if info.is_incomplete:
         remedy = f"wait for the restore, repeat it, or run `kvstore keyspace accept {name}`"
@@ -89,12 +143,20 @@ def _open(context: Context, connection: Connection, name: str) -> "Space[bytes]"
     return space.with_options(consistency="linearizable")
 
 
-def _check_target(context: Context, there: Connection, source: "Space[bytes]", target: "Space[bytes]") -> None:
+def _check_target(
+    context: Context,
+    there: Connection,
+    source: "Space[bytes]",
+    target: "Space[bytes]",
+    replacement: "Replacement | None",
+) -> None:
     name = target.info().name
     if source.info().name == name and _identity(context.connection) == _identity(there):
         remedy = "name another TARGET, or another cluster with --to"
         raise CommandRefused(f"keyspace {name} cannot be copied onto itself", remedy)
-    if list(target.scan(limit=1, keys_only=True)):
+    if replacement is not None:
+        replacement.confirm(target.info())
+    elif list(target.scan(limit=1, keys_only=True)):
         context.confirm(
             f"Keyspace {name} in {there.address} has keys. Overwrite them, and delete those that the source lacks?"
         )
@@ -126,7 +188,13 @@ def _deferred_interrupt(copier: "Copier") -> Iterator[threading.Event]:
 
 
 def _run(
-    context: Context, copier: "Copier", writer: "CopyWriter", interrupt: threading.Event, *, retries: bool
+    context: Context,
+    copier: "Copier",
+    writer: "CopyWriter",
+    interrupt: threading.Event,
+    replacement: "Replacement | None",
+    *,
+    retries: bool,
 ) -> None:
     """Step the copier, and print its state at intervals while that changes."""
     printed = ""
@@ -139,6 +207,8 @@ def _run(
 
         try:
             copier.step()
+            if replacement is not None:
+                replacement.check_no_writer(copier)
             line = f"{_counts(copier, writer)}; {_state(copier)}"
         except KvError as error:
             if not (retries and error.retryable):
@@ -177,16 +247,24 @@ COMMANDS = (
             Option("to", metavar="CLUSTER", help="the cluster of TARGET, written as for -c (default: that of SOURCE)"),
             Option("follow", kind=ArgumentType.FLAG, help="also copy later changes, until Ctrl-C"),
             Option("resolve", metavar="lww|NAME", help="of siblings take the newest, or apply this merge function"),
+            Option("replace", kind=ArgumentType.FLAG, help="then delete SOURCE, and give its name to TARGET"),
+            Option("mode", kind=ArgumentType.CHOICE, choices=MODES, help="of a new TARGET (default: that of SOURCE)"),
+            Option("conflicts", metavar="|".join(CONFLICTS), help="of a new TARGET, as in keyspace create"),
+            Option("partitions", kind=ArgumentType.NUMBER, help="of a new TARGET"),
         ),
         examples=(
             Example("keyspace copy carts carts2 --follow --resolve json-union"),
+            Example("keyspace copy carts carts2 --mode leader --replace", "the writers are stopped"),
             Example("keyspace copy default default -c ./data --to kv://db1:7401", "from an embedded database"),
         ),
         about=(
             "Values and expiries are copied, and keys that only TARGET has are deleted. So a TARGET with keys needs a\n"
             "confirmation. A repeated copy writes only the keys that differ. The copy stops at a value that TARGET\n"
             "cannot hold. A leaderless SOURCE, and a TARGET that is not in leader mode, need all their replicas.\n"
-            "With --follow it outlasts outages and prints its lag. At Ctrl-C it exits with code 0 if it has caught up."
+            "With --follow it outlasts outages and prints its lag. At Ctrl-C its exit code is 0 if it has caught up.\n"
+            "A TARGET that does not exist gets each setting of SOURCE that applies to its mode.\n"
+            "--replace compares all keys, and refuses while SOURCE gets writes, or a consumer group has unhandled\n"
+            "events. It needs admin on both keyspaces, and format level 8. Exit code 1: a write came during the switch."
         ),
     ),
 )

@@ -6,7 +6,7 @@ values: each batch is read anew, so an old page or a repeated event cannot undo 
 """
 
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from heapq import merge
 from itertools import groupby, islice
 from operator import attrgetter
@@ -57,6 +57,8 @@ class Copier:
         self.lag_s = 0.0
         """The age of the oldest change in the last batch."""
         self.has_caught_up = False
+        self.last_changed_key: bytes | None = None
+        """The key of the latest event."""
 
     @property
     def is_in_pass(self) -> bool:
@@ -161,8 +163,17 @@ class Copier:
             if event.version is not None and event.version.wall:
                 self.lag_s = max(self.lag_s, self._clocks.wall() - event.version.wall / 1_000)
             if event.key:
+                self.last_changed_key = event.key
                 self._batch |= dict.fromkeys([event.key] if self._position is None else self._position.advance(event))
                 self._largest_bytes = max(self._largest_bytes, len(event.value or b""))
+
+    def late_key(self) -> bytes | None:
+        """Return the key of a write that has reached the watch since the last step, although the source is gone."""
+        with suppress(KvError):
+            while self._watch is not None and (event := next(self._watch)).kind != EventKind.PROGRESS:
+                if event.key:
+                    return event.key
+        return None
 
     def _gather_differences(self, start: bytes) -> None:
         self._scans = self._scans or self._scan_both(start)

@@ -56,9 +56,17 @@ class CopyWriter:
             contexts = targets if self._info.is_leaderless else {}
             # A batch has one value for each key: the first siblings of all keys, then the second ones, and so on.
             for layer in zip_longest(*changed.values()):
-                put_pairs(self._target, filter(None, layer), contexts)
+                self._put(list(filter(None, layer)), contexts)
                 contexts = {}  # further siblings replace nothing
         self.written += len(changed) - len(gone)
+
+    def _put(self, pairs: list[Pair], contexts: dict[bytes, Record[bytes]]) -> None:
+        if self._info.ttl_ms:  # a plain put would give a permanent key the default ttl
+            with self._target.batch() as batch:
+                for pair in (each for each in pairs if each.expires is None):
+                    batch._inner._put_permanent(pair.key, pair.value, contexts.get(pair.key))  # noqa: SLF001
+            pairs = [each for each in pairs if each.expires is not None]
+        put_pairs(self._target, pairs, contexts)
 
     def _delete(self, keys: list[bytes]) -> None:
         with self._target.batch() as batch:
@@ -84,18 +92,15 @@ class CopyWriter:
         return pairs
 
     def _check(self, pair: Pair) -> None:
-        """Refuse a value that would expire at another time in the target, or could not be updated there."""
+        """Refuse a value that could not be updated in the target."""
         info = self._info
         kind = type_of(pair.value)
         if info.is_leaderless and kind != ("crdt" if info.merges else "string"):
-            what = f"holds a {'CRDT' if kind == 'crdt' else kind}, for which keyspace {info.name} has no operations"
-            remedy = "delete the key, or copy to a keyspace with a leader, which holds every type"
-        elif info.ttl_ms and pair.expires is None:
-            what = f"never expires, but would get the default ttl of keyspace {info.name}"
-            remedy = "give the target its default ttl after the copy"
-        else:
-            return
-        raise CommandRefused(f"{quoted(pair.key)} {what}", remedy)
+            raise CommandRefused(
+                f"{quoted(pair.key)} holds a {'CRDT' if kind == 'crdt' else kind}, for which keyspace {info.name} has "
+                "no operations",
+                "delete the key, or copy to a keyspace with a leader, which holds every type",
+            )
 
     def _write_crdts(self, pairs: list[Pair], targets: dict[bytes, Record[bytes]]) -> None:
         """Update each present CRDT to its new value, or else delete it and put. A put alone would merge the two."""

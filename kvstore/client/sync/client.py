@@ -1,8 +1,8 @@
 """Client: a connection to a cluster, each call returning when it is done."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from types import TracebackType
-from typing import Never, Self
+from typing import Any, Never, Self, TypeVar
 
 from kvstore.client.aio.client import AsyncClient, create_transport
 from kvstore.client.config import Target, configured_target
@@ -14,6 +14,8 @@ from kvstore.client.sync.base_client import BaseClient
 from kvstore.client.sync.loop_thread import LoopThread, Runner, without_internals
 from kvstore.core.errors import KvError
 from kvstore.tls.certificates import FilePath
+
+T = TypeVar("T")
 
 
 class Client(BaseClient):
@@ -93,6 +95,10 @@ class Client(BaseClient):
     def _begin(self, inner: AsyncClient, thread: Runner) -> None:
         """A method, so that tests can hand in another client, and a loop without a thread."""
         super().__init__(inner, thread)
+
+    def _run(self, work: Callable[..., Coroutine[Any, Any, T]], *arguments: Any) -> T:
+        """Run a function of `backup/copies.py`, for `kvstore keyspace copy`."""
+        return self._thread.run(work(self._inner._runtime, *arguments))
 
     def close(self) -> None:
         """Close all connections and stop the thread. Calls that still wait elsewhere raise ClientClosed.

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from kvstore.access.rights import ALL_RIGHTS, Right
 from kvstore.core.errors import PermissionDenied
-from kvstore.core.ids import METADATA_GROUP, METADATA_PARTITION, PartitionId
+from kvstore.core.ids import METADATA_GROUP, METADATA_PARTITION, KeyspaceId, PartitionId
 from kvstore.core.staged_names import final_name, is_staged
 from kvstore.core.text_format import quoted
 from kvstore.data_model.watch_groups import WATCH_GROUPS
@@ -101,6 +101,9 @@ def _switch_keyspaces(caller: Caller, node: Node, request: pb.SwitchKeyspacesReq
         caller.require(ADMIN)
     for switch in request.switches:
         _require_drop(caller, node, switch.name)
+        # A copy loses its name, and the rights of the other one then give access to its keys.
+        if (heir := node.replicas.metadata.keyspaces.by_any_id(KeyspaceId(switch.id))) is not None:
+            caller.require(ADMIN, heir.name)
 
 
 def _require_drop(caller: Caller, node: Node, name: str) -> None:

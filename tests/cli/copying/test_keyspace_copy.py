@@ -14,7 +14,7 @@ from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
-from kvstore.core.errors import FeedCompacted, KvError
+from kvstore.core.errors import FeedCompacted, KvError, WrongType
 from kvstore.data_model.change_feed import Cursor
 from kvstore.testing import SimCluster
 from tests.support.cli.fake_client import CommandLine
@@ -68,6 +68,7 @@ def test_crdts_never_add_up_and_can_be_updated_afterwards(db, modes):
     assert "wrote 0, deleted 0" in copy(db, source, target, "--yes").text
     target.counter("hits").add(1)
     assert target.counter("hits").value() == 16
+    assert target.increment("hits", 4) == target.counter("hits").value() == 20
 
 
 def test_keys_pass_through_all_modes_with_three_replicas():
@@ -115,7 +116,7 @@ def test_siblings_are_kept_resolved_or_refused(db):
 
 @pytest.mark.parametrize(
     ("settings", "reason"),
-    [({"mode": "leaderless"}, "holds a hash"), ({"ttl": 60}, "default ttl"), ({"value_bytes_max": 1024}, "user")],
+    [({"mode": "leaderless"}, "holds a hash"), ({"value_bytes_max": 1024}, "user")],
 )
 def test_it_stops_at_a_value_that_the_target_cannot_hold(db, settings, reason):
     source = create(db)
@@ -246,3 +247,28 @@ def test_a_partly_restored_source_is_refused(db, monkeypatch):
     monkeypatch.setattr(Space, "info", lambda self: replace(info(self), is_incomplete=True))
     assert "restore" in copy(db, source, target, "--yes").err
     assert target["a"] == b"1"
+
+
+def test_a_transaction_increments_a_copied_counter(db):
+    source = create(db, "leaderless", conflicts="crdt")
+    target = create(db)
+    source.increment("hits", 41)
+    source.set("tags").add("new")
+    copy(db, source, target)
+    with target.transaction() as tx:
+        assert [tx.increment("hits"), tx.increment("hits")] == [42, 43]
+    assert target.increment("hits") == 44
+    with pytest.raises(WrongType):
+        target.increment("tags")
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_permanent_key_does_not_get_the_default_ttl(db, mode):
+    source = create(db, "leaderless")
+    target = create(db, mode, ttl=60)
+    target.put("kept", b"old")
+    source.put("kept", b"1")
+    source.put("brief", b"1", ttl=3600)
+    assert "wrote 2" in copy(db, source, target, "--yes").text
+    assert target["kept"] == b"1" and target.read("kept").expires is None and target.read("brief").expires
+    assert "wrote 0" in copy(db, source, target, "--yes").text

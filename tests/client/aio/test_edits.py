@@ -101,7 +101,7 @@ def test_hashes_and_sets_have_types(db):
     db.counter("crdt").add()
     for wrong in (
         lambda: db.pop("user"),
-        lambda: db.increment("crdt"),
+        lambda: db.increment("crdt", 0.5),
         db.hash("online").value,
         db.members("user").add,
     ):

@@ -1,14 +1,15 @@
 """The metadata command that ends a restore: staged keyspaces take their final names (`core/staged_names.py`).
 
 A keyspace keeps its id and its partitions, so no row moves. The keyspace that had the name is dropped in the same step.
+`keyspace copy --replace` uses the command, too: there the keyspace that takes the name is a *copy*, which had its own.
 """
 
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.errors import KeyspaceExists, Unavailable, UnknownKeyspace
+from kvstore.core.errors import InvalidRequest, KeyspaceExists, Unavailable, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
-from kvstore.core.staged_names import final_name, intents_name, is_staged
+from kvstore.core.staged_names import final_name, intents_name, is_hidden, is_intents
 from kvstore.core.text_format import quoted
 from kvstore.node.metadata.commands.keyspaces import DropKeyspace, replace_keyspace, without_keyspace
 from kvstore.node.metadata.state import Metadata
@@ -25,8 +26,16 @@ class SwitchKeyspaces(msgspec.Struct, frozen=True, tag="switch keyspaces"):
 
 
 def plan_switches(state: Metadata, request: SwitchKeyspacesRequest) -> SwitchKeyspaces:
-    """Raises NotYetAvailable."""
+    """Raises NotYetAvailable or InvalidRequest."""
     require_level(Feature.STAGED_RESTORES, state.level)
+    for copy in filter(None, (copy_in(state.keyspaces, switch) for switch in request.switches)):
+        require_level(Feature.REPLACING_COPIES, state.level)
+        is_splitting = state.split is not None and state.split.keyspace == copy.id
+        if is_splitting or copy.is_marked or copy.offline_leaders or copy.home is not None:
+            raise InvalidRequest(
+                f"nothing was replaced: {quoted(copy.name)} keeps its name while it has offline leaders, or is being "
+                "split, restored or dropped"
+            )
     return SwitchKeyspaces(request.switches)
 
 
@@ -40,7 +49,10 @@ def with_switches(state: Metadata, command: SwitchKeyspaces) -> Metadata:
             state = _with_grouping_of(state, replaced, staged)
             state = without_keyspace(state, DropKeyspace(switch.name))
 
-        if is_staged(staged.name):
+        if not is_hidden(staged.name) and staged.name != switch.name:
+            # Connections look up their rights again for a new object. They may have had some under the former name.
+            state = replace(state, access=replace(state.access))
+        if staged.name != switch.name:
             if (intents := state.keyspaces.intents_of(staged)) is not None:
                 state = _renamed(state, intents, intents_name(switch.name))
             state = _renamed(state, staged, switch.name)
@@ -75,8 +87,17 @@ def replaced_by(keyspaces: KeyspaceTable, switch: KeyspaceSwitch) -> Keyspace | 
     return present
 
 
+def copy_in(keyspaces: KeyspaceTable, switch: KeyspaceSwitch) -> Keyspace | None:
+    """Return the keyspace that a switch renames, unless that is a staged one. A copy can only replace a keyspace."""
+    keyspace = keyspaces.by_any_id(switch.staged)
+    if keyspace is None or is_hidden(keyspace.name) or keyspace.name == switch.name:
+        return None
+    return keyspace if keyspaces.get(switch.name) is not None and not is_hidden(switch.name) else None
+
+
 def _restored_keyspace(keyspaces: KeyspaceTable, switch: KeyspaceSwitch) -> Keyspace:
     keyspace = keyspaces.by_any_id(switch.staged)
-    if keyspace is None or final_name(keyspace.name) != switch.name:
+    is_restored = keyspace is not None and final_name(keyspace.name) == switch.name and not is_intents(keyspace.name)
+    if keyspace is None or not (is_restored or copy_in(keyspaces, switch)):
         raise UnknownKeyspace(f"the staged keyspace for {quoted(switch.name)} was dropped")
     return keyspace

@@ -1,0 +1,92 @@
+"""`keyspace copy --replace`: once the two keyspaces are equal, the target takes the name of the source.
+
+The switch deletes the source. So the copy also watches it, and ends without a switch if anyone still writes.
+"""
+
+from typing import Final
+
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.copying.copier import Copier
+from kvstore.cli.error_messages import describe_error, remedy_for
+from kvstore.client.backup.copies import check_replaceable, replace_by_copy
+from kvstore.client.records import KeyspaceInfo
+from kvstore.client.results import settings_of
+from kvstore.core.errors import KvError, PermissionDenied
+from kvstore.core.text_format import format_names
+from kvstore.partitioning.keyspaces import PUBLIC_SETTINGS
+
+TIMEOUT_S: Final = 60.0
+LATE_WRITE: Final = 1
+
+
+def changed_settings(source: KeyspaceInfo, target: KeyspaceInfo) -> str:
+    """Return the settings in which the target differs, in words; empty if there are none."""
+    before = settings_of(source)
+    after = settings_of(target)
+    names = [name for name in (*PUBLIC_SETTINGS, "partitions") if name != "name"]
+    if source.mode != target.mode:  # the defaults of the quorums differ, too
+        names = [name for name in names if not name.endswith("_quorum")]
+    changed = [name for name in names if getattr(before, name) != getattr(after, name)]
+    return ", ".join(f"{name} {getattr(after, name)!r} in place of {getattr(before, name)!r}" for name in changed)
+
+
+class Replacement:
+    """Its methods raise CommandRefused."""
+
+    def __init__(self, context: Context, source: KeyspaceInfo) -> None:
+        """Also raises KvError."""
+        self._context = context
+        self._source = source
+        self._timeout_s = context.settings.timeout or TIMEOUT_S
+        context.client._run(check_replaceable, source.name, self._timeout_s)  # noqa: SLF001
+        if source.is_leaderless:  # a write may still be at one leader only, or in a hint
+            context.client.settle(timeout=self._timeout_s)
+
+    def confirm(self, target: KeyspaceInfo) -> None:
+        changes = changed_settings(self._source, target)
+        self._context.confirm(
+            f"Make {target.name} equal to {self._source.name}, then delete {self._source.name} and give its name to "
+            f"{target.name}{f', which has {changes}' if changes else ''}?"
+        )
+
+    def check_no_writer(self, copier: Copier) -> None:
+        if (key := copier.last_changed_key) is not None:
+            raise CommandRefused(
+                f"nothing was replaced: a client has just written {self._context.key_text(key)} in {self._source.name}",
+                "stop its writers, and run the copy again; `kvstore top` shows the busiest clients",
+            )
+
+    def switch(self, target: KeyspaceInfo, copier: Copier) -> list[str]:
+        """Return warnings."""
+        name = self._source.name
+        try:
+            self._check_groups()
+            copier.step()  # it gathers the changes since the copy has caught up
+            self.check_no_writer(copier)
+            warnings = self._context.client._run(replace_by_copy, self._source, target, self._timeout_s)  # noqa: SLF001
+        except KvError as error:
+            outcome = "was not replaced" if error.definite else f"was replaced only if {target.name} is gone"
+            raise CommandRefused(
+                f"the copy is complete, but {name} {outcome}: {describe_error(error)}",
+                f"{remedy_for(error)}; then run it again",
+                error.exit_code,
+            ) from error
+
+        if (key := copier.late_key()) is not None:
+            what = f"{name} was replaced, but a client wrote {self._context.key_text(key)} just before, which is lost"
+            raise CommandRefused(what, "repeat the writes of the last second", LATE_WRITE)
+        return warnings
+
+    def _check_groups(self) -> None:
+        """Refuse to delete the events that a consumer group has yet to handle."""
+        try:
+            groups = self._context.client.cluster.consumer_groups()
+        except PermissionDenied:
+            return  # the switch warns of that
+        name = self._source.name
+        if behind := [each.name for each in groups if each.keyspace == name and each.lag_s and not each.has_gap]:
+            raise CommandRefused(
+                f"nothing was replaced: the consumer groups {format_names(behind)} have unhandled events of {name}",
+                "let them catch up (`kvstore consumers`), or delete the keys of a group that is no longer used from "
+                "the keyspace watch-groups; then run the copy again",
+            )

@@ -1,0 +1,79 @@
+"""What `kvstore keyspace copy` shares with a restore: it creates a keyspace like another, and switches their names."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from kvstore.client.backup.calls import Calls
+from kvstore.client.backup.manifest import KeyspaceCopy, Setting
+from kvstore.client.backup.predecessor import Predecessor
+from kvstore.client.backup.restore import fitted_settings
+from kvstore.client.backup.take import saved_settings
+from kvstore.client.records import KeyspaceInfo
+from kvstore.client.results import settings_of
+from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.format_levels import Feature, require_level
+from kvstore.partitioning.alteration import LEADER_ONLY
+from kvstore.partitioning.keyspaces import Settings, check_settings
+from kvstore.v1 import admin_pb2 as pb
+
+
+def settings_like(source: KeyspaceInfo, nodes: Sequence[str], chosen: dict[str, Setting]) -> dict[str, Setting]:
+    """Return the `chosen` settings, and each of the source's that is valid beside them in a cluster of these nodes.
+
+    Raises InvalidRequest if the chosen ones are not valid.
+    """
+    inherited = fitted_settings(KeyspaceCopy(source.id, source.name, saved_settings(settings_of(source)), []), nodes, 0)
+    settings = {"mode": inherited["mode"]} | chosen
+    if settings["mode"] != source.mode and source.partitions == 1:
+        del inherited["partitions"]  # that is the default without a leader, where every replica takes writes
+
+    valid = replace(Settings(source.name), **settings)
+    check_settings(valid)
+    for name in Settings.__struct_fields__:  # a setting that needs another one comes after it
+        if name in inherited and name not in settings and (valid.mode == "leader" or name not in LEADER_ONLY):
+            with suppress(InvalidRequest):
+                check_settings(candidate := replace(valid, **{name: inherited[name]}))
+                valid = candidate
+                settings[name] = inherited[name]
+    return settings
+
+
+async def create_like(
+    runtime: ClientRuntime, name: str, source: KeyspaceInfo, chosen: dict[str, Setting], timeout_s: float
+) -> None:
+    """Create a keyspace with the settings of one that may be in another cluster. Raises KvError."""
+    deadline = runtime.clock() + timeout_s
+    await fetch_ring(runtime, deadline, latest=True)
+    nodes = [node.id for node in runtime.cluster_map.nodes.values() if node.may_hold_replicas]
+
+    settings = settings_like(source, nodes, chosen)
+    request = pb.CreateKeyspaceRequest(name=name, if_absent=True, **settings)  # type: ignore[arg-type]
+    await call_admin(runtime, request, deadline, repeatable=True)
+    await fetch_ring(runtime, deadline, latest=True)
+
+
+async def check_replaceable(runtime: ClientRuntime, name: str, timeout_s: float) -> None:
+    """Raise NotYetAvailable or InvalidRequest unless a copy can take the name of this keyspace."""
+    route = await find_route(runtime, name, runtime.clock() + timeout_s)
+    require_level(Feature.REPLACING_COPIES, runtime.cluster_map.level)
+    if route.is_offline_leader:
+        raise InvalidRequest(f"a copy would end the synchronization of {name} with its cluster: replace it there")
+
+
+async def replace_by_copy(
+    runtime: ClientRuntime, source: KeyspaceInfo, copy: KeyspaceInfo, timeout_s: float
+) -> list[str]:
+    """Drop the source, and give its name to the copy in the same step. Return warnings. Raises KvError."""
+    warnings: list[str] = []
+    heir = await find_route(runtime, copy.name, runtime.clock() + timeout_s)
+    await Predecessor(Calls(runtime, timeout_s), source.name, warnings).pass_on(heir)
+
+    switch = pb.KeyspaceSwitch(name=source.name, id=copy.id, replaced_id=source.id)
+    deadline = runtime.clock() + timeout_s
+    await call_admin(runtime, pb.SwitchKeyspacesRequest(switches=[switch]), deadline, repeatable=True)
+    await fetch_ring(runtime, runtime.clock() + timeout_s, latest=True)
+    return warnings
