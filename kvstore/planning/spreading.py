@@ -287,6 +287,12 @@ class UsageCounter:
             for keyspace in calls:
                 calls[keyspace] //= 2
 
+    def pass_on(self, keyspace: KeyspaceId, successor: KeyspaceId) -> None:
+        """Give the calls of a split keyspace to its new id. They decide whether it stays in one group."""
+        for calls in (self._single_calls, self._spanning_calls):
+            if keyspace in calls:
+                calls[successor] += calls[keyspace]
+
     def discard(self, keyspace: KeyspaceId) -> None:
         """Remove the counts of a dropped keyspace."""
         for counts in (self._earlier, self.operations, self._single_calls, self._spanning_calls):

@@ -24,6 +24,7 @@ from kvstore.node.requests.forwards import Forwards
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.partitioning.keyspace_table import NO_KEYSPACES
+from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.partitioning.replica_change import ReplicaChange
 from kvstore.storage.feed_archive import LoggedWrites
 
@@ -94,11 +95,11 @@ class ArchiveCopies:
             retention = None if after is None or after.settings.mode != "leader" else after.settings.feed_retention
             if retention is not None and after is not None:
                 self._archives.incomplete |= {each.id: None for each in after.partitions if each.id not in retentions}
-                retentions |= {each.id: retention for each in after.partitions}
+                retentions |= dict.fromkeys(_with_ancestors(after), retention)
             elif before is not None and before.settings.feed_retention is not None:
-                for each in before.partitions:
-                    retentions.pop(each.id, None)
-                    self._end(each.id)
+                for each in _with_ancestors(before):
+                    retentions.pop(each, None)
+                    self._end(each)
         self._keyspaces = keyspaces
 
     def _group_of(self, partition: PartitionId) -> SharedGroup | None:
@@ -213,6 +214,12 @@ class ArchiveCopies:
             return ""
         copying = [each for each in change.arriving if each not in self._confirmed.get(change.number, ())]
         return f"waits until {copying[0]} has copied the retained change feeds" if copying else ""
+
+
+def _with_ancestors(keyspace: Keyspace) -> list[PartitionId]:
+    """Return the partitions of a keyspace, and those from before its splits, whose archives they continue."""
+    former = [PartitionId(each) for ancestor in keyspace.ancestors for each in ancestor.partition_ids]
+    return [*former, *(each.id for each in keyspace.partitions)]
 
 
 def _start_of(group: SharedGroup, partition: PartitionId) -> int:

@@ -369,8 +369,10 @@ class ReplicaLifecycle:
     def _follow_keyspace(self, out: StepOutput, before: Keyspace, after: Keyspace | None) -> None:
         """Handle that a keyspace was dropped or split, has new settings, or has partitions in other Raft groups."""
         if after is None:
-            self._usage.discard(before.id)
             successor = self._replicas.metadata.keyspaces.successor_of(before.first_partition)
+            if successor is not None:
+                self._usage.pass_on(before.id, successor.id)
+            self._usage.discard(before.id)
             for partition in before.partitions:
                 if successor is None:
                     self._remove_partition(out, partition, UnknownKeyspace(DROPPED))

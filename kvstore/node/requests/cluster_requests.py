@@ -141,6 +141,10 @@ class SplitReport(msgspec.Struct, frozen=True):
     obstacle: str = ""
     """Cancels the split. It names the node, the reason, and what to do."""
     group: RaftGroupId = METADATA_GROUP
+    has_commits: bool = False
+    """Whether it coordinates a two-phase commit with a parent that is not decided yet."""
+    has_stored_switch: bool = False
+    """Leader mode, after the last stage: the node has the switch of this split on its disk."""
 
 
 class InventoryRequest(msgspec.Struct, frozen=True, gc=False):

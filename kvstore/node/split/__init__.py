@@ -10,6 +10,8 @@ the rows of the latest flush, of which it might read an older version. Its curso
 A value goes to the child of its key, and so does each change of the parent's feed (`feeds/split_feeds.py`).
 Outcomes of operations name no key, so every child gets all of them, and removes them only as it gets writes of its own.
 
+Leader mode has a log, which spares it the agreement and the hints below (`leader_parents.py`).
+
 Agreement. The digest of a multi-leader replica is its vector, and that of a leaderless one its Merkle root. Finding an
 old difference between roots takes a scan, which is too slow for the pause, so leaderless replicas exchange their
 differences before the fence. They remove no tombstones during a split, because the roots would differ again. A hint may
@@ -37,8 +39,17 @@ seconds the Python client therefore lets its requests wait for its own last writ
 have no such state.
 
     member.py            follows the stages, paces the copy, and reports
-    copies.py            all copies of the node, from their records on disk to their removal
     parent_copy.py       divides the rows of one parent while it serves clients
+
+In leader mode:
+
+    leader_parents.py    its stages, and its copies from their records on disk to their removal
+    leader_copy.py       which child gets a row of each table
+
+In the other modes:
+
+    causal_parents.py    their stages
+    copies.py            their copies, from their records on disk to their removal
     agreement.py         decides when a parent can be fenced and sealed, and lets its replicas compare their records
     children.py          makes replicas of the copied rows, at the switch
     unsealed_parents.py  saves the keys of a parent on an older disk, which its children may lack

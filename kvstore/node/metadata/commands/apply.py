@@ -62,7 +62,13 @@ from kvstore.node.metadata.commands.replicas import (
     with_replicas,
 )
 from kvstore.node.metadata.commands.restores import SwitchKeyspaces, with_switches
-from kvstore.node.metadata.commands.splits import SplitCommand, after_split_command, cancelled_split, guard_split
+from kvstore.node.metadata.commands.splits import (
+    ConfirmSwitch,
+    SplitCommand,
+    after_split_command,
+    cancelled_split,
+    guard_split,
+)
 from kvstore.node.metadata.state import Metadata
 from kvstore.partitioning.member_list import updated_list
 
@@ -112,6 +118,8 @@ def encode_command(command: MetadataCommand) -> bytes:
         return format_levels.add_level_prefix(Feature.LEADERLESS_TRANSACTIONS.level, body)
     if isinstance(command, SwitchKeyspaces):
         return format_levels.add_level_prefix(Feature.STAGED_RESTORES.level, body)
+    if isinstance(command, ConfirmSwitch):
+        return format_levels.add_level_prefix(Feature.LEADER_SPLITS.level, body)
     if isinstance(command, SplitCommand):
         return format_levels.add_level_prefix(Feature.SPLITS.level, body)
     if isinstance(command, GroupCommand):

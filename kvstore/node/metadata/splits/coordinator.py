@@ -7,15 +7,15 @@ request, and `SplitTracker` for the stages. This module tells that code which no
 import msgspec
 
 from kvstore.core.errors import InvalidRequest, NotReady
-from kvstore.core.ids import Millis, Term
+from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.request_failures import before_any_change
 from kvstore.node.config import LimitsConfig
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.commands.apply import apply_command
-from kvstore.node.metadata.commands.splits import CancelSplit, SplitCommand
+from kvstore.node.metadata.commands.splits import CancelSplit, ConfirmSwitch, SplitCommand
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.splits.planning import plan_split
-from kvstore.node.metadata.splits.tracker import Process, Processes, SplitTracker
+from kvstore.node.metadata.splits.tracker import Process, Processes, SplitTracker, have_stored_switch
 from kvstore.node.requests.cluster_requests import CancelSplitRequest, ShowSplitRequest, SplitReport, SplitRequest
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.requests.request_ids import NO_REQUEST_ID
@@ -34,6 +34,8 @@ class SplitCoordinator:
         self._tracker: SplitTracker | None = None
         self._term = Term(0)
         """The term in which the tracker was created."""
+        self._stored: dict[NodeId, SplitReport] = {}
+        """Each node's last report of a switch that it has on its disk."""
 
     def on_request(self, out: StepOutput, request_id: int, group: MetadataGroup, request: SplitAction) -> None:
         """Answer with a `SplitView`, after the change if there is one. Raises InvalidRequest or Unavailable."""
@@ -48,16 +50,26 @@ class SplitCoordinator:
             self._reply(out, request_id, group)
 
     def on_report(self, out: StepOutput, group: MetadataGroup, report: SplitReport) -> None:
-        if tracker := self._tracker_of(out.now.monotonic, group):
+        if report.has_stored_switch:
+            self._stored[NodeId(report.node)] = report
+        elif tracker := self._tracker_of(out.now.monotonic, group):
             tracker.on_report(out.now.monotonic, report)
             self.on_heartbeat(out, group)
 
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
         """Propose the next command of the split. Return whether there was one."""
         tracker = self._tracker_of(out.now.monotonic, group)
-        if tracker is None or not group.can_propose:
+        metadata = group.metadata
+        is_unconfirmed = metadata.stored_switch < metadata.last_switch
+        if (tracker is None and not is_unconfirmed) or not group.can_propose:
             return False
-        command = tracker.step(out.now.monotonic, group.metadata, self._processes())
+
+        up = self._processes()
+        command: SplitCommand | None = None
+        if is_unconfirmed and have_stored_switch(metadata, up, self._stored):
+            command = ConfirmSwitch(metadata.last_switch)
+        elif tracker is not None:
+            command = tracker.step(out.now.monotonic, metadata, up)
         if command is not None:
             group.propose(out, NO_REQUEST_ID, command)
         return command is not None

@@ -131,6 +131,7 @@ class SplitTracker:
         if split.is_pausing or elapsed_ms < HINTS_WAIT_MS:
             reasons += _undelivered_hints(reports)
         if split.is_pausing:
+            reasons += _unfinished_commits(reports)
             reasons += _differing_replicas(keyspace, reports)
         elif split.attempt > 1 and elapsed_ms < REST_MS:
             reasons.append("clients are served before the next attempt")
@@ -146,6 +147,12 @@ class SplitTracker:
             return True
         differences = _differing_replicas(keyspace_of(metadata, self.split), self._valid_reports(up))
         return self.split.stage is SplitStage.SEALING and any(differences)
+
+
+def have_stored_switch(metadata: Metadata, up: Processes, reports: Reports) -> bool:
+    """Return whether every member has reported that its disk has the last switch in leader mode."""
+    valid = {node: report for node, report in reports.items() if node in up and _is_from(report, up[node])}
+    return all(node in valid and valid[node].split >= metadata.last_switch for node in _members(metadata))
 
 
 def _members(metadata: Metadata) -> list[NodeId]:
@@ -206,6 +213,10 @@ def _work_on(partition: Partition, stage: SplitStage, report: SplitReport) -> st
 
 def _undelivered_hints(reports: Reports) -> Iterator[str]:
     return (f"{node} has hints to deliver" for node, report in reports.items() if report.has_hints)
+
+
+def _unfinished_commits(reports: Reports) -> Iterator[str]:
+    return (f"{node} ends a two-phase commit" for node, report in reports.items() if report.has_commits)
 
 
 def _differing_replicas(keyspace: Keyspace, reports: Reports) -> Iterator[str]:
