@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.node.backup import service
 from kvstore.node.causal.causal_partition import CausalPartition
@@ -42,12 +42,9 @@ RULES = (
         replace_with(Settings, "feed_retention", property(lambda self: None)),
     ),
     Rule(
-        "move-waits-for-the-archives",
-        "A move keeps its old replicas until the new ones have the writes that their keyspaces retain.",
-        combine(
-            replace_with(ArchiveCopies, "waits_for", lambda self, change: ""),
-            replace_with(ArchiveCopies, "on_page", do_nothing),
-        ),
+        "new-replica-completes-its-archives",
+        "After a snapshot, a replica fetches the older writes that its keyspaces retain.",
+        replace_with(ArchiveCopies, "on_page", do_nothing),
     ),
     Rule(
         "rebuilt-replica-copies-the-feed",

@@ -69,7 +69,7 @@ def _plan_creation(
     if is_staged(settings.name):
         require_level(Feature.STAGED_RESTORES, state.level)
     if settings.feed_retention_ms or settings.feed_bytes_max:
-        require_level(Feature.EXPIRING_CHANGES, state.level)
+        require_level(Feature.FEED_RETENTION, state.level)
     if settings.hash_tags:
         require_level(Feature.HASH_TAGS, state.level)
     if request.home is None and state.keyspaces.get(settings.name) is None:

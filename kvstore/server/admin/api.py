@@ -177,7 +177,7 @@ class AdminApi(AccessApi, BackupApi):
         if request.hash_tags:
             require_level(Feature.HASH_TAGS, self._settled_level())
         if request.feed_retention_ms or request.feed_bytes_max:
-            require_level(Feature.EXPIRING_CHANGES, self._settled_level())
+            require_level(Feature.FEED_RETENTION, self._settled_level())
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
         check_founded(self._host.node.replicas.metadata)

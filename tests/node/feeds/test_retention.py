@@ -96,7 +96,7 @@ def warnings_of(db):
 
 @every_mode
 @pytest.mark.parametrize("seed", heavy_after(1, range(5)))
-@pytest.mark.detects("retention-outlasts-the-node-limits", "move-waits-for-the-archives")
+@pytest.mark.detects("retention-outlasts-the-node-limits", "new-replica-completes-its-archives")
 def test_a_group_pauses_for_thirty_days_while_the_nodes_change(mode, seed):
     with SimCluster(3, seed=seed, settings=SHORT_LOGS) as cluster:
         db = cluster.client(timeout=60)

@@ -205,3 +205,13 @@ def test_a_watch_that_is_far_behind_does_not_delay_a_split(mode, monkeypatch):
             first = next(watch)
             db.alter_keyspace("default", partitions=2, timeout=5)
             assert keys_of([first, *drain(watch)]) == list(loaded)
+
+
+@both_modes
+def test_a_cursor_of_an_empty_keyspace_continues_after_a_split(mode):
+    with SimCluster(3, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        cursor = cursor_of(db)
+        db.alter_keyspace("default", partitions=2, timeout=5)
+        db.put_many(AFTER)
+        assert keys_of(events_since(db, cursor)) == list(AFTER)

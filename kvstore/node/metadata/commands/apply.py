@@ -111,7 +111,7 @@ def encode_command(command: MetadataCommand) -> bytes:
     body = _ENCODER.encode(command)
     if isinstance(command, CreateKeyspace | CreateInGroups | AlterKeyspace):
         if command.settings.feed_retention_ms or command.settings.feed_bytes_max:
-            return format_levels.add_level_prefix(Feature.EXPIRING_CHANGES.level, body)
+            return format_levels.add_level_prefix(Feature.FEED_RETENTION.level, body)
         if command.settings.hash_tags:
             return format_levels.add_level_prefix(Feature.HASH_TAGS.level, body)
     if isinstance(command, EnableTransactions):

@@ -129,7 +129,7 @@ def plan_alteration(state: Metadata, command: AlterKeyspace) -> AlterKeyspace:
     """Check a change of settings. Raises NotYetAvailable, UnknownKeyspace, Unavailable or InvalidRequest."""
     require_level(Feature.ALTERING_KEYSPACES, state.level)
     if command.settings.feed_retention_ms or command.settings.feed_bytes_max:
-        require_level(Feature.EXPIRING_CHANGES, state.level)
+        require_level(Feature.FEED_RETENTION, state.level)
     if command.settings.hash_tags:
         require_level(Feature.HASH_TAGS, state.level)
     members = [node.id for node in state.nodes if node.is_member]
