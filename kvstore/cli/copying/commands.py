@@ -70,8 +70,6 @@ def copy_keyspace(context: Context, parsed: Parsed) -> CliResult:
         except KeyboardInterrupt:
             raise CommandRefused(f"interrupted; {INCOMPLETE}", RUN_AGAIN, INTERRUPTED) from None
         except CommandRefused as error:
-            if replacement is not None:
-                replacement.check_no_writer(copier)
             raise CommandRefused(f"{INCOMPLETE}: {error}", error.remedy, error.exit_code) from error
         except KvError as error:
             place = f" at {context.key_text(error.key)}" if error.key else ""

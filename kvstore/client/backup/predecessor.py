@@ -13,7 +13,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import ClockTooFarAhead, KvError, UnknownKeyspace
 from kvstore.core.ids import Millis, PartitionId
-from kvstore.core.text_format import format_names
+from kvstore.core.staged_names import final_name
 from kvstore.v1 import admin_pb2 as pb
 
 MARKS_AT_ONCE: Final = 32
@@ -52,8 +52,11 @@ class Predecessor:
     async def pass_on(self, heir: Route) -> None:
         """Prepare a keyspace that has all its keys, and is about to take the name. Raises KvError."""
         await self._read_groups()
-        if self._groups:
-            await store_group_starts(self._runtime, heir, self._groups, self._calls.patience_s)
+        try:
+            if self._groups:
+                await store_group_starts(self._runtime, heir, self._groups, self._calls.patience_s)
+        except KvError as error:  # the keys matter more
+            self._warnings.append(_start_first(self._name, error))
 
         if self._latest and heir.info.mode == "leader":
             served_ms = Millis(int((self._dropped_at - self._read_at) * 1000) + 1)
@@ -72,10 +75,7 @@ class Predecessor:
         except UnknownKeyspace:
             pass  # another client has dropped it
         except KvError as error:
-            self._warnings.append(
-                f"{self._name}: any consumer groups begin when they next start, so start them before the writers. "
-                f"They could not be listed: {error}"
-            )
+            self._warnings.append(_start_first(self._name, error))
 
     async def _marks(self, route: Route, closes: int) -> list[int]:
         """Return the present timestamp of each partition. Its later writes get timestamps above `closes`."""
@@ -100,4 +100,8 @@ async def begin_salvaged_groups(calls: Calls, route: Route, groups: Collection[s
         known = await consumer_groups(runtime, route.info.name, deadline)
         await store_group_starts(runtime, route, set(groups).difference(known), calls.patience_s)
     except KvError as error:
-        warnings.append(f"start the consumer groups {format_names(groups)} before the writers, because {error}")
+        warnings.append(_start_first(final_name(route.info.name), error))
+
+
+def _start_first(keyspace: str, error: KvError) -> str:
+    return f"{keyspace}: start any consumer groups before the writers, because they could not be passed on: {error}"

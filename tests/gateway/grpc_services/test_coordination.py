@@ -179,6 +179,12 @@ async def test_a_transaction_that_ends_without_commit_frees_its_locks_and_its_pl
     await node.Rollback(pb.RollbackRequest(transaction=(await begin(cluster))[1]))
 
 
+async def test_an_increment_adds_to_a_copied_counter(cluster, db):
+    node = kv_pb2_grpc.KvStub(cluster.channel(next(iter(cluster.runtimes))))
+    await db.counter("hits").add(41)
+    assert (await node.Increment(kv_pb2.IncrementRequest(key=b"hits", amount=1))).sum == 42
+
+
 async def test_a_repeated_increment_returns_its_sum_and_a_watch_gets_the_expiration(cluster, db):
     nodes = [kv_pb2_grpc.KvStub(cluster.channel(name)) for name in cluster.runtimes]
     watch = nodes[0].Watch(kv_pb2.WatchRequest(key=b"sum", expirations=True))

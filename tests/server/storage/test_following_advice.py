@@ -176,6 +176,29 @@ def test_an_interrupted_restore_of_lost_partitions_can_be_repeated(tmp_path, mod
         assert written and dict(cluster.client().keyspace("photos").scan()) == {key: key for key in KEYS}
 
 
+@pytest.mark.parametrize("settings", [{"mode": "leaderless", "transactions": True}, {"mode": "multileader"}])
+def test_lost_partitions_come_back_after_a_split(tmp_path, settings):
+    with SimCluster(3, seed=1) as cluster:
+        operator = SimulatedOperator(cluster, tmp_path)
+        with cluster.client(timeout=60) as db:
+            db.create_keyspace("photos", replicas=1, partitions=1, **settings)
+            with db.keyspace("photos").transaction(
+                **({"level": "causal"} if "multileader" in settings.values() else {})
+            ) as tx:
+                for key in KEYS:
+                    tx.put(key, key)
+            node = db.keyspace("photos").where(KEYS[0]).replicas[0].id
+        cluster.sleep(1)
+        cluster.kill(node)
+        operator.damage(node)
+        operator.follow_advice()
+        cluster.client(timeout=60).alter_keyspace("photos", partitions=4)
+
+        assert "restored 24 keys in photos" in operator.restore_salvaged().text
+        assert dict(cluster.client().keyspace("photos").scan()) == {key: key for key in KEYS}
+        assert "restored no keys" in operator.kvstore(f"cluster restore {operator.salvaged}").text
+
+
 class Shop:
     """An application with counters, deletes, jobs and a consumer group, in keyspaces with unusual settings."""
 

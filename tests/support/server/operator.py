@@ -45,7 +45,8 @@ class Operator:
                 waits = waits + 1 if "kvstore cluster recover" in text and not stopped else 0
 
             for node in stopped:
-                self.start(node)
+                if self.cluster.state(node) != "up":  # otherwise it is still starting
+                    self.start(node)
             if waits == 3:  # its first advice is to keep the nodes running
                 self.reports += self.kvstore("cluster recover").text
         pytest.fail(f"the advice has no end:\n{status.text}{status.err}")

@@ -117,7 +117,8 @@ def encode_command(command: MetadataCommand) -> bytes:
     if isinstance(command, EnableTransactions):
         return format_levels.add_level_prefix(Feature.LEADERLESS_TRANSACTIONS.level, body)
     if isinstance(command, SwitchKeyspaces):
-        return format_levels.add_level_prefix(Feature.STAGED_RESTORES.level, body)
+        feature = Feature.REPLACING_COPIES if command.has_copies else Feature.STAGED_RESTORES
+        return format_levels.add_level_prefix(feature.level, body)
     if isinstance(command, ConfirmSwitch):
         return format_levels.add_level_prefix(Feature.LEADER_SPLITS.level, body)
     if isinstance(command, SplitCommand):

@@ -23,12 +23,15 @@ class SwitchKeyspaces(msgspec.Struct, frozen=True, tag="switch keyspaces"):
     """Make all of these switches, or none."""
 
     switches: tuple[KeyspaceSwitch, ...]
+    has_copies: bool = False
+    """Older nodes would refuse the switch of a copy, and so differ from the others."""
 
 
 def plan_switches(state: Metadata, request: SwitchKeyspacesRequest) -> SwitchKeyspaces:
     """Raises NotYetAvailable or InvalidRequest."""
     require_level(Feature.STAGED_RESTORES, state.level)
-    for copy in filter(None, (copy_in(state.keyspaces, switch) for switch in request.switches)):
+    copies = [copy for switch in request.switches if (copy := copy_in(state.keyspaces, switch)) is not None]
+    for copy in copies:
         require_level(Feature.REPLACING_COPIES, state.level)
         is_splitting = state.split is not None and state.split.keyspace == copy.id
         if is_splitting or copy.is_marked or copy.offline_leaders or copy.home is not None:
@@ -36,7 +39,7 @@ def plan_switches(state: Metadata, request: SwitchKeyspacesRequest) -> SwitchKey
                 f"nothing was replaced: {quoted(copy.name)} keeps its name while it has offline leaders, or is being "
                 "split, restored or dropped"
             )
-    return SwitchKeyspaces(request.switches)
+    return SwitchKeyspaces(request.switches, has_copies=bool(copies))
 
 
 def with_switches(state: Metadata, command: SwitchKeyspaces) -> Metadata:
