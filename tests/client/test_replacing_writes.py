@@ -129,9 +129,10 @@ def test_a_lone_value_has_the_clock_of_its_key_and_its_own_dot():
 
 def change_each_key(session, **quorum):
     session.put("a", b"new", replace=True, **quorum)
+    session.put_many({"a": b"newer"}, replace=True, **quorum)
     session.update("b", lambda old: old + b"!", **quorum)
     assert session.delete("c", **quorum)
-    assert session.get_many("abc") == {"a": b"new", "b": b"old!"}
+    assert session.get_many("abc") == {"a": b"newer", "b": b"old!"}
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause", "slow"])
