@@ -31,6 +31,8 @@ class _Description:
     def __init__(self, value: object) -> None:
         self.shared: dict[int, Any] = {}
         """The objects of libraries, such as clients, loggers and locks, by their ids. Their contents do not count."""
+        self.has_finalizer = False
+        """Whether an object has `__del__`. The end of a copy would then release what the original still uses."""
         self._depths: dict[int, int] = {}
         """For the ids of the objects around the present one."""
         self._left = VALUES_MAX
@@ -58,6 +60,7 @@ class _Description:
             self.shared[id(value)] = value
             return value
 
+        self.has_finalizer |= hasattr(kind, "__del__")
         self._left -= len(parts) + 1
         if self._left < 0:
             raise _TooLarge
@@ -71,7 +74,11 @@ def _parts_of(value: Any) -> Any:
     """Return a collection of what a value contains; None if it is compared as a whole."""
     kind = type(value)  # `isinstance` would ask a lazy object for its class
     if issubclass(kind, dict | list | tuple | set | frozenset | deque):
-        return value
+        # A subclass may have attributes beside its items.
+        attributes = vars(value) if kind.__dictoffset__ else None
+        if not attributes or attributes is value:
+            return value
+        return attributes, *(value.items() if isinstance(value, dict) else value)
     if kind is FunctionType:
         return value.__code__, value.__defaults__, value.__kwdefaults__, _closure_of(value)
     if kind is MethodType:
@@ -88,7 +95,8 @@ def _parts_of(value: Any) -> Any:
         return None
     with suppress(TypeError):  # an extension may keep its contents to itself
         attributes = object.__getstate__(value)
-        return attributes and (attributes,)
+        scalar = [base.__getnewargs__(value) for base in (str, int, float) if issubclass(kind, base)]
+        return attributes and (attributes, *scalar)
     return None
 
 
@@ -160,8 +168,9 @@ class SavedResult(Generic[T]):
     def __init__(self, result: T) -> None:
         self._result = result
         self._description = _Description(result)
+        may_copy = self._description.is_complete and not self._description.has_finalizer
         try:
-            self._copies = [self._copy(result)] if self._description.is_complete else []
+            self._copies = [self._copy(result)] if may_copy else []
         except Exception:  # any class can refuse a copy, in its own way
             self._copies = []
 

@@ -1,6 +1,7 @@
 """Transactions that are shared, nested or ended by an exception. `tests/client/test_programs.py` draws many more."""
 
 import asyncio
+import gc
 import logging
 import threading
 from contextlib import nullcontext
@@ -402,6 +403,40 @@ def test_an_inner_call_with_a_changed_object_is_refused(db, way):
     with pytest.raises(InvalidRequest, match="earlier inner calls stay committed"):
         order()
     assert db.get_many(["count", "order"]) == {"count": 1}
+
+
+@pytest.mark.parametrize("base", [str, list])
+@pytest.mark.parametrize("changed", ["contents", "attribute"])
+def test_an_inner_call_with_another_instance_of_a_subclass_is_refused(db, base, changed):
+    class Name(base):
+        pass
+
+    numbers = iter("123")
+
+    def outer(tx):
+        number = next(numbers)
+        name = Name(number if changed == "contents" else "Ada")
+        name.language = number if changed == "attribute" else "en"
+        tx.put("b", [tx.get("a"), db.run_transaction(lambda inner, _: inner.increment("a"), name)])
+
+    with pytest.raises(InvalidRequest, match="earlier inner calls stay committed"):
+        db.run_transaction(outer)
+
+
+def test_the_result_of_an_inner_function_is_not_finalized_while_its_caller_has_it(db):
+    released = []
+
+    class Reservation:
+        def __init__(self, seat):
+            self.seat = seat
+
+        def __del__(self):
+            released.append(self.seat)
+
+    reserve = db.transactional(lambda tx: Reservation(tx.increment("seats")))
+    reservation = db.run_transaction(lambda tx: reserve())
+    gc.collect()
+    assert reservation.seat == 1 and not released
 
 
 def test_a_service_with_a_client_a_logger_and_a_lock_makes_the_same_call(db):
