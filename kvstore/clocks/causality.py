@@ -91,6 +91,10 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """Return whether the client of this write has made the other one before."""
         return 0 != self.client == other.client and other.sequence < self.sequence
 
+    def overwrites(self, other: "Sibling") -> bool:
+        """Return whether this write was meant to replace the other one, but its replica lacked that."""
+        return self.fingerprint == OVERWRITE_MARK and self.follows_in_client(other)
+
 
 class Versions(msgspec.Struct, frozen=True):
     """The state of a key. Siblings are in the order of their dots; the context covers their dots."""
@@ -116,7 +120,7 @@ class Versions(msgspec.Struct, frozen=True):
         writes = [each for each in self.siblings if not each.client or newest[each.identity] is each]
 
         for marked in [each for each in writes if each.fingerprint == OVERWRITE_MARK and each.value is not None]:
-            writes = [each for each in writes if not marked.follows_in_client(each)]
+            writes = [each for each in writes if not marked.overwrites(each)]
         return tuple(writes)
 
     @property

@@ -66,3 +66,22 @@ def test_an_overwrite_after_a_failover_hides_the_value_that_the_old_leader_kept(
             assert reader.get("a") == b"3" and values(reader, "b") == [b"3", b"other"]
         assert other.update("a", lambda value: value + b"!") == other.get("a") == b"3!"
         assert db.delete("a") and db.get("a") is None
+
+
+def test_a_write_with_the_version_of_an_overwrite_does_not_uncover_the_value_that_it_hides():
+    with SimCluster(mode="multileader", partitions=1) as cluster:
+        db = cluster.client()
+        first = db.write("a", b"0").receipt.node
+        cluster.partition([first])
+        db.put_many(dict.fromkeys("abc", b"old"), replace=True)
+        cluster.kill(first)
+        versions = db.put_many(dict.fromkeys("abc", b"new"), replace=True)
+        cluster.mend()
+        cluster.settle()
+
+        db.put("a", b"newer", context=versions["a"])
+        db.put("b", b"newer", context=db.read("b").siblings[0].version, ttl=60)
+        db.delete("c", context=versions["c"])
+        cluster.settle()
+        for node in cluster.nodes:
+            assert cluster.client(near=node).get_many("abc") == {"a": b"newer", "b": b"newer"}
