@@ -1,5 +1,6 @@
 """Unary calls on a leaderless keyspace: siblings, contexts, deletes, scans."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -274,6 +275,9 @@ async def test_replace_overwrites_and_its_repetition_spares_later_values(cluster
     await kv.PutMany(pb.PutManyRequest(keyspace=mode, pairs=[pair], replace=True))
     await kv.Put(first)
     assert await values() == [b"later"]
+
+    await asyncio.gather(*(kv.Put(request(b"%d" % number, replace=True)) for number in range(30)))
+    assert len(await values()) == 1
 
     twice = pb.PutManyRequest(keyspace=mode, pairs=[pair, pair], replace=True)
     for call in (kv.Put(request(b"", replace=True, if_version="")), kv.PutMany(twice)):
