@@ -1,6 +1,6 @@
 """Accepts a resolver of the values alone, such as `max`, beside one of the key and the values."""
 
-from collections.abc import Callable, Iterator, Sized
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import partial
@@ -150,11 +150,7 @@ def _with_optional_second(function: Callable[..., Any], parameters: Signature) -
     names_key = "key" in first.name or first.name in ("k", "_")
     if second.default is second.empty or names_key or second.name in ("values", "siblings"):
         return function
-
-    # The values would have an empty default.
-    is_filled = isinstance(second.default, Sized) and len(second.default) > 0
-    is_option = is_filled or isinstance(second.default, int | float | str | bytes) or callable(second.default)
-    if first.name == "values" or is_option:
+    if first.name == "values" or isinstance(second.default, int | float | str | bytes) or callable(second.default):
         return _WithoutKey(function)
 
     warn_once(

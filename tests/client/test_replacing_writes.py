@@ -98,6 +98,8 @@ def test_a_resolver_with_an_optional_parameter_gets_what_it_expects(db, resolver
         (lambda counts, option=None: counts + [3], [1, 2, 3]),  # noqa: RUF005
         (lambda counts, option=None: counts == [1, 2], True),
         (lambda counts, option=None: msgspec.json.encode(counts), b"[1,2]"),
+        (lambda name, counts=(0,): max(counts), 2),
+        (lambda counts, order=(5, 4): next((each for each in order if each in counts), 0), 0),
         (lambda name, counts=(): 2 in counts, True),
         (lambda name, counts=(): len(counts), 2),
         (lambda name, counts=(): counts, [1, 2]),
