@@ -135,7 +135,7 @@ class Forward(msgspec.Struct, frozen=True, gc=False):
 
 
 class RepeatedForward(msgspec.Struct, frozen=True, gc=False):
-    """An admin request whose first copy or answer was lost. Releases before 0.9 skip it, and so never execute both."""
+    """An admin request or a poll whose first copy or answer may be lost. Releases before 0.9 skip it."""
 
     forward: Forward
     boot: int

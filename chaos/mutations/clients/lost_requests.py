@@ -60,7 +60,7 @@ def _without_expiry(time_attempt: Callable[..., None]) -> Callable[..., None]:
 RULES = (
     Rule(
         "admin-requests-are-repeated",
-        "A node repeats an admin request whose copy or answer was lost on the way between the nodes.",
+        "A node repeats an admin request or a poll whose copy or answer was lost on the way between the nodes.",
         replace_with(Forwards, "_repeat_if_lost", do_nothing),
     ),
     Rule(

@@ -8,7 +8,8 @@ that under the same number, once a ping has shown the loss (`members/pings.py`).
 (`admin_answers.py`). A copy of a change expires, because a cut link may deliver it much later, when the client has
 repeated its call at another node and has made further changes.
 
-Equal long polls of a change feed are sent only once, so that a value crosses the link once for many watches.
+Equal long polls of a change feed are sent only once, so that a value crosses the link once for many watches. A
+client expects no answer to a poll for a long time, so this node repeats it, too.
 """
 
 from collections import OrderedDict, defaultdict, deque
@@ -54,6 +55,8 @@ FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
 """How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
 around a restart, and a watch would get no events until its deadline.
 """
+FEED_REPEAT_MS = 3_000
+"""How long a poll waits before it is repeated. The limit above remains for older peers, which skip a repetition."""
 FULL_WAIT_MS_MAX = 2_000
 """How long a node that refuses requests for lack of room waits for the answer of a peer."""
 REPLICA_ERRORS = frozenset(
@@ -76,11 +79,12 @@ class Forwarded(NamedTuple):
     request: Request
     refusals: Refusals
     sent_at: Millis
-    """When its last copy was sent."""
     boot: int
     """The process of the peer when the first copy was sent."""
     expires_at: int
     """Until when the peer may begin a write that expires (`replication/attempts.py`), or a change of the cluster."""
+    repeated_at: int = 0
+    """When the last copy of an admin request or a repeated poll was sent."""
 
 
 class _HeldMessage(NamedTuple):
@@ -115,6 +119,8 @@ class Forwards:
         """The sender and number of each open request of a peer, by its request id."""
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
         """The numbers of each peer's latest reads and writes, to recognize a repeated frame."""
+        self._polls_of_peers: set[tuple[NodeId, int]] = set()
+        """The sender and number of each open poll."""
         self._admin_answers: defaultdict[NodeId, AdminAnswers] = defaultdict(AdminAnswers)
         self._transit = liveness.pings.transit(Channel.MAIN)
 
@@ -173,10 +179,10 @@ class Forwards:
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
 
     def _next_copy(self, number: int, now: Millis, delay_ms: int) -> Forward:
-        """Return a copy of an open admin request, and record that it is sent now."""
+        """Return a copy of an open admin request or poll, and record that it is sent now."""
         forwarded = self._open[number]
         expires_at = 0 if isinstance(forwarded.request, NodeRequest) else now + COPY_LIFE_MS + 2 * delay_ms
-        self._open[number] = forwarded._replace(sent_at=now, expires_at=expires_at)
+        self._open[number] = forwarded._replace(repeated_at=now, expires_at=expires_at)
 
         on_peers_clock = expires_at and self._liveness.peers[forwarded.to].monotonic_clock.at(expires_at)
         left_ms = max(DEADLINE_MS_MIN, self._open_requests.remaining_ms(forwarded.request_id, now))
@@ -259,7 +265,7 @@ class Forwards:
         """Drop requests that have been answered in another way, as by their deadline.
 
         Also fail lost long polls, the expired requests at silent peers, and long-unanswered requests while the node is
-        too full to admit new ones. Repeat the admin requests that may be lost.
+        too full to admit new ones. Repeat the admin requests and polls that may be lost.
         """
         while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()
@@ -277,19 +283,29 @@ class Forwards:
                 del self._open[number]
                 error = OutcomeUnknown(f"{forwarded.to} has not answered yet, and too many requests are waiting")
                 out.reply(forwarded.request_id, Failure.of(error))
-            elif not isinstance(forwarded.request, DataRequest) and self._liveness.is_up(forwarded.to):
-                self._repeat_if_lost(out, number, forwarded)
+            elif not isinstance(forwarded.request, DataRequest):
+                self._repeat_if_lost(out, number, forwarded, REPEAT_MS)
+            elif isinstance(forwarded.request, FeedRequest):
+                self._repeat_if_lost(out, number, forwarded, FEED_REPEAT_MS)
 
         self._polls = {poll: first for poll, first in self._polls.items() if first in self._open}
         self._sharing = {first: rest for first, rest in self._sharing.items() if any(map(self._open.get, rest))}
 
-    def _repeat_if_lost(self, out: StepOutput, number: int, forwarded: Forwarded) -> None:
-        """Repeat an admin request, unless it is under way. If the peer is only still at work, it ignores the copy."""
+    def _repeat_if_lost(self, out: StepOutput, number: int, forwarded: Forwarded, after_ms: int) -> None:
+        """Repeat a request, unless it is under way. If the peer is only still at work, it ignores the copy."""
         now = out.now.monotonic
-        if now < forwarded.sent_at + REPEAT_MS or self._transit.is_under_way(forwarded.to, forwarded.sent_at, now):
+        last_sent = Millis(max(forwarded.sent_at, forwarded.repeated_at))
+        if now < last_sent + after_ms or not self._liveness.is_up(forwarded.to):
+            return
+        if (
+            isinstance(forwarded.request, FeedRequest)
+            and self._polls.get((forwarded.to, forwarded.request), number) != number
+        ):
+            return  # it shares the answer of another poll
+        if self._transit.is_under_way(forwarded.to, last_sent, now):
             return
 
-        copy = self._next_copy(number, now, delay_ms=now - forwarded.sent_at)  # the ping has waited behind other data
+        copy = self._next_copy(number, now, delay_ms=now - last_sent)  # the ping has waited behind other data
         out.send(NODE_LEVEL, forwarded.to, RepeatedForward(copy, forwarded.boot))
 
     def _must_make_room(self, now: Millis, forwarded: Forwarded) -> bool:
@@ -334,6 +350,11 @@ class Forwards:
         if not isinstance(message.request, DataRequest):
             return not self._admin_answers[peer].begin(number)
 
+        if isinstance(message.request, FeedRequest):  # it changes nothing, so one that was answered may run again
+            is_open = (peer, number) in self._polls_of_peers
+            self._polls_of_peers.add((peer, number))
+            return is_open
+
         recent = self._recent.setdefault(peer, OrderedDict())
         if number in recent:
             return True
@@ -344,6 +365,9 @@ class Forwards:
 
     def answer_again(self, out: StepOutput, peer: NodeId, repeated: RepeatedForward) -> bool:
         """Answer a repeated request if its first copy may have ended. Return whether it was answered."""
+        if isinstance(repeated.forward.request, FeedRequest):
+            return False
+
         number = repeated.forward.id
         is_for_this_process = repeated.boot == self._liveness.identity.boot
         answer = self._admin_answers[peer].answer_to(number) if is_for_this_process else FORGOTTEN
@@ -368,5 +392,6 @@ class Forwards:
         if request_id in self._stop_notices:
             return
         peer, number = self._for_peers.pop(request_id)
+        self._polls_of_peers.discard((peer, number))
         self._admin_answers[peer].on_answer(number, answer)
         out.send(NODE_LEVEL, peer, ForwardReply(number, answer))

@@ -1,4 +1,4 @@
-"""An admin request that is lost between two nodes is repeated, and executed once."""
+"""An admin request or a poll that is lost between two nodes is repeated, and a change is executed once."""
 
 import asyncio
 
@@ -11,7 +11,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.requests.admin_answers import ANSWER_BYTES_MAX, ANSWERS_MAX, FORGOTTEN, AdminAnswers
 from kvstore.node.requests.cluster_requests import PlanRequest
 from kvstore.node.requests.forwards import Forwards
-from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest
+from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, FeedRequest
 from kvstore.node.requests.request_router import RequestRouter
 from kvstore.testing import SimCluster
 
@@ -152,3 +152,28 @@ def test_a_distant_node_does_not_pass_a_request_back_and_forth_after_a_change_of
 
     with SimCluster(seed=1) as cluster:
         assert cluster.run(list_beside_transfer(cluster)) == [1] * 8
+
+
+@pytest.mark.detects("admin-requests-are-repeated")
+@pytest.mark.parametrize("kind", [Forward, ForwardReply])
+def test_a_watch_does_not_wait_long_for_a_poll_that_is_lost_between_the_nodes(monkeypatch, kind):
+    deliver, polls, lost = RequestRouter.on_peer_message, [], []
+
+    def lose_first_poll(self, out, sender, message):
+        if isinstance(message, Forward) and isinstance(message.request, FeedRequest) and message.request.wait_ms:
+            polls.append(message.id)
+        if isinstance(message, kind) and message.id in polls and not lost:
+            lost.append(message)
+        else:
+            deliver(self, out, sender, message)
+
+    monkeypatch.setattr(RequestRouter, "on_peer_message", lose_first_poll)
+    with SimCluster(4, seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        (outsider,) = set(cluster.nodes) - {node.id for node in db.where("colour").replicas}
+        db.route_to(node=outsider)
+        with db.watch() as watch:
+            cluster.client().put("colour", b"blue")
+            began = cluster.now
+            assert next(watch).value == b"blue"
+        assert lost and cluster.now - began < 4
