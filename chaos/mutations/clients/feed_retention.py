@@ -47,6 +47,11 @@ RULES = (
         replace_with(ArchiveCopies, "on_page", do_nothing),
     ),
     Rule(
+        "move-waits-for-the-archives",
+        "A move keeps its old replicas until the new ones have the writes that their keyspaces retain.",
+        replace_with(ArchiveCopies, "waits_for", lambda self, change: ""),
+    ),
+    Rule(
         "rebuilt-replica-copies-the-feed",
         "A leaderless or multileader replica that has lost its disk copies the change feed of another one.",
         wrap_with(CausalPartition, "open_inherited_feed", _want_no_feed),

@@ -123,7 +123,8 @@ async def test_writes_before_a_gap_are_not_awaited() -> None:
     "faults, injected, writes, is_excused",
     [
         ("all", "kill", 40, False),
-        ("all", "wipe", 2, True),
+        ("all", "wipe", 2, False),
+        ("all", "damage", 2, True),
         ("kill,small-limits", "kill", 2, False),
         ("kill,small-limits", "kill", 40, True),
     ],

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 from itertools import islice
+from urllib.request import urlopen
 
 import pytest
 
@@ -67,3 +68,5 @@ def test_a_retention_outlasts_a_crash_and_ends_on_a_full_disk(mode):
             return any("the disk was full" in each for each in db.status().nodes[0]["warnings"])
 
         assert wait_until(overwrites_until_it_warns, 60)
+        with urlopen(f"http://{db.nodes()[0].http_address}/metrics") as metrics:
+            assert b'kvstore_feed_cut_short{keyspace="mails"} 1.0' in metrics.read()
