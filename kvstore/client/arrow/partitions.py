@@ -25,7 +25,7 @@ from kvstore.client.sync.space import Space
 from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.clocks.versions import Version
-from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace
+from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace, WrongPartition
 from kvstore.core.format_levels import Feature
 from kvstore.core.ids import PartitionId
 from kvstore.v1 import kv_pb2 as pb
@@ -65,7 +65,9 @@ class _PlanCursor(ScanCursor):
         page = super()._page(partition_id, start)
         if self._plan.instant is not None and Feature.SHARED_GROUPS.is_at(self._runtime.cluster_map.level):
             page.level = pb.READ_LEVEL_FOLLOWER
-            page.after = self._plan.positions[partition_id]
+            # The child of a split continues the positions of its parent.
+            lineage = [*self.route.former_partition_ids(partition_id), partition_id]
+            page.after = next(self._plan.positions[each] for each in lineage if each in self._plan.positions)
         return page
 
 
@@ -86,9 +88,18 @@ async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int)
 
 async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool | None) -> ReadPlan:
     """Fix the partitions and the instant: that of the view, else the present. `snapshot` is as in `to_arrow`."""
+    while True:
+        route = await view.route(view.deadline(None))
+        try:
+            return await _plan_read(view, route, prefix, snapshot)
+        except WrongPartition:
+            if route.successor is None:
+                raise
+
+
+async def _plan_read(view: KeyspaceView[Any], route: Route, prefix: str | bytes, snapshot: bool | None) -> ReadPlan:
     what = view.range_of(prefix, "", "", None, False)
     options = view.options
-    route = await view.route(view.deadline(None))
     if snapshot is False and options.snapshot is not None:
         raise InvalidRequest("as_of and snapshot=False cannot be combined: leave one of them out")
     as_of = options.read_mode(route.info, route.timeline).as_of
