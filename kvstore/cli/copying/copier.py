@@ -16,6 +16,7 @@ from kvstore.cli.context import CommandRefused
 from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.cli.verbs.import_keys import BATCH_BYTES, BATCH_KEYS
+from kvstore.client.aio.view import view_of
 from kvstore.client.deadlines import clocks
 from kvstore.client.records import Record
 from kvstore.client.results import EventKind
@@ -111,7 +112,7 @@ class Copier:
         """
         for space, keyspace_id in zip((self._source, self._target), self._keyspace_ids, strict=True):
             info = space.info()
-            if info.id != keyspace_id:
+            if info.id != keyspace_id and not _was_split_from(space, keyspace_id):
                 raise CommandRefused(f"keyspace {info.name} was replaced", "check its keys, then run the copy again")
 
     def _current_source(self) -> Space[bytes]:
@@ -204,3 +205,9 @@ class Copier:
         self._watch = None
         self._scans = None
         self._on_activity()
+
+
+def _was_split_from(space: Space[bytes], keyspace_id: int) -> bool:
+    """Return whether a keyspace had this id before a split, which gives it a new one."""
+    route = view_of(space._inner).known_route()  # noqa: SLF001
+    return route is not None and route.has_had_id(keyspace_id)
