@@ -236,7 +236,7 @@ def test_the_setting_waits_for_its_format_level(monkeypatch):
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 7)
     with SimCluster(1) as cluster:
         db = cluster.client()
-        with pytest.raises(NotYetAvailable):
+        with pytest.raises(NotYetAvailable, match="format level 8"):
             db.create_keyspace("mails", feed_retention="7d")
-        with pytest.raises(NotYetAvailable):
+        with pytest.raises(NotYetAvailable, match="format level 8"):
             db.alter_keyspace("default", feed_retention="7d")
