@@ -66,7 +66,7 @@ def test_watches_cursors_and_sessions_continue(mode):
 @pytest.mark.each_value_once
 @pytest.mark.parametrize(("replicas", "at_once"), [(1, 1), (2, 1), (2, 2)])
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
-@pytest.mark.detects("new-replica-copies-the-feed", "feed-history-refuses-older-cursors")
+@pytest.mark.detects("feed-history-refuses-older-cursors")
 def test_watches_and_cursors_outlive_all_replicas(mode, replicas, at_once):
     with SimCluster(nodes=replicas + at_once, seed=2, mode=mode, partitions=1, replicas=replicas) as cluster:
         db = cluster.client()
