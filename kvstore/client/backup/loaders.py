@@ -67,7 +67,8 @@ class LeaderlessLoader(Loader):
     async def write(self, rows: list[Row]) -> int:
         replicas = self._calls.replicas_of(self._partition_id)
         call = pb.RestorePageRequest(group=self._partition_id, rows=msgspec.msgpack.encode(rows))
-        await self._calls.at_each(call, replicas, max(majority_of(len(replicas)), self._route.info.write_quorum))
+        write_quorum = min(self._route.info.write_quorum, len(replicas))  # a recovery may have left too few nodes
+        await self._calls.at_each(call, replicas, max(majority_of(len(replicas)), write_quorum))
         return len(rows)
 
 
@@ -98,8 +99,8 @@ class MultileaderLoader(Loader):
     async def _leaders(self) -> list[str]:
         """Return the leaders that are up."""
         call = pb.BackupMarkRequest(group=self._partition_id)
-        needed = self._route.info.write_quorum
-        return list(await self._calls.at_each(call, self._calls.replicas_of(self._partition_id), needed))
+        replicas = self._calls.replicas_of(self._partition_id)
+        return list(await self._calls.at_each(call, replicas, min(self._route.info.write_quorum, len(replicas))))
 
     async def finish(self) -> None:
         if self._node:

@@ -7,7 +7,7 @@ vector of the present leaders decides for each row: a write that it covers was r
 The rows go into the keyspaces that are in service. A key that was written since keeps its value.
 """
 
-from asyncio import to_thread
+from asyncio import sleep, to_thread
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from functools import reduce
@@ -25,13 +25,14 @@ from kvstore.client.backup.replay import rows_at
 from kvstore.client.backup.results import RestoreResult, time_of
 from kvstore.client.options import Options
 from kvstore.client.rpc.bulk import Bulk
+from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.status_reports import fetch_reports
 from kvstore.clocks import encoding
 from kvstore.clocks.causality import Context, Versions, descends, joined
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.clocks.vector_clocks import draw_node_actor
-from kvstore.core.errors import KvError
+from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.ids import PartitionId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.data_model.commands import StoredValue
@@ -39,6 +40,7 @@ from kvstore.data_model.typed_values import to_plain_value
 from kvstore.v1 import admin_pb2 as pb
 
 KEYS_NAMED: Final = 20
+POLL_S: Final = 0.5
 
 Present = StoredValue | Versions
 """What the cluster has of a key."""
@@ -173,6 +175,7 @@ class Refill:
                 by_partition[route.partition_id_of(row[0])].append(row)
             for partition_id, some in by_partition.items():
                 if (loader := loaders.get(partition_id)) is None:
+                    await self._wait_for_replicas(route, partition_id)
                     loader = LOADERS[route.info.mode](self._calls, route, partition_id, self._wall_offset_ms)
                     loader.is_in_service = True
                     loaders[partition_id] = loader
@@ -181,6 +184,17 @@ class Refill:
 
         for loader in loaders.values():
             await loader.finish()
+
+    async def _wait_for_replicas(self, route: Route, partition_id: PartitionId) -> None:
+        """An emptied partition begins on one node, and a replica that is being added would not get the rows."""
+        cluster_map = self._runtime.cluster_map
+        wanted = min(route.info.replicas, sum(node.may_hold_replicas for node in cluster_map.nodes.values()))
+        deadline = self._deadline
+        while route.info.mode == "leaderless" and len(cluster_map.replicas_of(partition_id)) < wanted:
+            if self._runtime.clock() >= deadline:
+                raise Unavailable("a partition has not got its replicas back yet, as `kvstore cluster plan` shows")
+            await sleep(POLL_S)
+            await fetch_ring(self._runtime, self._deadline, latest=True)
 
     async def _without_present(self, route: Route, rows: list[Row]) -> list[Row]:
         """Return the rows of the keys that the cluster lacks, and record the others if their values differ."""

@@ -199,6 +199,31 @@ def test_lost_partitions_come_back_after_a_split(tmp_path, settings):
         assert "restored no keys" in operator.kvstore(f"cluster restore {operator.salvaged}").text
 
 
+def test_a_leaderless_partition_is_filled_once_it_has_its_replicas_back(tmp_path):
+    with SimCluster(7, seed=1, mode="leaderless", partitions=8) as cluster:
+        operator = SimulatedOperator(cluster, tmp_path)
+        with cluster.client(timeout=60) as db:
+            db.put_many({key: key for key in KEYS}, write="all")
+            nodes = [node.id for node in db.where(KEYS[0]).replicas]
+        cluster.kill(*nodes)
+        for node in nodes:
+            operator.damage(node)
+            operator.start(node)
+        cluster.sleep(10)
+        with cluster.client(timeout=60) as db:
+            db.cluster.pause()
+            assert operator.kvstore("cluster recover").code == 0
+
+        operator.salvage()
+        restore = f"cluster restore {operator.salvaged} --timeout 5s"
+        assert "has not got its replicas back" in operator.kvstore(restore).err
+        cluster.client().cluster.resume()
+        operator.follow_advice()
+        assert operator.kvstore(restore).code == 0
+        for node in cluster.nodes:
+            assert dict(cluster.client(near=node, read=1).scan()) == {key: key for key in KEYS}
+
+
 class Shop:
     """An application with counters, deletes, jobs and a consumer group, in keyspaces with unusual settings."""
 
