@@ -13,8 +13,8 @@ LEADERLESS = {"mode": "leaderless", "conflicts": "lww"}
 MULTILEADER = {"mode": "multileader", "conflicts": "lww"}
 
 
-def play(drill, settings):
-    cluster = Simulator(SimSettings(seed="drills"))
+def play(drill, settings, seed="drills"):
+    cluster = Simulator(SimSettings(seed=seed))
     cluster.start()
     testbed = SimTestbed(cluster)
 
@@ -43,4 +43,5 @@ def play(drill, settings):
 def test_a_drill_notices_its_broken_rule(drill, settings, rule, check):
     play(drill, settings)
     with RULES[rule].broken(), pytest.raises(Violation, match=check):
-        play(drill, settings)
+        for seed in ("drills", 1, 2):  # a drill is a race, which a seed can lose
+            play(drill, settings, seed)

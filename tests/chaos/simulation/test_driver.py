@@ -40,7 +40,9 @@ def test_a_workload_passes_under_the_invariants(mode, workload):
 
 
 def test_a_weak_publication_is_found_and_the_run_goes_on():
-    verdicts = verdicts_of("leaderless", "append", broken="publications-reach-a-majority")
+    # About one seed in four kills no node at the right time, and any change of the messages makes those others.
+    runs = (verdicts_of("leaderless", "append", "publications-reach-a-majority", seed) for seed in range(1, 9))
+    verdicts = next(each for each in runs if intent_invariants.CHECK in each)
     assert verdicts[intent_invariants.CHECK].answer is Answer.INVALID
     assert verdicts[run.CHECK_SERVING].answer is Answer.VALID
 
