@@ -11,6 +11,7 @@ import lmdb
 import pytest
 
 import kvstore
+from kvstore.cli import main
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.real_client import command_line_on
 
@@ -53,6 +54,14 @@ def test_the_printed_command_restores_all_kinds_of_values(folder):
     with kvstore.open(folder.with_name("new")) as db:
         (command,) = (line for line in text.splitlines() if line.startswith("  kvstore"))
         assert command_line_on(db)(*shlex.split(command)[1:]).code == 0
+        check_values(db, b"old")
+
+
+def test_the_restore_creates_the_new_database(folder):
+    salvage(folder)
+    new = folder.with_name("new")
+    assert main(["-c", str(new), "cluster", "restore", str(folder.with_name("keys"))]) == 0
+    with kvstore.open(new) as db:
         check_values(db, b"old")
 
 
