@@ -75,7 +75,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     (`crdt/merge_functions`).
 
     `is_dropping` marks a drop in progress (`server/admin/drop_keyspace.py`), `is_incomplete` a restore
-    (`client/backup/restore.py`). They change like settings, so that older nodes can ignore them.
+    (`client/backup/restore.py`). They change like settings, so that older nodes can ignore them. A keyspace
+    that `is_fenced` (level 8) takes no writes, because a copy is about to replace it (`cli/copying/replacing.py`).
     """
 
     name: str
@@ -100,6 +101,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     hash_tags: bool = False
     feed_retention_ms: int = 0
     feed_bytes_max: int = 0
+    is_fenced: bool = False
 
     @property
     def feed_retention(self) -> Retention | None:
@@ -130,6 +132,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
             is_incomplete=False,
             feed_retention_ms=0,
             feed_bytes_max=0,
+            is_fenced=False,
         )
 
     @property
@@ -157,7 +160,9 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
         )
 
 
-PUBLIC_SETTINGS: Final = tuple(name for name in Settings.__struct_fields__ if name not in ("partitions", "is_dropping"))
+PUBLIC_SETTINGS: Final = tuple(
+    name for name in Settings.__struct_fields__ if name not in ("partitions", "is_dropping", "is_fenced")
+)
 """The fields that `Settings`, `CreateKeyspaceRequest`, `RingKeyspace` and `KeyspaceInfo` have in common."""
 _DEFAULTS: Final = Settings("")
 
@@ -261,7 +266,7 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     @property
     def is_marked(self) -> bool:
         """Whether a drop or a restore of it has begun and not ended."""
-        return self.settings.is_dropping or self.settings.is_incomplete
+        return self.settings.is_dropping or self.settings.is_incomplete or self.settings.is_fenced
 
     def has_had_id(self, number: int) -> bool:
         """Return whether this is its id, or was before a split."""

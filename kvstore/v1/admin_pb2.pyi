@@ -67,7 +67,7 @@ class CreateKeyspaceRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., if_absent: _Optional[bool] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., is_incomplete: _Optional[bool] = ..., hash_tags: _Optional[bool] = ..., feed_retention_ms: _Optional[int] = ..., feed_bytes_max: _Optional[int] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class AlterKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "value_bytes_max", "history_versions", "history_seconds", "acks", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "force", "ttl_ms", "quota_bytes", "id", "hash_tags", "feed_retention_ms", "feed_bytes_max", "expires_at")
+    __slots__ = ("name", "value_bytes_max", "history_versions", "history_seconds", "acks", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "force", "ttl_ms", "quota_bytes", "id", "hash_tags", "feed_retention_ms", "feed_bytes_max", "is_fenced", "expires_at")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     HISTORY_VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -87,6 +87,7 @@ class AlterKeyspaceRequest(_message.Message):
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     FEED_RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
     FEED_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    IS_FENCED_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     name: str
     value_bytes_max: int
@@ -107,8 +108,9 @@ class AlterKeyspaceRequest(_message.Message):
     hash_tags: bool
     feed_retention_ms: int
     feed_bytes_max: int
+    is_fenced: bool
     expires_at: int
-    def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., feed_retention_ms: _Optional[int] = ..., feed_bytes_max: _Optional[int] = ..., expires_at: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., feed_retention_ms: _Optional[int] = ..., feed_bytes_max: _Optional[int] = ..., is_fenced: _Optional[bool] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class SplitKeyspaceRequest(_message.Message):
     __slots__ = ("name", "partitions", "hash_tags", "dry_run", "force", "request_id")

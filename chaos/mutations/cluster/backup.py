@@ -20,7 +20,9 @@ from kvstore.clocks.session_token import LOG
 from kvstore.node.backup.causal_sources import LeaderlessSource
 from kvstore.node.backup.raft_source import ExecutedWrites
 from kvstore.node.backup.service import BackupService
+from kvstore.node.metadata.commands import restores
 from kvstore.node.pending_writes import PendingWrites
+from kvstore.node.requests import validation
 from kvstore.node.storage import salvaged_rows
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.server.admin.backup import BackupApi
@@ -214,6 +216,16 @@ RULES = (
         "replacing-waits-for-writers",
         "A copy does not replace a keyspace that still gets writes.",
         replace_with(Replacement, "check_no_writer", lambda self, copier: None),
+    ),
+    Rule(
+        "replacing-fences-the-source",
+        "The source of a copy takes no write between the last check and the switch.",
+        replace_with(validation, "check_write_fence", lambda settings: None),
+    ),
+    Rule(
+        "replacing-needs-its-fence",
+        "A copy does not replace a keyspace whose fence has expired.",
+        replace_with(restores, "check_fenced", lambda source: None),
     ),
     Rule(
         "prune-keeps-ancestors",

@@ -1,14 +1,18 @@
 """`keyspace copy --replace`: once the two keyspaces are equal, the target takes the name of the source.
 
-The switch deletes the source. So the copy also watches it, and ends without a switch if anyone still writes.
+The switch deletes the source. So the copy also watches it, and ends without a switch if anyone still writes. Before the
+last check it *fences* the source: all nodes refuse its writes. A fence expires if the command dies
+(`node/metadata/abandoned_drops.py`), and the switch is refused without one.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.copying.copier import Copier
 from kvstore.cli.error_messages import describe_error, remedy_for
-from kvstore.client.backup.copies import check_replaceable, replace_by_copy
+from kvstore.client.backup.copies import check_replaceable, replace_by_copy, set_fence
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.results import settings_of
 from kvstore.core.errors import KvError, PermissionDenied
@@ -16,6 +20,7 @@ from kvstore.core.text_format import format_names
 from kvstore.partitioning.keyspaces import PUBLIC_SETTINGS
 
 TIMEOUT_S: Final = 60.0
+UNFENCE_S: Final = 5.0
 LATE_WRITE: Final = 1
 
 
@@ -39,8 +44,11 @@ class Replacement:
         self._source = source
         self._timeout_s = context.settings.timeout or TIMEOUT_S
         context.client._run(check_replaceable, source.name, self._timeout_s)  # noqa: SLF001
-        if source.is_leaderless:  # a write may still be at one leader only, or in a hint
-            context.client.settle(timeout=self._timeout_s)
+        self._settle()
+
+    def _settle(self) -> None:
+        if self._source.is_leaderless:  # a write may still be at one leader only, or in a hint
+            self._context.client.settle(timeout=self._timeout_s)
 
     def confirm(self, target: KeyspaceInfo) -> None:
         changes = changed_settings(self._source, target)
@@ -59,23 +67,48 @@ class Replacement:
     def switch(self, target: KeyspaceInfo, copier: Copier) -> list[str]:
         """Return warnings."""
         name = self._source.name
+        client = self._context.client
+        may_be_switched = False
         try:
             self._check_groups()
-            copier.step()  # it gathers the changes since the copy has caught up
-            self.check_no_writer(copier)
-            warnings = self._context.client._run(replace_by_copy, self._source, target, self._timeout_s)  # noqa: SLF001
+            with self._fence():
+                self._check_last_writes(copier)
+                may_be_switched = True
+                warnings = client._run(replace_by_copy, self._source, target, self._timeout_s)  # noqa: SLF001
         except KvError as error:
-            outcome = "was not replaced" if error.definite else f"was replaced only if {target.name} is gone"
+            is_unknown = may_be_switched and not error.definite
+            outcome = f"was replaced only if {target.name} is gone" if is_unknown else "was not replaced"
             raise CommandRefused(
                 f"the copy is complete, but {name} {outcome}: {describe_error(error)}",
                 f"{remedy_for(error)}; then run it again",
                 error.exit_code,
             ) from error
 
+        # A transaction that was prepared before the fence may have been decided only now.
         if (key := copier.late_key()) is not None:
             what = f"{name} was replaced, but a client wrote {self._context.key_text(key)} just before, which is lost"
             raise CommandRefused(what, "repeat the writes of the last second", LATE_WRITE)
         return warnings
+
+    @contextmanager
+    def _fence(self) -> Iterator[None]:
+        """Let the source refuse writes. If the block fails, it takes them again."""
+        client = self._context.client
+        try:
+            client._run(set_fence, self._source, True, self._timeout_s)  # noqa: SLF001
+            yield
+        except BaseException:
+            with suppress(KvError):  # the fence also expires
+                client._run(set_fence, self._source, False, UNFENCE_S)  # noqa: SLF001
+            raise
+
+    def _check_last_writes(self, copier: Copier) -> None:
+        """Catch up once more, to find the writes that were accepted before the fence."""
+        self._settle()
+        copier.finish()
+        while not copier.is_done:
+            copier.step()
+            self.check_no_writer(copier)
 
     def _check_groups(self) -> None:
         """Refuse to delete the events that a consumer group has yet to handle."""

@@ -64,10 +64,16 @@ async def check_replaceable(runtime: ClientRuntime, name: str, timeout_s: float)
         raise InvalidRequest(f"a copy would end the synchronization of {name} with its cluster: replace it there")
 
 
+async def set_fence(runtime: ClientRuntime, source: KeyspaceInfo, is_fenced: bool, timeout_s: float) -> None:
+    """Let all nodes refuse the writes to a keyspace, or accept them again. Raises KvError."""
+    request = pb.AlterKeyspaceRequest(name=source.name, id=source.id, is_fenced=is_fenced)
+    await call_admin(runtime, request, runtime.clock() + timeout_s, repeatable=True)
+
+
 async def replace_by_copy(
     runtime: ClientRuntime, source: KeyspaceInfo, copy: KeyspaceInfo, timeout_s: float
 ) -> list[str]:
-    """Drop the source, and give its name to the copy in the same step. Return warnings. Raises KvError."""
+    """Drop the fenced source, and give its name to the copy in the same step. Return warnings. Raises KvError."""
     warnings: list[str] = []
     heir = await find_route(runtime, copy.name, runtime.clock() + timeout_s)
     await Predecessor(Calls(runtime, timeout_s), source.name, warnings).pass_on(heir)

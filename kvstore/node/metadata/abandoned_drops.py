@@ -3,7 +3,7 @@
 A drop first sets the keyspace's flag `is_dropping`, so that it decides no more transactions of other keyspaces. It
 removes the keyspace once its partitions have confirmed that. The leader of the metadata group looks for old flags at
 every heartbeat. Removing one is safe at any time: the drop is then refused, and begins again
-(`server/admin/drop_keyspace.py`).
+(`server/admin/drop_keyspace.py`). The same holds for `is_fenced`, which precedes the switch to a copy.
 """
 
 from typing import Final
@@ -31,12 +31,14 @@ class AbandonedDrops:
         if not group.can_propose:
             return False
         now = out.now.monotonic
-        keyspaces = group.metadata.keyspaces.marked
-        marked = {(each.id, each.revision): each for each in keyspaces if each.settings.is_dropping}
+        keyspaces = (
+            each for each in group.metadata.keyspaces.marked if each.settings.is_dropping or each.settings.is_fenced
+        )
+        marked = {(each.id, each.revision): each for each in keyspaces}
         self._first_seen = {flag: self._first_seen.get(flag, now) for flag in marked}
         for flag, keyspace in marked.items():
             if now - self._first_seen[flag] >= DROP_MS_MAX:
-                unmarked = replace(keyspace.settings, is_dropping=False)
+                unmarked = replace(keyspace.settings, is_dropping=False, is_fenced=False)
                 group.propose(out, NO_REQUEST_ID, AlterKeyspace(keyspace.id, keyspace.revision, unmarked))
                 return True
         return False

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from kvstore.core.errors import InvalidRequest, ValueTooLarge
 from kvstore.core.staged_names import is_intents
 from kvstore.data_model.commands import Command, Kind
+from kvstore.node.requests.write_fence import check_write_fence
 from kvstore.partitioning.keyspace_table import Place
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.transactions.intents import decode_intent
@@ -17,11 +18,14 @@ from kvstore.transactions.messages import PLAIN_BATCHES, AnyBatch, CommitBatch, 
 
 
 def check_intents(batch: AnyBatch, owner: Keyspace, check_quota: Callable[[Keyspace], None], *, is_own: bool) -> None:
-    """`is_own`: this node has made the batch. Raises InvalidRequest, ValueTooLarge or StorageFull."""
+    """`is_own`: this node has made the batch. Raises InvalidRequest, NotReady, ValueTooLarge or StorageFull."""
     commands = _commands_of(batch)
     is_plain = isinstance(batch, PLAIN_BATCHES) and not is_own
     if is_plain or any(command.kind != Kind.PUT or command.ttl_ms for command in commands):
         raise InvalidRequest(f"only the transactions of keyspace {owner.name} write here; nothing was written")
+
+    if commands:
+        check_write_fence(owner.settings)
 
     limit = owner.settings.value_bytes_max
     for command in commands:

@@ -74,7 +74,17 @@ class KeyspaceAlteration:
                 if after.r < before.r:
                     await self._repair(keyspace)
 
+        if request.is_fenced:
+            return await self._fence(keyspace, after)
         return await self._set(keyspace, after)
+
+    async def _fence(self, keyspace: Keyspace, settings: Settings) -> Keyspace:
+        """Return once no member accepts a write to the keyspace, not even after a restart."""
+        await self._reports()  # it raises before any write is refused if a member is down
+        keyspace = await self._set(keyspace, settings)
+        if silent := await self._members_without_ring():
+            raise ChangeIncomplete(f"{silent} may still accept writes to {keyspace.name}")
+        return keyspace
 
     async def accept(self, request: pb.AcceptKeyspaceRequest) -> None:
         """Remove the flag `is_incomplete`, which a restore has set.
@@ -124,10 +134,14 @@ class KeyspaceAlteration:
                 f"there is no merge function {function} on {', '.join(lacking)}; nothing was changed", node=lacking[0]
             )
 
+    async def _members_without_ring(self) -> str:
+        """Wait until all members have stored the ring, and return the names of those that have not."""
+        _, silent = await self._ask_all(lambda name: RingRequest(name, self._ring.epoch, is_stored=True))
+        return silent
+
     async def _wait_until_stored(self, keyspace: Keyspace) -> None:
         """Wait until no member can use older quorums, not even after a restart."""
-        _, silent = await self._ask_all(lambda name: RingRequest(name, self._ring.epoch, is_stored=True))
-        if silent:
+        if silent := await self._members_without_ring():
             raise ChangeIncomplete(
                 f"{_quorums(keyspace)}, and no smaller quorum until {silent} has stored that: try again"
             )

@@ -213,6 +213,8 @@ class AdminApi(AccessApi, BackupApi):
         require_level(Feature.ALTERING_KEYSPACES, self._settled_level())
         await self._wait_for_latest_ring(deadline_ms)
         self._check_level(request)
+        if request.is_fenced:
+            require_level(Feature.REPLACING_COPIES, self._settled_level())
         keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
         await self._wait_for_all_nodes(deadline_ms)
         return encode_keyspace(keyspace, self._host.node.leader_of)

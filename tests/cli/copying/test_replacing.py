@@ -1,5 +1,6 @@
 """`keyspace copy --replace` gives the copy the name of its source, and loses no write in silence."""
 
+import asyncio
 from contextlib import suppress
 from itertools import permutations
 
@@ -7,8 +8,9 @@ import pytest
 
 from kvstore.cli.copying import replacing
 from kvstore.cli.copying.copier import Copier
-from kvstore.errors import DeadlineExceeded, PermissionDenied, UnknownKeyspace
+from kvstore.errors import DeadlineExceeded, KvError, PermissionDenied, Unavailable, UnknownKeyspace
 from kvstore.local.process import wait_until
+from kvstore.node.requests import validation
 from kvstore.testing import LocalCluster, SimCluster
 from tests.support.cli.real_client import command_line_on
 
@@ -89,19 +91,120 @@ def test_nothing_is_replaced_beside_a_writer(cluster, mode, monkeypatch):
     assert carts.get("late") == b"milk"
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_a_write_during_the_switch_is_reported(cluster, mode, monkeypatch):
-    switch = replacing.replace_by_copy
+def precede(monkeypatch, name, action):
+    """Let something happen just before the first call of a step of the command."""
+    step = getattr(replacing, name)
 
-    async def after_a_write(*arguments):
-        await writer.keyspace("carts").put("late", b"milk")
-        return await switch(*arguments)
+    async def delayed(*arguments):
+        monkeypatch.setattr(replacing, name, step)
+        await action()
+        return await step(*arguments)
 
-    writer = cluster.async_client()
-    fill(db := cluster.client(), mode=mode)
-    monkeypatch.setattr(replacing, "replace_by_copy", after_a_write)
+    monkeypatch.setattr(replacing, name, delayed)
+
+
+async def put(space):
+    await space.put("late", b"milk")
+
+
+async def delete(space):
+    await space.delete("{ann}:0")
+
+
+async def commit(space):
+    async with space.transaction() as tx:
+        await tx.put("late", b"milk")
+        await tx.put("later", b"milk")
+
+
+WRITES = [
+    *(({"mode": mode}, write) for mode in MODES for write in (put, delete)),
+    ({"mode": "leader"}, commit),
+    ({"mode": "leaderless", "transactions": True}, commit),
+]
+
+
+@pytest.mark.detects("replacing-fences-the-source")
+@pytest.mark.parametrize(("settings", "write"), WRITES)
+def test_a_write_after_the_last_check_is_refused(cluster, settings, write, monkeypatch):
+    async def refused():
+        with pytest.raises(Unavailable, match="being replaced"):
+            await write(late)
+
+    carts = fill(db := cluster.client(), **settings)
+    late = cluster.async_client().keyspace("carts").with_options(timeout=2)
+    precede(monkeypatch, "replace_by_copy", refused)
+    assert replace(db).code == 0
+    assert dict(carts.scan()) == ROWS
+
+
+@pytest.mark.parametrize(("settings", "write"), WRITES)
+def test_a_write_just_before_the_fence_prevents_the_switch(cluster, settings, write, monkeypatch):
+    carts = fill(db := cluster.client(), **settings)
+    late = cluster.async_client().keyspace("carts")
+    precede(monkeypatch, "set_fence", lambda: write(late))
+    assert "nothing was replaced" in replace(db).err
+
+    carts.put("next", b"milk", timeout=1)
+    rows = dict(carts.scan())
+    assert replace(db).code == 0
+    assert dict(carts.scan()) == rows
+
+
+def test_a_write_that_has_waited_for_a_lock_since_before_the_fence_is_refused(cluster, monkeypatch):
+    async def hold_the_lock():
+        with suppress(Unavailable):
+            async with late.transaction(timeout=30) as tx:
+                await tx.put("late", await tx.get("late") or b"tea")
+                await may_end.wait()
+                raise Unavailable
+
+    async def begin():
+        tasks.append(asyncio.ensure_future(hold_the_lock()))
+        await asyncio.sleep(0.1)
+        tasks.append(asyncio.ensure_future(put(late)))
+        await asyncio.sleep(0.1)
+
+    async def end():
+        may_end.set()
+        await tasks[0]
+        with pytest.raises(KvError, match="being replaced"):
+            await tasks[1]
+
+    tasks = []
+    may_end = asyncio.Event()
+    fill(db := cluster.client(), transactions="pessimistic")
+    late = cluster.async_client().keyspace("carts").with_options(timeout=8)
+    precede(monkeypatch, "set_fence", begin)
+    precede(monkeypatch, "replace_by_copy", end)
+    assert replace(db).code == 0
+
+
+def test_a_write_that_passes_the_fence_is_reported(cluster, monkeypatch):
+    fill(db := cluster.client(), mode="multileader")
+    late = cluster.async_client().keyspace("carts")
+    monkeypatch.setattr(validation, "check_write_fence", lambda settings: None)
+    precede(monkeypatch, "replace_by_copy", lambda: put(late))
     done = replace(db)
     assert done.code == 1 and "wrote late just before" in done.err
+
+
+@pytest.mark.detects("replacing-needs-its-fence")
+@pytest.mark.parametrize("mode", MODES)
+def test_the_fence_of_a_stalled_command_expires_and_prevents_its_switch(cluster, mode, monkeypatch):
+    carts = fill(db := cluster.client(), mode=mode)
+    late = cluster.async_client().keyspace("carts").with_options(timeout=40)
+    precede(monkeypatch, "replace_by_copy", lambda: put(late))
+    assert "was not replaced: the switch came too late" in replace(db).err
+    assert carts.get("late") == b"milk"
+
+
+def test_nothing_is_fenced_while_a_node_is_down(cluster):
+    carts = fill(db := cluster.client())
+    cluster.kill("n3")
+    done = replace(db)
+    assert "was not replaced" in done.err and "no answer from n3" in done.err
+    carts.put("next", b"milk", timeout=1)
 
 
 @pytest.mark.parametrize("mode", MODES)

@@ -39,6 +39,7 @@ from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.leader.transactions.drop_fence import check_drop_fence
 from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequest
+from kvstore.node.requests.write_fence import check_write_fence
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import Answers
 from kvstore.node.storage.client_table import CLIENT_WINDOW_TIMESTAMPS, expired
@@ -206,7 +207,7 @@ class LeaderPartition(LeaderPartitionReads):
         """Return the collected writes for a log entry, and refuse those that it must not have.
 
         These are retries that are older than all kept answers, spanning writes that not all their partitions accept,
-        and commits while the keyspace is being dropped.
+        commits while the keyspace is being dropped, and new writes while a copy replaces it.
 
         Called when everything in the log is applied.
         """
@@ -220,10 +221,13 @@ class LeaderPartition(LeaderPartitionReads):
         if state is not None and state.open.locks and any(isinstance(write.batch, Decision) for write in writes):
             writes = list(self._without_repeated_decisions(writes))
 
+        settings = self.keyspace.settings
         taken = []
         for write in writes:
             batch = write.batch
             try:
+                if settings.is_fenced and isinstance(batch, (*PLAIN_BATCHES, PrepareRequest)):
+                    check_write_fence(settings)  # the write may have waited for a lock since before the fence
                 if not isinstance(batch, PLAIN_BATCHES):
                     check_drop_fence(batch, self.keyspace, 0 if state is None else state.revision)
                     write = write if state is None else _with_writes(write, state, out.now.wall)

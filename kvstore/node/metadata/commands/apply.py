@@ -110,6 +110,8 @@ _COMMANDS: msgspec.msgpack.Decoder[MetadataCommand] = msgspec.msgpack.Decoder(Me
 def encode_command(command: MetadataCommand) -> bytes:
     body = _ENCODER.encode(command)
     if isinstance(command, CreateKeyspace | CreateInGroups | AlterKeyspace):
+        if command.settings.is_fenced:
+            return format_levels.add_level_prefix(Feature.REPLACING_COPIES.level, body)
         if command.settings.feed_retention_ms or command.settings.feed_bytes_max:
             return format_levels.add_level_prefix(Feature.FEED_RETENTION.level, body)
         if command.settings.hash_tags:

@@ -130,6 +130,8 @@ def plan_alteration(state: Metadata, command: AlterKeyspace) -> AlterKeyspace:
     require_level(Feature.ALTERING_KEYSPACES, state.level)
     if command.settings.feed_retention_ms or command.settings.feed_bytes_max:
         require_level(Feature.FEED_RETENTION, state.level)
+    if command.settings.is_fenced:
+        require_level(Feature.REPLACING_COPIES, state.level)
     if command.settings.hash_tags:
         require_level(Feature.HASH_TAGS, state.level)
     members = [node.id for node in state.nodes if node.is_member]

@@ -43,12 +43,14 @@ def plan_switches(state: Metadata, request: SwitchKeyspacesRequest) -> SwitchKey
 
 
 def with_switches(state: Metadata, command: SwitchKeyspaces) -> Metadata:
-    """Raises UnknownKeyspace, KeyspaceExists or Unavailable."""
+    """Raises UnknownKeyspace, KeyspaceExists, InvalidRequest or Unavailable."""
     for switch in command.switches:
         staged = _restored_keyspace(state.keyspaces, switch)
         if (replaced := replaced_by(state.keyspaces, switch)) is not None:
             if switch.revision not in (state.keyspaces.decider_of(replaced).revision, None):
                 raise Unavailable(f"nothing was replaced: {quoted(switch.name)} was changed meanwhile; try again")
+            if not is_hidden(staged.name):
+                check_fenced(replaced)
             state = _with_grouping_of(state, replaced, staged)
             state = without_keyspace(state, DropKeyspace(switch.name))
 
@@ -60,6 +62,12 @@ def with_switches(state: Metadata, command: SwitchKeyspaces) -> Metadata:
                 state = _renamed(state, intents, intents_name(switch.name))
             state = _renamed(state, staged, switch.name)
     return state
+
+
+def check_fenced(source: Keyspace) -> None:
+    """Raise InvalidRequest if the source of a copy may have taken writes since they were compared."""
+    if not source.settings.is_fenced:
+        raise InvalidRequest(f"the switch came too late, and {quoted(source.name)} takes writes again")
 
 
 def _with_grouping_of(state: Metadata, replaced: Keyspace, staged: Keyspace) -> Metadata:
