@@ -77,7 +77,8 @@ def _alter_keyspace(caller: Caller, node: Node, request: pb.AlterKeyspaceRequest
         caller.require(ADMIN)
 
     keyspace = node.replicas.metadata.keyspaces.get(request.name)
-    if (request.feed_retention_ms or request.HasField("feed_bytes_max")) and keyspace and keyspace.settings.quota_bytes:
+    changes_feed = request.HasField("feed_retention_ms") or request.HasField("feed_bytes_max")
+    if changes_feed and keyspace is not None and keyspace.settings.quota_bytes:
         caller.require(ADMIN)  # the quota does not count the feed
 
 

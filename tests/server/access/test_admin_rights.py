@@ -160,6 +160,19 @@ async def test_the_administrator_of_a_keyspace_restores_it_unless_it_has_a_quota
     await cluster.root.drop_keyspace(name)
 
 
+async def test_the_administrator_of_a_keyspace_changes_its_retention_unless_it_has_a_quota(cluster):
+    db = await (await add_user(cluster, *may("a", "retained"))).client()
+    await db.create_keyspace("retained", partitions=1)
+    await db.alter_keyspace("retained", feed_retention="1d")
+    await cluster.root.alter_keyspace("retained", quota_bytes=1 << 20, feed_retention="2d")
+
+    for setting in ({"feed_retention": "7d"}, {"feed_retention": 0}, {"feed_bytes_max": 2 << 30}):
+        with pytest.raises(PermissionDenied, match="admin on the cluster"):
+            await db.alter_keyspace("retained", **setting)
+    assert (await db.alter_keyspace("retained", ttl="1h")).feed_retention_ms == 2 * 86_400_000
+    await cluster.root.drop_keyspace("retained")
+
+
 @pytest.mark.detects("rings-hide-keyspaces")
 async def test_the_ring_the_status_and_the_metrics_name_only_keyspaces_with_rights(cluster):
     user = await add_user(cluster, *may("w", prefix=b"mine:"))
