@@ -221,6 +221,19 @@ def test_a_full_disk_cuts_the_time_short_and_the_status_says_so(mode):
         assert "the disk was full" in warning
 
 
+@pytest.mark.parametrize("retention", [0, "7d"])
+def test_a_leaderless_watch_that_catches_up_gets_notices_only_with_a_retention(retention):
+    with SimCluster(1) as cluster:
+        mails = keyspace(cluster.client(), "leaderless", feed_retention=retention)
+        with mails.watch() as watch:
+            cursor = watch.cursor
+        written = write(cluster, mails, b"mail")
+
+        with mails.watch(since=cursor) as watch:
+            kinds = {next(watch).kind for _ in written}
+        assert kinds == ({EventKind.PUT, EventKind.LAGGING} if retention else {EventKind.PUT})
+
+
 def test_the_setting_is_checked_explained_and_removed():
     with SimCluster(1) as cluster:
         db = cluster.client()
@@ -229,7 +242,9 @@ def test_the_setting_is_checked_explained_and_removed():
                 db.create_keyspace("mails", **wrong)
         assert db.create_keyspace("mails", feed_retention="7d").feed_retention_ms == 7 * DAY_S * 1_000
         assert "can pause for 7 d" in str(db.explain("mails"))
-        assert db.alter_keyspace("mails", feed_retention=0).feed_retention_ms == 0
+        for nothing in (0, "0", "0d"):
+            db.alter_keyspace("mails", feed_retention="7d")
+            assert db.alter_keyspace("mails", feed_retention=nothing).feed_retention_ms == 0
 
 
 def test_the_setting_waits_for_its_format_level(monkeypatch):
