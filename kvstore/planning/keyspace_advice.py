@@ -43,11 +43,8 @@ def keyspace_advice(
     splitting = None if split is None else split.keyspace
     whole = [number for number, grouping in groupings.items() if grouping is not Grouping.DIVIDED]
     exempt = {splitting, *whole}
-    narrow = [each for each in keyspaces if _needs_partitions(each, nodes) and each.id not in exempt]
-    if to_split := [each for each in narrow if each.settings.mode != "leader"]:
-        advice.append(_more_partitions(to_split, nodes))
-    if to_copy := [each for each in narrow if each.settings.mode == "leader"]:
-        advice.append(_more_partitions(to_copy, nodes))
+    if narrow := [each for each in keyspaces if _needs_partitions(each, nodes) and each.id not in exempt]:
+        advice.append(_more_partitions(narrow, nodes))
 
     if not is_balancing and (crowded := [each for each in keyspaces if _is_unspread(each, nodes)]):
         advice.append(_spreading(crowded))
@@ -92,17 +89,10 @@ def _more_partitions(keyspaces: list[Keyspace], nodes: int) -> Advice:
     usable = len(first.partitions) * first.settings.replicas
     wanted = partitions_for(nodes)
     text = f"keyspace {first.name} has {partitions}, and can use only {usable} of {nodes} nodes{_likewise(others)}"
-    if first.settings.mode != "leader":
-        return Advice(
-            text,
-            "Split it while clients use it. The command shows what changes, and asks first:",
-            f"kvstore keyspace alter {first.name} --partitions {wanted}",
-        )
     return Advice(
         text,
-        f"To keep its name, stop the writers, back it up, and restore it with --replace --partitions {wanted}. For a "
-        f"shorter stop, create a keyspace NEW with the same settings and --partitions {wanted}, and switch to a copy:",
-        f"kvstore keyspace copy {first.name} NEW --follow",
+        "Split it while clients use it. The command shows what changes, and asks first:",
+        f"kvstore keyspace alter {first.name} --partitions {wanted}",
     )
 
 

@@ -102,6 +102,33 @@ def test_callers_read_their_writes(nodes, mode):
     run_during_splits(db, name, [python_step(nodes.client().keyspace(name)), *steps])
 
 
+def test_callers_of_a_leader_keep_their_versions_and_commit_each_transaction_once(nodes):
+    db = nodes.client()
+    name = create(db, "leader")
+    node = nodes.members[-1].id
+    kv = nodes.run(connect(nodes, node))
+    redis = nodes.connect(node)
+    assert redis("SELECT", name) == b"OK"
+    versions = {b"held": str(db.keyspace(name).put("held", b"0"))}
+
+    async def grpc_calls(number):
+        put = pb.PutRequest(keyspace=name, key=b"held", value=b"%d" % number, if_version=versions[b"held"])
+        versions[b"held"] = (await kv.Put(put)).version
+        assert (await kv.Increment(pb.IncrementRequest(keyspace=name, key=b"hits", amount=1))).sum == number
+
+    async def grpc_transaction(number):
+        puts = [pb.TransactPut(keyspace=name, key=key.encode(), value=b"%d" % number) for key in KEYS]
+        assert (await kv.Transact(pb.TransactRequest(puts=puts))).committed
+
+    def redis_calls(number):
+        assert redis.pipeline(["MULTI", "INCR a", "INCR b", "INCR c", "EXEC"])[-1] == [number] * 3
+        assert len(set(redis("MGET", *KEYS))) == 1
+
+    grpc_steps = [lambda number, step=step: nodes.run(step(number)) for step in (grpc_calls, grpc_transaction)]
+    run_during_splits(db, name, [python_step(nodes.client().keyspace(name)), redis_calls, *grpc_steps])
+    assert str(db.keyspace(name).read("held").version) == versions[b"held"]
+
+
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.detects("gateway-retries-keep-their-ids")
 def test_an_increment_that_its_caller_repeats_counts_once(nodes, mode):

@@ -43,6 +43,5 @@ def test_keyspaces_that_cannot_use_a_new_node_are_named_together():
     assert advice.text == "keyspace carts has 1 partition, and can use only 3 of 4 nodes (likewise notes)"
     assert advice.command == "kvstore keyspace alter carts --partitions 8"
     cluster.create("orders", partitions=1)
-    advice = cluster.show().advice[-1]
-    assert advice.command == "kvstore keyspace copy orders NEW --follow"
-    assert "restore it with --replace --partitions 8" in advice.remedy
+    (advice,) = cluster.show().advice
+    assert advice.text.endswith("(likewise notes, orders)")

@@ -1,6 +1,6 @@
 """Shows the plan of a split, asks, starts it, and waits until its partitions are spread; or cancels it.
 
-A split gives a leaderless or multileader keyspace more partitions (`partitioning/split.py`). The nodes divide their
+A split gives a keyspace more partitions (`partitioning/split.py`). The nodes divide their
 rows, the metadata switches to the new partitions, and these are then spread over the nodes.
 
 The cluster continues without the command. Run again, the command follows the split from where it is.

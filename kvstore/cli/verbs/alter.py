@@ -28,7 +28,7 @@ TITLES = {
 }
 HELP = {
     "mode": "cannot change",
-    "partitions": "leaderless, multileader: split the keyspace into this many partitions, a larger power of two",
+    "partitions": "split the keyspace into this many partitions, a larger power of two",
     "n": "replicas of each partition; this moves data, by a plan as in cluster leave",
     "hash_tags": "keys with the same text in braces share a partition; can change while there is one partition",
     "value_bytes_max": "maximum size of new values; stored ones stay",

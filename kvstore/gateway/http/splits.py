@@ -36,7 +36,7 @@ async def plan_split(call: Call, keyspace: KeyspaceName, body: SplitOptions) -> 
 
 
 async def start_split(call: Call, keyspace: KeyspaceName, body: SplitOptions) -> SplitState:
-    """Begin to give a leaderless or multileader keyspace more partitions.
+    """Begin to give a keyspace more partitions.
 
     This cannot be undone. Atomic batches and causal order then hold only within each new partition.
     """

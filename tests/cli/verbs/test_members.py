@@ -165,7 +165,7 @@ def test_alter(cluster, kvstore):
     assert (changed["ttl_ms"], changed["quota_bytes"], changed["history_seconds"]) == (None, None, 3600)
     for words, message in [
         ([], "no setting is given"),
-        (["--partitions", "4"], "cannot change"),
+        (["--partitions", "4"], "cannot be merged"),
         (["-n", "2", "--ttl", "1"], "separate commands"),
         (["--read-quorum", "2"], "for mode leaderless"),
     ]:

@@ -26,7 +26,7 @@ def test_refusals_name_their_reason_and_change_nothing(cluster):
         ("carts", {"partitions": "8"}, "partitions"),
         ("carts", {"partitions": 8, "sloppy": False}, "partitions and sloppy in separate calls"),
         ("carts", {"partitions": 1, "hash_tags": True}, "only the setting for hash tags"),
-        ("default", {"partitions": 16}, "leader"),
+        ("default", {"partitions": 2}, "cannot be merged"),
         ("cards", {"partitions": 8}, "no keyspace"),
     ]:
         with pytest.raises(InvalidRequest, match=reason):

@@ -184,8 +184,9 @@ def test_without_pyarrow_the_error_names_the_extra(monkeypatch):
 
 
 @pytest.mark.usefixtures("served_by")
-def test_the_parts_of_a_plan_have_each_key_once_after_a_split():
-    with SimCluster(1, mode="leaderless", partitions=2) as cluster:
+@pytest.mark.parametrize("mode", ["leader", "leaderless"])
+def test_the_parts_of_a_plan_have_each_key_once_after_a_split(mode):
+    with SimCluster(1, mode=mode, partitions=2) as cluster:
         db = cluster.client()
         db.put_many(OLD)
         plan = plan_of(db)

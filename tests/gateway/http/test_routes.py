@@ -441,7 +441,7 @@ async def test_a_keyspace_is_split(api):
     assert (await api.send("POST", "growing/split/plan", json=wanted)).json["refusals"] == []
     assert (await api.get("growing/split")).json["state"] == "none"
     assert (await api.get("missing/split")).problem == (404, "UnknownKeyspace")
-    assert (await api.send("POST", "default/split", json={"partitions": 64})).problem == (422, "WrongMode")
+    assert (await api.send("POST", "default/split", json={"partitions": 2})).problem == (422, "InvalidRequest")
     assert (await api.send("POST", "growing/split", json=wanted)).status == 202
     await api.db.cluster.wait(timeout=60)
     late = (await api.send("POST", "growing/split/cancel")).json

@@ -126,6 +126,23 @@ def test_a_group_pauses_for_thirty_days_while_the_nodes_change(mode, seed):
         assert not warnings_of(db)
 
 
+def test_the_children_of_a_leader_split_retain_the_feed_of_their_parent():
+    with SimCluster(3, seed=1, settings=SHORT_LOGS) as cluster:
+        db = cluster.client(timeout=60)
+        mails = keyspace(db, "leader", feed_retention="31d")
+        consume(mails)
+        written = set()
+        for partitions in (2, 4):
+            written |= write(cluster, mails, b"before%d-" % partitions, 40)
+            db.alter_keyspace("mails", partitions=partitions)
+
+        pass_days(cluster, 20)
+        restart_in_turn(cluster)
+        replace_all(cluster, db, 20)
+        assert consume(mails) == written
+        assert not warnings_of(db)
+
+
 @every_mode
 @pytest.mark.parametrize("retention", [0, "7d"])
 @pytest.mark.detects("rebuilt-replica-copies-the-feed")

@@ -2,9 +2,8 @@
 
 import pytest
 
-from kvstore import codecs, errors
-from kvstore.cli.copying.writer import CopyWriter
-from tests.support.grid.cell import DEVICE, KEYSPACE, space_of
+from kvstore import errors
+from tests.support.grid.cell import DEVICE, KEYSPACE
 
 
 def update_a_crdt(cell):
@@ -87,14 +86,6 @@ def watch_without_expirations(cell):
     with cell.here.watch() as events:
         cell.add(cell.here, "watched", 1)
         assert next(events).key == b"watched"
-
-
-def copy_the_keyspace(cell):
-    cell.admin.create_keyspace("larger", partitions=4)
-    source = cell.client.keyspace(KEYSPACE).space(codec=codecs.stored)
-    writer = CopyWriter(cell.admin.keyspace("larger").space(codec=codecs.stored), resolver=None)
-    writer.copy({record.key: record for record in source.scan_records()})
-    assert dict(space_of(cell.admin, "larger").scan()) == dict(cell.here.scan()) != {}
 
 
 def forget_the_offline_leader(cell):

@@ -17,10 +17,7 @@ PLACES = Feature("Inspecting replicas")
 BACKUPS = Feature("Backups")
 SPLITS = Feature(
     "More partitions",
-    (
-        Refusal(WITH_LEADER, "keyspace copy", remedy=remedies.copy_the_keyspace),
-        Refusal(kinds_with("offline"), "cluster forget", InvalidRequest, remedy=remedies.forget_the_offline_leader),
-    ),
+    (Refusal(kinds_with("offline"), "cluster forget", InvalidRequest, remedy=remedies.forget_the_offline_leader),),
 )
 
 

@@ -62,7 +62,7 @@ def remove_by_force(cluster):
 @pytest.mark.parametrize(
     ("name", "partitions", "options", "words"),
     [
-        ("default", 16, {}, "leader mode.*can use 24 nodes"),
+        ("default", 16, {}, "leader mode need format level 8"),
         ("carts", 6, {}, "power of two"),
         ("carts", 0, {}, "power of two"),
         ("carts", 1, {}, "cannot be merged"),
