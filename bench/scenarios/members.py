@@ -7,7 +7,7 @@ join      a node joins, and gets its share of the replicas; that begins 5 s late
 replace   a node is killed; a new one joins, and is declared its successor
 split     the keyspace is spread over the Raft groups of all nodes, which copies nothing
 
-split-leaderless, split-multileader
+split-leader, split-leaderless, split-multileader
           a keyspace of that mode goes from one partition to eight. The time ends at the switch, the load 5 s later
 """
 
@@ -40,7 +40,7 @@ HEAD: Final = (
 NODES: Final = 3
 CHANGE_TIMEOUT_S: Final = 1_800.0
 QUIET_S: Final = 2.0
-SPLIT_MODES: Final = {"split-leaderless": "leaderless", "split-multileader": "multileader"}
+SPLIT_MODES: Final = {"split-leader": "leader", "split-leaderless": "leaderless", "split-multileader": "multileader"}
 SPLIT_PARTITIONS: Final = 8
 AFTER_SWITCH_S: Final = 5.0
 """The nodes open the new partitions and delete the old one after the switch, which clients may notice."""
@@ -182,7 +182,9 @@ async def measure(name: str, cluster: KvstoreCluster, options: Options) -> Chang
     url = cluster.running().url
     pids = cluster.pids
     async with AsyncClient(url) as client, AsyncClient(url) as operator:
-        if mode := SPLIT_MODES.get(name):
+        if name == "split-leader":
+            await client.create_keyspace(KEYSPACE, replicas=NODES, partitions=1)
+        elif mode := SPLIT_MODES.get(name):
             await client.create_keyspace(
                 KEYSPACE, mode=cast(ReplicationMode, mode), replicas=NODES, partitions=1, conflicts=LAST_WRITER_WINS
             )

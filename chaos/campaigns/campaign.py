@@ -115,8 +115,7 @@ class Campaign:
         rng = Random(f"campaign {number}")
         nemesis = f"{rng.choice(NEMESES)},{rng.choice(CHANGES)}" + (",hand-over" if mode == LEADER else "")
         nemesis += rng.choice(("", ",small-limits"))
-        if mode != LEADER:
-            nemesis += rng.choice(("", ",split"))
+        nemesis += rng.choice(("", ",split"))
         previous = ""
         if round_number % MIXED_ROUNDS == 1 and (releases := available_releases()):
             previous = releases[round_number // MIXED_ROUNDS % len(releases)]

@@ -275,13 +275,16 @@ class SimNemesis(Nemesis):
             self.recorder.inject(BitRot(node, tables))
 
     def _roll_back(self, state: ClusterState) -> None:
+        self.roll_back(state.victim)
+
+    def roll_back(self, victim: Callable[[], NodeId]) -> None:
         """Copy a machine's disk; the next time, let it go back to the copy. Then no other fault begins until the node
         has noticed.
         """
         machines = self._cluster.machines
         copied = self._copied
         if copied is None:
-            self._copied = state.victim()
+            self._copied = victim()
             self.recorder.inject(CopyDisk(self._copied))
         elif self._active <= 1 and self._limits.may_restore(copied):
             self.recorder.inject(RestoreDisk(copied))

@@ -14,7 +14,7 @@ from chaos.nemesis.limits import FaultLimits
 from chaos.nemesis.moves import TOLERANT_REPLICAS
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.simulation.checks.invariants import Invariants
-from chaos.simulation.checks.split_invariants import SPLIT_ENDED
+from chaos.simulation.checks.split_invariants import SPLIT_ENDED, SWITCH_CONFIRMED
 from chaos.simulation.config.run_config import KEYSPACE
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import REPEAT_SPLITS_UNTIL, Traffic
@@ -24,6 +24,7 @@ from kvstore.faults import (
     ClientWeather,
     Crash,
     Fault,
+    FullDisk,
     Heal,
     LeaderTransfer,
     Partition,
@@ -49,6 +50,12 @@ AIMED_FAULTS: Final = {
     "cancel": 2,
 }
 """The faults that are aimed at a stage, with their weights."""
+LEADER_STAGE_EVENTS: Final = (*STAGE_EVENTS, SPLIT_ENDED, SWITCH_CONFIRMED)
+"""The division follows the switch, so twice as many faults are aimed at that."""
+LEADER_FAULTS: Final = AIMED_FAULTS | {"crash leader": 2, "transfer leader": 1, "full disk": 1, "older disk": 3}
+"""In leader mode, some hit the leader of a partition."""
+COPIED_DISK_SHARE: Final = 0.4
+"""In leader mode: share of the splits before which a disk is copied, to which its node may go back."""
 DURATIONS_S: Final = (0.01, 0.05, 0.3, 0.3, 1.0, 3.0)
 """The last is longer than a split may pause the clients."""
 GAPS_S: Final = (0.0, 0.4, 0.8, 1.5)
@@ -73,6 +80,8 @@ class Host(Protocol):
 
     def is_rollback_noticed(self) -> bool: ...
 
+    def roll_back(self, victim: Callable[[], NodeId]) -> None: ...
+
 
 class SplitNemesis:
     """Asks for one split after the other, as long as the run needs one."""
@@ -85,14 +94,18 @@ class SplitNemesis:
         self._splits = invariants.placement.splits
         self._limits = limits
         self._rng = traffic.cluster.streams.stream("splits")
+        self._has_leader = not traffic.config.is_causal
 
     async def run(self) -> None:
         while self._traffic.needs_split:
             await asyncio.sleep(self._rng.choice(GAPS_S))
             self._host.is_held = True
             is_overdue = self._cluster.now > REPEAT_SPLITS_UNTIL  # then no fault prevents the switch
+            if self._has_leader and self._rng.random() < COPIED_DISK_SHARE:
+                self._roll_back(self._rng.choice(self._cluster.in_service()).name)
+            stages = LEADER_STAGE_EVENTS if self._has_leader else STAGE_EVENTS
             for _ in range(self._rng.choice((0, 1, 1, 2, 2, 3))):
-                self._aim_at(SPLIT_ENDED if is_overdue else self._rng.choice(STAGE_EVENTS))
+                self._aim_at(SPLIT_ENDED if is_overdue else self._rng.choice(stages))
             await self._begin()
             if self._rng.random() < STORMY_SHARE and not is_overdue:
                 self._host.is_held = False
@@ -153,13 +166,23 @@ class SplitNemesis:
     def _strike(self, event: StepEvent) -> None:
         if self._traffic.closed or not self._host.is_rollback_noticed():
             return
-        (kind,) = self._rng.choices(list(AIMED_FAULTS), list(AIMED_FAULTS.values()))
+        weights = LEADER_FAULTS if self._has_leader else AIMED_FAULTS
+        (kind,) = self._rng.choices(list(weights), list(weights.values()))
         is_tolerant = self._traffic.config.replicas_min >= TOLERANT_REPLICAS
         if kind == "wipe" and not (is_tolerant and self._limits.may_wipe(event.node)):
             kind = "crash"
         self._cluster.injected[f"Aimed at {event.name}"] += 1
         self._cluster.injected[f"Aimed {kind}"] += 1
-        self._host.inject_for(self._draw_fault(kind, event.node), self._rng.choice(DURATIONS_S))
+        if kind == "older disk":
+            self._cluster.scheduler.after(1, self._roll_back, event.node)
+        else:
+            self._host.inject_for(self._draw_fault(kind, event.node), self._rng.choice(DURATIONS_S))
+
+    def _roll_back(self, node: NodeId) -> None:
+        """Copy the disk of this node; the next time, let that node go back to the copy."""
+        is_tolerant = self._traffic.config.replicas_min >= TOLERANT_REPLICAS
+        if is_tolerant and not self._traffic.closed and self._host.is_rollback_noticed():
+            self._host.roll_back(lambda: node)
 
     def _draw_fault(self, kind: str, node: NodeId) -> Fault:
         rng = self._rng
@@ -183,4 +206,10 @@ class SplitNemesis:
                 return Crash((self._cluster.leader_of(METADATA_GROUP) or node,))
             case "transfer metadata leader":
                 return LeaderTransfer(METADATA_GROUP)
+            case "crash leader":
+                return Crash((self._cluster.leader_of(rng.choice(self._traffic.partition_ids)) or node,))
+            case "transfer leader":
+                return LeaderTransfer(rng.choice(self._traffic.partition_ids))
+            case "full disk":
+                return FullDisk(node)
         return CancelSplit(KEYSPACE)

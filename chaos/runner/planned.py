@@ -16,7 +16,7 @@ from chaos.checkers.verdict import Checked, verdict_of
 from chaos.nemesis.moves import TOLERANT_REPLICAS, draw_move
 from chaos.recording import CheckResult
 from chaos.runner.splits import count_partitions
-from chaos.workloads.workload import LEADER, LEADERLESS
+from chaos.workloads.workload import LEADERLESS
 from kvstore.core.errors import KvError, LockLost, NotFound, PreconditionFailed, TransactionConflict
 from kvstore.core.ids import NodeId, PartitionId
 from kvstore.faults import AddNode, Drain, Fault, RemoveNode, Restart, SplitKeyspace, Stop, Undrain
@@ -59,7 +59,7 @@ class PlannedOperations:
             "replicas": self._change_replicas,
             "drain": self._drain,
             "compact": self._compact,
-            **({} if self._mode == LEADER else {"split": self._split}),
+            "split": self._split,
         }
         """Each returns whether the cluster allowed it."""
         self.done = Counter(dict.fromkeys(self._operations, 0))

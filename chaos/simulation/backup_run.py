@@ -53,7 +53,7 @@ CHAINS: Final[dict[str, list[dict[str, Any]]]] = {
 """The settings that a seed draws from, for the chain of each mode."""
 FAULTS: Final = ("kill", "kill all", "cut", "pause", "leader", "hand over", "move", "join")
 SPLIT_SHARE: Final = 0.4
-"""Share of the seeds in which the leaderless and the multileader keyspace are split."""
+"""Share of the seeds in which the keyspaces are split."""
 OUTAGE_FAULTS_MAX: Final = 8
 """Only the first faults may kill all nodes: a backup begins again after that, and would never end."""
 SKEW_MS: Final = 150
@@ -239,8 +239,8 @@ class BackupSimulation:
         self._is_running = False
 
     async def _split(self, db: AsyncClient, rng: Random) -> None:
-        """Split each of the two keyspaces once, during or between the backups."""
-        left = rng.sample(("leaderless", "multileader"), 2)
+        """Split each keyspace once, during or between the backups."""
+        left = rng.sample(("leader", "leaderless", "multileader"), 3)
         while left and self._is_running:
             await asyncio.sleep(rng.uniform(0.2, 4))
             with suppress(KvError):

@@ -40,12 +40,18 @@ from kvstore.core.errors import (
     Corruption,
     DeadlineExceeded,
     FeedCompacted,
+    HistoryGone,
     KvError,
+    LockHeld,
+    LockLost,
     NotFound,
     OutcomeUnknown,
     Overloaded,
+    PreconditionFailed,
     SiblingsExceeded,
     StorageFull,
+    TransactionConflict,
+    TransactionExpired,
     Unavailable,
 )
 from kvstore.core.ids import NodeId, PartitionId
@@ -62,6 +68,11 @@ ERRORS_BESIDE_SPLITS: Final = (
     NotFound, Overloaded, SiblingsExceeded, StorageFull, ClockTooFarAhead,
 )  # fmt: skip
 """The only errors in runs with splits. A split may cause those of the first line; the others have other causes."""
+LEADER_ERRORS_BESIDE_SPLITS: Final = (
+    TransactionConflict,
+    PreconditionFailed, TransactionExpired, HistoryGone, LockHeld, LockLost,
+)  # fmt: skip
+"""In leader mode there are these, too. Again a split may cause only the first."""
 REPEAT_SPLITS_UNTIL: Final = 8 * SECOND
 RUSH: Final = 250 * MILLI
 """For how long clients work at their full rate after each stage of a split."""
@@ -267,7 +278,7 @@ class Traffic:
             client = self._client(f"w{number}", nodes[number % len(nodes)])
             prefixes = ("", "k{t0}", "r{t0}") if load.tags else ("", "", "k", "r1")
             self.start(self._watch(client, self._rng.choice(prefixes)))
-        if self.config.partitions_max and load.watchers and isinstance(self.workloads[0], CausalRegisters):
+        if self.config.partitions_max and load.watchers and isinstance(self.workloads[0], Registers | CausalRegisters):
             self.watcher = self.testbed.loop.spawn(self._watch_across_splits())
 
     def _start_work(
@@ -410,6 +421,7 @@ class Traffic:
         is_wrong = type(error).__name__ in NEVER_VALID_ERRORS
         if self.config.partitions_max:
             is_wrong = not isinstance(error, ERRORS_BESIDE_SPLITS)
+            is_wrong &= self.config.is_causal or not isinstance(error, LEADER_ERRORS_BESIDE_SPLITS)
         if is_wrong and not is_expected:
             raise Violation(
                 "valid requests are accepted", f"a valid request was refused: {type(error).__name__}: {error}"

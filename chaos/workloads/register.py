@@ -21,6 +21,7 @@ from chaos.history import Operation
 from chaos.models.register import RegisterModel
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient, Request
+from chaos.workloads.atomic_pairs import PARTITIONS_MAX
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.records import Record
 from kvstore.clocks.versions import Version
@@ -96,7 +97,7 @@ class Registers(Workload):
         self._all_keys += [*self.keys, *(key for pair in self.pairs for key in pair)]
 
     def _pair(self, name: str) -> tuple[str, str]:
-        """Return two keys of one partition."""
+        """Return two keys of one partition, which no split of the run separates."""
         if self.config.profile.tags:
             return f"{{{name}}}.a", f"{{{name}}}.b"
         one = f"{name}.a"
@@ -104,7 +105,7 @@ class Registers(Workload):
         return one, next(other for other in others if self._partition_of(other) == self._partition_of(one))
 
     def _partition_of(self, key: str) -> int:
-        return partition_of(key.encode(), self.partitions, hash_tags=False)
+        return partition_of(key.encode(), max(PARTITIONS_MAX, self.partitions), hash_tags=False)
 
     async def turn(self, me: RecordingClient) -> None:
         self._turns += 1
@@ -124,7 +125,7 @@ class Registers(Workload):
             case "follower read" | "leader read":
                 await self._read_stale(me, kind, key)
             case "weak put":
-                await me.try_unrecorded(kind, me.db.write(f"w{me.rng.randrange(2)}", b"weak", acks="leader"))
+                await me.try_unrecorded(kind, me.db.write(f"u{me.rng.randrange(2)}", b"weak", acks="leader"))
             case "pair":
                 await self._write_pair(me)
             case "many":

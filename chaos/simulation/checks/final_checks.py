@@ -79,6 +79,7 @@ class FinalChecks:
             self._await_clients()
         self._check_convergence("after the last fault")
         if self._traffic.watcher is not None:
+            self._await_clients()  # the watcher must get the last write, too
             self._complete(self._traffic.end_watch(), "the watch")
         self._await_pending()
 

@@ -110,8 +110,8 @@ class Invariants:
     """Checks one simulated cluster. Create it first, pass it to the cluster as observer, then set the cluster."""
 
     def __init__(self) -> None:
-        self.oracle = Oracle()
         self.placement = PlacementHistory()
+        self.oracle = Oracle(lambda child, key: self.placement.splits.children[child].has_key(key))
         self._configurations = ConfigurationInvariants()
         self.machines: dict[NodeId, Machine] = {}
         self.losses: DiskLosses
@@ -393,6 +393,15 @@ class Invariants:
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
         self.replies += 1
+        # A follower may serve an old state of a parent, as it may of any partition.
+        is_fresh = isinstance(request, WriteRequest) or (
+            isinstance(request, ReadRequest) and request.level == ReadLevel.LINEARIZABLE
+        )
+        is_late = is_fresh and request.group in self.placement.splits.switched_at
+        # Locks are not logged, so any node confirms their release.
+        if is_late and not (isinstance(request, WriteRequest) and isinstance(decode_any(request.commands), Release)):
+            self.placement.splits.check_late_answer(PartitionId(request.group), answer, asked_at)
+
         if isinstance(request, WriteRequest | ReadRequest) and request.spans and isinstance(answer, Written | Found):
             for part, its_answer in by_partition(self.oracle, self._place_of(request.group), request, answer):
                 self.replied(machine, part, its_answer, asked_at)
@@ -493,6 +502,8 @@ class Invariants:
         return machine.has_bit_rot or self.losses.overlaps(machine, since)
 
     def _place_of(self, partition_id: PartitionId) -> Place | None:
+        if (former := self.placement.splits.places.get(partition_id)) is not None:
+            return former
         rings = [machine.node.ring for machine in self.machines.values() if machine.node and machine.node.ring]
         return max(rings, key=lambda ring: ring.epoch).place_of(partition_id) if rings else None
 
@@ -557,11 +568,12 @@ class Invariants:
             )
 
     def _acknowledged_by(self, partition_id: PartitionId, at: Micros) -> int:
-        acknowledged = self.acknowledged.get(partition_id)
-        if not acknowledged:
-            return 0
-        place = bisect_right(acknowledged, at, key=itemgetter(0))
-        return acknowledged[place - 1][1] if place else 0
+        """Return the last position that was acknowledged by then. A child continues the positions of its parent."""
+        for each in self.placement.splits.lineage(partition_id):
+            acknowledged = self.acknowledged.get(each, [])
+            if place := bisect_right(acknowledged, at, key=itemgetter(0)):
+                return acknowledged[place - 1][1]
+        return 0
 
     def _check_fresh(self, machine: Machine, request: ReadRequest, receipt: Receipt, served_at: Micros) -> None:
         """Check that a follower read includes what had been acknowledged at the age that its receipt states."""
@@ -649,7 +661,10 @@ def check_state(oracle: LogOracle, state: PartitionState, name: str, check: str)
         return  # its position may be one that the next group uses, too; the rows are checked there
     try:
         _check_outcomes(oracle, state, name)
-        rows, _ = state.rows.page(b"", b"", 0, 1 << 40, False)
+        rows, start = state.rows.page(b"", b"", 0, 1 << 40, False)
+        while start:  # no page exceeds the size of a message
+            more, start = state.rows.page(start, b"", 0, 1 << 40, False)
+            rows += more
     except Corruption as error:
         raise Violation(check, f"group {oracle.id}: {name} cannot read its state: {error}") from error
     expected = oracle.rows(state.applied.index)

@@ -2,6 +2,7 @@
 
 - a parent and its child never both serve: no parent answers a read or write that arrived after the switch;
 - the children of a sealed parent have exactly its values, even those that no client reads before the next write;
+  in leader mode, the same holds for all tables of its state;
 - a child does not execute a write again that its parent on the same disk has acknowledged;
 - at the end, no disk has a fence, a part of a copy or a row of a parent.
 
@@ -22,18 +23,21 @@ from kvstore.faults.units import Micros
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.messages import Answer, Found, WriteRequest, Written
+from kvstore.partitioning.keyspace_table import NO_KEYSPACES, Place
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.partitioning.split import Split
 from kvstore.sim.machine import Machine
-from kvstore.storage.keys import VALUE, log_range, table_range
-from kvstore.storage.replica_metadata import load_all_metadata, load_metadata
-from kvstore.storage.split_records import load_split_records
+from kvstore.storage.keys import EXPIRY, HISTORY, STATE_TABLES, TRANSACTION, VALUE, log_range, table_range
+from kvstore.storage.replica_metadata import load_all_metadata, load_metadata, load_partitions, load_seal
+from kvstore.storage.split_records import SplitRecord, load_split_records, split_seal_of
 
 NEVER_BOTH: Final = "a parent and its child never both serve"
 NOTHING_LEFT: Final = "a split leaves nothing behind"
 COMPLETE_COPY: Final = "children have the rows of their parent"
 SPLIT_ENDED: Final = "split ended"
 """The event of a node that applies a switch or a cancellation."""
+SWITCH_CONFIRMED: Final = "split confirmed"
+"""Leader mode: the event of a node that learns that all have the switch on their disks, so that the parents go."""
 
 
 class Child(NamedTuple):
@@ -64,6 +68,10 @@ class SplitHistory:
         self.children: dict[PartitionId, Child] = {}
         self.switched_at: dict[PartitionId, Micros] = {}
         """By parent."""
+        self.places: dict[PartitionId, Place] = {}
+        """Where each parent was at its switch."""
+        self._keyspaces = NO_KEYSPACES
+        self._confirmed_at: dict[NodeId, int] = {}
         self._acknowledged: dict[tuple[int, int, int], Acknowledgement] = {}
         """The first one for each incarnation of a node, client and sequence number."""
         self._known_to: dict[NodeId, Split | None] = {}
@@ -79,6 +87,7 @@ class SplitHistory:
         for keyspace in metadata.keyspaces:
             if keyspace.ancestors and keyspace.partitions[0].id not in self.children:
                 self._add_switch(keyspace, now)
+        self._keyspaces = metadata.keyspaces
         self.counts["begun"] = metadata.next_split - 1
         self.counts["cancelled"] = self.counts["begun"] - self.counts["switched"] - (split is not None)
 
@@ -89,6 +98,8 @@ class SplitHistory:
             parent = PartitionId(former.first_partition + number * former.partitions // len(keyspace.partitions))
             self.children[partition.id] = Child(parent, keyspace, number)
             self.switched_at[parent] = now
+            if (place := self._keyspaces.place_of(parent)) is not None:
+                self.places[parent] = place
 
     def lineage(self, partition_id: PartitionId) -> list[PartitionId]:
         """Return a partition, its parent, the parent of that, and so on."""
@@ -98,9 +109,12 @@ class SplitHistory:
     def event_of(self, machine: Machine) -> str:
         """Return the name of the event if the node has applied another stage since the last call, else nothing."""
         assert machine.node is not None, "a machine without a node does not step"
-        split = machine.node.replicas.metadata.split
+        metadata = machine.node.replicas.metadata
+        split = metadata.split
         if split == self._known_to.get(machine.name):
-            return ""
+            is_news = metadata.stored_switch > self._confirmed_at.get(machine.name, 0)
+            self._confirmed_at[machine.name] = metadata.stored_switch
+            return SWITCH_CONFIRMED if is_news else ""
         self._known_to[machine.name] = split
         return SPLIT_ENDED if split is None else f"split {split.stage.name.lower()}"
 
@@ -136,7 +150,7 @@ class SplitHistory:
         engine = machine.disk.engine
         for record in load_split_records(engine):
             yield f"{machine.name} has {record}"
-        stored = dict(load_all_metadata(engine))
+        stored = {*dict(load_all_metadata(engine)), *dict(load_partitions(engine))}
         for parent in self.switched_at:
             if parent in stored or any(engine.scan(*log_range(parent))):
                 yield f"{machine.name} has the row or log entries of group {parent}"
@@ -149,6 +163,9 @@ def check_sealed_copies(machine: Machine) -> None:
     """Compare each sealed parent on a disk with its children. Raises Violation."""
     engine = machine.disk.engine
     for record in load_split_records(engine):
+        if record.has_leader:
+            _check_leader_copy(machine, record)
+            continue
         parent = load_metadata(engine, record.parent)
         if (
             record.seal is None
@@ -163,6 +180,25 @@ def check_sealed_copies(machine: Machine) -> None:
             raise Violation(COMPLETE_COPY, f"group {record.parent}: on {machine.name}, they differ in {keys[:3]}")
 
 
-def _values(machine: Machine, storage_id: int) -> set[tuple[bytes, bytes]]:
-    start, end = table_range(VALUE, storage_id)
+def _check_leader_copy(machine: Machine, record: SplitRecord) -> None:
+    """Rows that belong to a key are in exactly one child, and the others in all."""
+    engine = machine.disk.engine
+    in_use = {row.storage_id for _, row in load_partitions(engine)} if not machine.has_bit_rot else set()
+    seal = load_seal(engine, record.storage_id) if record.storage_id in in_use else None
+    if seal is None or record.seal != split_seal_of(seal):
+        return
+
+    for table in STATE_TABLES:
+        rows = _values(machine, record.storage_id, table)
+        copies = [_values(machine, child, table) for child in record.division.children.values()]
+        if table in (VALUE, HISTORY, EXPIRY):
+            is_complete = set().union(*copies) == rows and sum(map(len, copies)) == len(rows)
+        else:
+            is_complete = table == TRANSACTION or all(each == rows for each in copies)
+        if not is_complete:
+            raise Violation(COMPLETE_COPY, f"group {record.parent}: on {machine.name}, they differ in table {table!r}")
+
+
+def _values(machine: Machine, storage_id: int, table: bytes = VALUE) -> set[tuple[bytes, bytes]]:
+    start, end = table_range(table, storage_id)
     return {(key.removeprefix(start), row) for key, row in machine.disk.engine.scan(start, end)}

@@ -7,25 +7,35 @@ from typing import Final
 from msgspec import structs
 
 from chaos.nemesis.moves import TOLERANT_REPLICAS
-from chaos.simulation.config.run_config import NEWEST_LEVEL, Load, RunConfig
+from chaos.simulation.config.run_config import NEWEST_LEVEL, Load, RunConfig, draw_config
+from chaos.simulation.config.transaction_config import draw_transaction_config
 from kvstore.node.config import LeaderlessConfig
 from kvstore.sim.cluster import SimSettings
 
 TAGGED_SHARE: Final = 0.3
 """Share of the runs with splits whose keys have hash tags."""
+TRANSACTIONS_SHARE: Final = 0.5
+"""Share of the runs in leader mode whose clients use transactions."""
 FAULT_DURATION_MS_MAX: Final = 500
 CHANGE_PAUSE_MS_MIN: Final = 1_000
+HAND_OVER_PAUSE_MS_MIN: Final = 300
 EXCHANGE_KEYS_PER_S_MIN: Final = 1_000
-"""A split begins only when all nodes are up and no replica moves. These three limits leave time for that."""
+"""A split begins only when all nodes are up and no replica moves. These four limits leave time for that."""
 HEARTBEAT_MS: Final = 100
 EXCHANGE_INTERVAL_MS_MIN: Final = 500
 """With shorter intervals, idle nodes would take most of the CPU time."""
 
 
+def draw_leader_split_config(seed: int) -> RunConfig:
+    """Draw plain calls or transactions, which span Raft groups once hand-overs have spread the partitions."""
+    has_transactions = Random(f"{seed}/leader splits").random() < TRANSACTIONS_SHARE
+    return draw_transaction_config(seed) if has_transactions else draw_config(seed)
+
+
 def with_splits(config: RunConfig) -> RunConfig:
     """Let the keyspace be split, mostly several times. Offline leaders and long scenarios would prevent that."""
     rng = Random(f"{config.seed}/{config.keyspace.mode} splits")
-    partitions = rng.choice((1, 1, 1, 2))
+    partitions = rng.choice((1, 2, 2) if config.transactions else (1, 1, 1, 2))
     config = replace(
         config,
         cluster=_cluster_during_splits(config.cluster),
@@ -41,6 +51,7 @@ def with_splits(config: RunConfig) -> RunConfig:
         fault_duration_ms=min(config.fault_duration_ms, FAULT_DURATION_MS_MAX),
         move_pause_ms=_seldom(config.move_pause_ms),
         member_pause_ms=_seldom(config.member_pause_ms),
+        hand_over_pause_ms=config.hand_over_pause_ms and max(config.hand_over_pause_ms, HAND_OVER_PAUSE_MS_MIN),
         alter_pause_ms=_seldom(config.alter_pause_ms),
         replicas_min=config.replicas_min or min(config.keyspace.replicas, TOLERANT_REPLICAS),
     )
@@ -82,7 +93,7 @@ def _cluster_during_splits(cluster: SimSettings) -> SimSettings:
 
     loss_per_mille = min(cluster.network.loss_per_mille, 5)
     network = replace(cluster.network, reset_per_mille=0, corrupt_per_mille=0, loss_per_mille=loss_per_mille)
-    return replace(cluster, raft=raft, leaderless=leaderless, network=network)
+    return replace(cluster, raft=raft, leaderless=leaderless, network=network, short_timeout_nodes=())
 
 
 def _load_during_splits(load: Load, rng: Random) -> Load:

@@ -44,7 +44,7 @@ def play(mode, faults_by_ms):
         return run.execute(max(faults_by_ms) / 1000 + 0.7)
 
 
-@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
 def test_the_checks_follow_a_cancelled_split_and_two_switches(mode):
     again = SplitKeyspace(KEYSPACE, 4)
     report = play(mode, ONE_SPLIT | {1_500: again, 1_530: CancelSplit(KEYSPACE), 1_800: again})
@@ -87,13 +87,8 @@ def test_the_summary_counts_the_splits(mode, seed):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
 def test_watchers_miss_nothing_beside_the_split_nemesis(mode):
     recording, _ = run_simulated(RunPlan("sim", mode, "watch", "split", seconds=3, seed=0, nodes=3))
     assert recording.answer is Answer.VALID, recording.check_results
     assert dict(recording.injected)["split"] > 0
-
-
-def test_the_split_nemesis_is_refused_in_mode_leader():
-    with pytest.raises(ValueError, match="cannot be split"):
-        RunPlan("sim", "leader", "register", "split", seconds=3, seed=0, nodes=3).check()

@@ -105,10 +105,16 @@ class SplittingCluster(SimCluster):
         for number, partition in enumerate(keyspace.partitions):
             expected = {key for key in self.values if keyspace.partitions_of([key]) == [number]}
             for name in partition.replicas:
-                state = self.machines[name].node.replicas.causal_partition(partition.id).state
-                records, _ = state.page(b"", b"", 0, 1 << 30)
-                assert {key for key, _ in records if state.known(key).values} == expected, (name, number)
+                assert self._keys_on(name, partition) == expected, (name, number)
         assert dict(self.client().scan()) == self.values
+
+    def _keys_on(self, name, partition):
+        state = self.machines[name].node.replicas.partition(partition.id).state
+        if partition.shared_group:
+            rows, _ = state.rows.page(b"", b"", 0, 1 << 30, keys_only=True)
+            return {key for key, *_ in rows}
+        records, _ = state.page(b"", b"", 0, 1 << 30)
+        return {key for key, _ in records if state.known(key).values}
 
     def wait_until_clean(self):
         for _ in range(120):
@@ -128,4 +134,5 @@ class SplittingCluster(SimCluster):
         stored = {int.from_bytes(key[1:5]) for table in STATE_TABLES for key, _ in engine.scan(table, table + b"\xff")}
         left = [key for table in (SPLIT, DELETING) for key, _ in engine.scan(table, table + b"\xff")]
         is_open = groups.keys() == {replica.id for replica in node.replicas.all()}
-        return is_open and stored <= used and not left and node.lifecycle.have_all_recovered()
+        has_parent = any(self.metadata.keyspaces.successor_of(partition) for partition, _ in load_partitions(engine))
+        return is_open and not has_parent and stored <= used and not left and node.lifecycle.have_all_recovered()

@@ -213,3 +213,14 @@ def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     replica.state.reclaimer.collect(batch := DiskBatch())
     replica.engine.commit(batch)
     assert replica.state.rows.row_timestamp(key) == 0, "it is no longer needed"
+
+
+@pytest.mark.detects("a-prepared-branch-keeps-its-primary")
+def test_a_retry_that_names_the_child_of_a_split_primary_is_refused():
+    """The partition aborts the branch as soon as it finds the former primary gone, so the child must not commit it."""
+    log = RandomLog(0)
+    for primary in (PRIMARY, PRIMARY + 1, PRIMARY):
+        log.append([PrepareRequest(1, 0, 1, 0, [], [], [Command(0, Kind.PUT, b"a", b"x")], primary, [])])
+    first, other, same = log.results_so_far
+    assert first == same != other
+    assert other[0][0][0] == Status.ABORTED
