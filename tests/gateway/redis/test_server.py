@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 import redis as redis_py
 
+from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import WrongPartition
 from kvstore.gateway.redis import connection, keys
 from kvstore.gateway.redis.commands import cluster as cluster_commands
@@ -85,6 +86,20 @@ def test_other_modes_expire_count_and_flush(nodes, redis, mode):
     assert redis.pipeline([f"SELECT {mode}-counters", "INCR n", "EXPIRE n 900", "INCRBY n 4"])[1:] == [1, 1, 5]
     assert 0 < redis("TTL n") <= 900
     assert redis.pipeline(["GET n", "PERSIST n", "EXPIRE n -1", "DECR n"]) == [b"5", 1, 1, -1]
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_an_addition_succeeds_whichever_replica_the_client_of_the_gateway_prefers(nodes, redis, monkeypatch, mode):
+    nodes.client().create_keyspace(f"{mode}-likes", mode=mode, conflicts="crdt", partitions=1)
+    assert redis.pipeline([f"SELECT {mode}-likes", "INCR n"]) == [b"OK", 1]
+
+    # The gateway's own node may be the client's last choice. But all its connections end at that node.
+    def own_node_last(self, partition_id, *, avoid, **options):
+        return sorted(["n2", "n3", "n1"], key=avoid.__contains__)
+
+    monkeypatch.setattr(ClusterMap, "preferred_node", lambda self, partition_id: "n2")
+    monkeypatch.setattr(ClusterMap, "nodes_to_try", own_node_last)
+    assert redis("INCR n") == 2
 
 
 def test_a_leaderless_keyspace_with_transactions_changes_expiries(nodes, redis):
