@@ -1,4 +1,4 @@
-"""Rules by which admin calls, additions and causal commits survive a lost message or a silent node."""
+"""Rules by which admin calls and forwarded polls survive a lost message or a silent node."""
 
 from collections.abc import Callable
 from typing import Any
@@ -6,10 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
-from kvstore.client.rpc import connection
 from kvstore.client.rpc.admin_attempts import AdminAttempt
-from kvstore.client.rpc.request_batch import RequestBatch
-from kvstore.client.rpc.request_timeouts import TimeoutMonitor
 from kvstore.core.format_levels import Feature
 from kvstore.node.effects import Forward, RepeatedForward
 from kvstore.node.requests.admin_answers import AdminAnswers
@@ -46,15 +43,6 @@ def _redirecting(on_forward_reply: Callable[..., None]) -> Callable[..., None]:
 
 def _at_every_level(is_at: Callable[..., bool]) -> Callable[..., bool]:
     return lambda self, level: self is Feature.EXPIRING_CHANGES or is_at(self, level)
-
-
-def _without_expiry(time_attempt: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: connection.NodeConnection, batch: RequestBatch, call: Any, now: float) -> None:
-        time_attempt(self, batch, call, now)
-        if batch.is_unretriable:
-            call.write.expires_at = 0
-
-    return broken
 
 
 RULES = (
@@ -97,17 +85,5 @@ RULES = (
         "changes-stay-at-older-nodes",
         "A change does not leave a silent node while the nodes may be too old to let it expire.",
         wrap_with(Feature, "is_at", _at_every_level),
-    ),
-    Rule(
-        "lost-additions-are-repeated",
-        "An addition without an answer is sent to its replica again, or ends early.",
-        replace_with(TimeoutMonitor, "_ends_attempt", return_false),
-        mode="leaderless",
-    ),
-    Rule(
-        "abandoned-additions-expire",
-        "A replica that resumes does not execute an addition that its client has given up.",
-        wrap_with(connection.NodeConnection, "_time_attempt", _without_expiry),
-        mode="leaderless",
     ),
 )

@@ -6,6 +6,9 @@ sends nothing becomes a silent node for the reads and writes, too (`request_time
 A silent node may only be paused, and continue the call later. That does no harm to a query, or to a change that names
 the id of what it changes. Any other change *expires*, like a leaderless write (`replication/attempts.py`): the node
 must begin it by a time on its own clock, and the client leaves the node only after that time.
+
+A change that must not be repeated stays at its node until the deadline. Leaving could only turn a late answer into
+an error.
 """
 
 from asyncio import Timeout, sleep, timeout, wait
@@ -18,7 +21,6 @@ from google.protobuf.message import Message
 
 from kvstore.client.rpc.connection import OPEN, NodeConnection
 from kvstore.client.rpc.transport import Transport
-from kvstore.client.rpc.write_attempts import UNRETRIABLE_S
 from kvstore.core.errors import NotConnected, OutcomeUnknown
 from kvstore.core.format_levels import Feature
 from kvstore.v1.admin_pb2 import PlanRequest
@@ -30,6 +32,8 @@ T = TypeVar("T")
 PING_INTERVAL_S: Final = 0.25
 SILENCE_S: Final = 1.0
 """Seconds without any message after which a first attempt leaves its node, if that does no harm."""
+CHANGE_LIFE_S: Final = 4.0
+"""Seconds within which a node must begin the first attempt of a change that may be repeated at another node."""
 
 
 class AdminAttempt:
@@ -56,15 +60,15 @@ class AdminAttempt:
             raise NotConnected(f"node {self._connection.node} has not responded before the deadline; nothing was sent")
 
         half_s = max(SILENCE_S, (self._deadline - now) / 2)  # the other half is for the next attempt
-        life_s = (min(half_s, UNRETRIABLE_S) if repeatable else UNRETRIABLE_S) * self._growth
+        life_s = min(half_s, CHANGE_LIFE_S) * self._growth
         expires_at = self._connection.node_clock.at((now + life_s) * 1000)
         is_enforced = Feature.EXPIRING_CHANGES.is_at(self._runtime.cluster_map.level) and expires_at > 0
 
         sent: Any = copy(request)
-        if is_enforced and expires(request) and self._has_alternative:
+        if repeatable and is_enforced and self._has_alternative:
             sent.expires_at = expires_at
-        elif repeatable:
-            life_s = inf  # a paused node could execute it after the next attempt, and after later changes
+        else:
+            life_s = inf  # there is no next attempt, or a paused node could execute this one after later changes
         return await self._run(lambda transport, left_s: transport.call_admin(sent, left_s), life_s)
 
     async def query(self, send: Callable[[Transport, float], Awaitable[T]]) -> T:

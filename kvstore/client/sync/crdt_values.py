@@ -56,8 +56,8 @@ class Counter(CrdtHandle):
 
         In a keyspace with a leader the addition takes effect exactly once, like every write. In the other modes, an
         interrupted addition is retried only at the same replica, because another one might count it twice. If that
-        replica is silent for four seconds, or does not return in time, it raises OutcomeUnknown, QuorumNotMet or
-        DeadlineExceeded: check with `outcome(error)`.
+        replica does not return in time, it raises OutcomeUnknown, QuorumNotMet or DeadlineExceeded: check with
+        `outcome(error)`.
         """
         return self._thread.run_direct(self._inner.add(amount, at_least=at_least, at_most=at_most, timeout=timeout))
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore.core import format_levels
-from kvstore.core.errors import KvError, NotReady, OutcomeUnknown
+from kvstore.core.errors import KvError, NotReady
 from kvstore.server.admin.api import AdminApi
 from kvstore.testing import LocalCluster, SimCluster
 
@@ -86,19 +86,19 @@ def test_a_change_stays_at_a_silent_node_that_may_ignore_its_expiry(monkeypatch)
         assert [each.name for each in db.list_keyspaces(latest=True)] == ["default"]
 
 
-def test_a_change_that_cannot_be_repeated_ends_early_and_is_not_executed_afterwards(monkeypatch):
-    with SimCluster(seed=1) as cluster:
-        db = cluster.client(timeout=60)
-        left_behind = freeze_in_call(monkeypatch, cluster, "create_keyspace")
-        began = cluster.now
-        with pytest.raises(OutcomeUnknown, match="is silent"):
-            CALLS["create"](db)
-        assert cluster.now - began < 5
+def test_a_change_that_cannot_be_repeated_outlasts_a_pause_of_its_node(monkeypatch):
+    create = AdminApi.create_keyspace
 
+    async def pause_first(self, request, deadline_ms):
+        cluster.pause(self._host.node.me)
+        await asyncio.sleep(8)
         cluster.mend()
-        cluster.sleep(1)
-        with pytest.raises(NotReady, match="delayed for too long"):
-            cluster.run(left_behind[0]())
+        await asyncio.sleep(1)
+        return await create(self, request, deadline_ms)
+
+    with SimCluster(seed=1) as cluster:
+        monkeypatch.setattr(AdminApi, "create_keyspace", pause_first)
+        assert CALLS["create"](cluster.client(timeout=60)).name == "carts"
 
 
 def test_a_slow_call_stays_at_a_node_that_responds(monkeypatch):
