@@ -6,7 +6,7 @@ turns in the order of arrival (`transactions/lock_queue.py`). The client keeps t
 that the next one need not poll. A turn that is not renewed ends after a second.
 
 The queue only decides the order; the lock's key excludes other holders. So it may fail in any way: older clients ignore
-it, and a new leader begins with an empty one.
+it, and a new leader or the child of a split begins with an empty one.
 """
 
 import asyncio
@@ -51,16 +51,23 @@ class LockTurn:
 
     def __init__(self, runtime: ClientRuntime, route: Route, stored_name: bytes, ttl_s: float) -> None:
         self._runtime = runtime
-        self._route = route
-        self._key = _turn_key(stored_name, len(route.partition_ids), route.info.hash_tags)
+        self._name = stored_name
         self._lease_s = min(ttl_s, LEASE_S_MAX)
-        self._operation: OperationId | None = None
         self._started = 0
         """The timestamp of its arrival, once it has had the turn."""
+        self._choose_queue(route)
+
+    def _choose_queue(self, route: Route) -> None:
+        self._route = route
+        self._key = _turn_key(self._name, len(route.partition_ids), route.info.hash_tags)
+        self._operation: OperationId | None = None
         self._renew_at = -inf
 
     async def wait(self, deadline: float) -> None:
         """Wait for the turn, or renew it. Also returns after an error, and shortly before the deadline."""
+        if self._route.successor is not None:  # a split has ended the queue together with its partition
+            self._choose_queue(self._route.latest)
+
         runtime = self._runtime
         until = deadline - RESERVE_S
         if not self._renew_at <= runtime.clock() < until or len(self._key) > KEY_BYTES_MAX:

@@ -96,6 +96,29 @@ def test_a_lock_is_kept_and_the_next_token_is_larger(cluster):
         assert later.fence > fence
 
 
+def test_clients_that_wait_for_a_lock_since_before_a_split_get_it_before_later_ones(cluster):
+    served = []
+
+    async def use_lock(name):
+        async with cluster.async_client().lock("job", timeout=60):
+            served.append(name)
+            await asyncio.sleep(0.05)
+
+    async def run():
+        db = cluster.async_client()
+        async with db.lock("job", ttl=60):
+            users = [asyncio.create_task(use_lock("early")) for _ in range(4)]
+            await asyncio.sleep(1)
+            await db.alter_keyspace("default", partitions=4)
+            await asyncio.sleep(2)
+            users += [asyncio.create_task(use_lock("late")) for _ in range(4)]
+            await asyncio.sleep(0.5)
+        await asyncio.gather(*users)
+
+    cluster.run(run())
+    assert served == ["early"] * 4 + ["late"] * 4
+
+
 def test_increments_and_transactions_beside_a_split_take_effect_once():
     with SplittingCluster("leader", partitions=2, seed=3) as cluster:
         db = cluster.async_client()
