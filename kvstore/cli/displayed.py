@@ -8,6 +8,7 @@ from kvstore.cli.shell_state import Displayed, Place
 from kvstore.core.errors import PermissionDenied
 
 if TYPE_CHECKING:
+    from kvstore.client.sync.space import Space
     from kvstore.clocks.versions import Version
 
 KEYS_MAX = 500
@@ -69,4 +70,13 @@ def _remember(context: Context, key: bytes, shown: Displayed) -> None:
 
 
 def _place_of(context: Context, key: bytes) -> Place:
-    return (context.settings.cluster or "", context.db.info().id, key)
+    return (context.settings.cluster or "", _first_id_of(context.db), key)
+
+
+def _first_id_of(space: "Space[bytes]") -> int:
+    """Return the id of a keyspace before all splits. Each gives it a new id, but its versions stay valid."""
+    from kvstore.client.aio.view import view_of
+
+    info = space.info()
+    route = view_of(space._inner).known_route()  # noqa: SLF001
+    return route.ancestors[0].id if route is not None and route.ancestors else info.id

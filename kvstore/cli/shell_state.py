@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 RECENT_KEYS_MAX = 500
 Place = tuple[str, int, bytes]
-"""Identifies a key: cluster, id of the keyspace, key."""
+"""Identifies a key: cluster, first id of the keyspace, key."""
 
 
 class Displayed(NamedTuple):

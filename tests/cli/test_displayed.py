@@ -91,6 +91,16 @@ def test_a_put_replaces_the_siblings_that_a_person_has_seen(cluster, db, shell, 
     assert values(cluster) == [b"one"]
 
 
+def test_a_put_replaces_the_value_that_was_shown_before_a_split(cluster, db, shell):
+    shell.run_line("put k first --write all")
+    for partitions in (2, 4):
+        shell.run_line("get k")
+        shell.run_line(f"keyspace alter default --partitions {partitions} --yes")
+        assert cluster.client().info().partitions == partitions
+        shell.run_line(f"put k {partitions}")
+        assert values(cluster) == [b"%d" % partitions]
+
+
 def test_a_put_prints_its_dot(cluster, db, shell):
     for number, options in enumerate(["n1", "n1", "n2", "n3 --replace", "n1 --replace"]):
         printed = shell.line(*f"put k {number} -v --write all --node {options}".split(), is_terminal=True)
