@@ -298,7 +298,7 @@ def test_each_party_refuses_tags_below_level_3(monkeypatch, new_one):
     if new_one != "client":
         monkeypatch.setattr(AsyncClient, "_require", accept)
     if new_one != "node":
-        monkeypatch.setattr(AdminApi, "_check_hash_tags", lambda *args: None)
+        monkeypatch.setattr(AdminApi, "_check_level", lambda *args: None)
     if new_one != "leader":
         for module in (request_planning, keyspaces):
             monkeypatch.setattr(module, "require_level", lambda *args: None)
