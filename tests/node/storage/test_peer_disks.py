@@ -257,7 +257,7 @@ def test_a_node_knows_its_cluster_after_a_restart_soon_after_the_founding() -> N
         cluster.crash(name)
     cluster.start(N1)
     after = cluster.nodes[N1].replicas.metadata
-    assert (after.timeline, after.level, after.next_keyspace) == (before.timeline, 7, 2)
+    assert (after.timeline, after.level, after.next_keyspace) == (before.timeline, before.level, 2)
 
 
 def test_a_node_is_not_ready_with_the_ring_of_its_rows_after_a_restart_of_all() -> None:
