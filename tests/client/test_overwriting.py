@@ -135,7 +135,7 @@ def test_nothing_is_written_if_the_read_fails():
         cluster.kill(2, 3)
         for put in WAYS:
             with pytest.raises(KvError) as caught:
-                put(db, "k", b"new", replace=True)
+                put(db.with_options(read=2), "k", b"new", replace=True)  # a session would otherwise need one replica
             assert not caught.value.maybe_applied
         assert db.get("k", read=1) == b"old"
 
