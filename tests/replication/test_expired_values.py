@@ -62,9 +62,7 @@ def test_values_shrink_during_an_outage_and_go_after_it(mode, conflicts):
         cluster.sleep(13)
         cluster.kill("n3")
         cluster.start("n3")
-        cluster.sleep(
-            13
-        )  # the log of a leaderless replica brings back what it had not flushed, until it is freed again
+        cluster.sleep(13)  # a leaderless replica frees again what it had not flushed
         assert [0 < size < 1_000 for size in stored_bytes(cluster)] == [True, True]
         cluster.start("n1")
         cluster.sleep(40)
