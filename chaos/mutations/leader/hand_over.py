@@ -21,6 +21,7 @@ from kvstore.node.leader.state import partition_flusher
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.hand_over import MetadataView
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
@@ -52,6 +53,16 @@ def _keep_clock(missing_adoption: Callable[..., list[AdoptPartition]]) -> Callab
 
 def _without_offset(open_state: Callable[..., PartitionState]) -> Callable[..., PartitionState]:
     return lambda self, row: open_state(self, replace(row, offset=0))
+
+
+def _only_after_a_flush(remove: Callable[..., None]) -> Callable[..., None]:
+    opened_at: dict[SharedState, int] = {}
+
+    def broken(self: SharedGroup, out: StepOutput, state: SharedState) -> None:
+        if opened_at.setdefault(state, state.flushed.index) < state.flushed.index:
+            remove(self, out, state)
+
+    return broken
 
 
 def _lose_archived_writes(add: Callable[..., None]) -> Callable[..., None]:
@@ -113,6 +124,11 @@ RULES = (
         "adoption-rewrites-the-index",
         "The rows of an adopted partition get the position of the adoption, and lose the seal.",
         replace_with(PartitionState, "put_adopted", do_nothing),
+    ),
+    Rule(
+        "dropped-partitions-are-removed",
+        "A replica removes a partition whose drop was flushed before a crash, although its group stays idle.",
+        wrap_with(SharedGroup, "_remove_dropped_partitions", _only_after_a_flush),
     ),
     Rule(
         "archives-are-whole",

@@ -105,8 +105,6 @@ class HandOverMember:
         if state is None or source.state_of(partition) is None or not (source.is_healthy and target.is_healthy):
             return False
         if target.has_row(partition):
-            # A crash may have come between the flush and the removal, and an idle group does not flush again.
-            target.remove_dropped_partitions(out)
             return False  # it carried the partition before, and has not removed it yet
 
         # A round archives and flushes what the source had applied when the round began.

@@ -8,6 +8,7 @@ from kvstore.data_model.commands import Command, Kind, batch_of, decode_results,
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader.group import archiving
 from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.rows.meta_rows import load_group_meta
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
@@ -181,6 +182,30 @@ def test_restarts_at_any_step_lose_nothing(cluster, crashed, after_steps):
     assert [read(cluster, name) for name in cluster.names] == [b"before"] * 3
     assert metadata(cluster).hand_over is None and not cluster.failures
     assert not any(node.damage for node in cluster.nodes.values()), "no replica needed a snapshot"
+
+
+@pytest.mark.detects("dropped-partitions-are-removed")
+def test_a_partition_returns_to_an_idle_group_that_crashed_between_its_drop_and_its_removal():
+    cluster = founded()
+    write(cluster, cluster.put(KEY, b"before"))
+    partition, first_leader = cluster.partition_id_of(KEY), cluster.leader_of(KEY)
+    source = cluster.nodes["n3"].replicas.raft_group(partition)
+
+    def is_drop_on_disk():
+        dropped_at = source.rows[partition].dropped_at
+        flushed = load_group_meta(cluster.engines["n3"], source.replica_metadata.storage_id)
+        return 0 < dropped_at <= flushed.applied.index
+
+    begin(cluster)
+    next(_ for _ in steps(cluster) if is_drop_on_disk())
+    cluster.crash("n3")
+    cluster.start("n3")
+    cluster.run(3_000)
+
+    cluster.request("n1", HandOverRequest(partition, first_leader))
+    cluster.run(4_000)
+    assert metadata(cluster).hand_over is None and raft_groups(cluster) == {source.id}
+    assert read(cluster, "n3") == b"before"
 
 
 def test_a_node_that_lost_its_disk_after_the_decision_gets_a_snapshot(cluster):
