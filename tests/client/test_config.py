@@ -9,7 +9,7 @@ import pytest
 from kvstore import Client
 from kvstore.client.config import config_path, configured_target, read_config_file
 from kvstore.client.options import Acks, Consistency, Quorum
-from kvstore.core.errors import ConfigError, WrongCluster
+from kvstore.core.errors import ConfigError, InvalidRequest, WrongCluster
 
 
 @pytest.fixture
@@ -49,6 +49,29 @@ vi = true
 
 def test_the_default_is_this_machine(home: Path) -> None:
     assert str(configured_target(environment={"XDG_CONFIG_HOME": str(home)})) == "kv://127.0.0.1:7401/"
+
+
+def test_the_transport_comes_from_the_argument_then_the_url_then_the_variable(home: Path) -> None:
+    environment = {"XDG_CONFIG_HOME": str(home), "KVSTORE_TRANSPORT": "grpc"}
+    assert configured_target("kv://a:1", environment).transport == "grpc"
+    assert configured_target("kv://a:1?transport=auto", environment).transport == "auto"
+    for url, given, chosen in [
+        ("", None, "auto"),
+        ("?transport=grpc", None, "grpc"),
+        ("?transport=grpc", "auto", "auto"),
+    ]:
+        with Client(f"kv://a:1{url}", transport=given) as db:
+            assert db._inner._runtime.target.transport == chosen
+
+
+@pytest.mark.parametrize("word", ["tcp", "", "GRPC", True, ["grpc"]])
+def test_an_unknown_transport_is_refused(home: Path, word) -> None:
+    with pytest.raises(InvalidRequest, match="choose one of: auto, grpc"):
+        Client("kv://a:1", transport=word)
+    with pytest.raises(InvalidRequest, match="choose one of: auto, grpc"):
+        Client(f"kv://a:1?transport={word}")
+    with pytest.raises(ConfigError, match="choose one of: auto, grpc"):
+        configured_target(environment={"XDG_CONFIG_HOME": str(home), "KVSTORE_TRANSPORT": f"{word} "})
 
 
 def test_a_byte_order_mark_is_skipped(home: Path) -> None:

@@ -5,7 +5,7 @@ from types import TracebackType
 from typing import Any, Never, Self, TypeVar
 
 from kvstore.client.aio.client import AsyncClient, create_transport
-from kvstore.client.config import Target, configured_target
+from kvstore.client.config import Target, TransportName, configured_target
 from kvstore.client.deadlines import Duration
 from kvstore.client.method_hints import unknown_argument
 from kvstore.client.options import AcksLevel, ConflictResolution, ConsistencyLevel, ReplicaCount
@@ -31,8 +31,7 @@ class Client(BaseClient):
     many threads at once; it runs an event loop on a thread of its own. In asyncio code use `AsyncClient`.
 
     Without a URL the cluster is found as `kvstore.connect` does it. Options may be given in the URL
-    (`?consistency=leader&timeout=2s`) or here; see `with_options`. `link` is how nodes are reached, if
-    not by gRPC: an embedded node, for example.
+    (`?consistency=leader&timeout=2s`) or here; see `with_options`. `transport` and `link` are as in `AsyncClient`.
 
     Codecs and resolvers may run on any thread, so make them thread-safe. Join daemon threads before the program exits,
     or their calls raise SystemExit.
@@ -65,6 +64,7 @@ class Client(BaseClient):
         tls_ca: FilePath | None = None,
         tls_cert: FilePath | None = None,
         tls_key: FilePath | None = None,
+        transport: TransportName | str | None = None,
         link: Callable[[str], Transport] = create_transport,
     ) -> None:
         try:
@@ -86,6 +86,7 @@ class Client(BaseClient):
                 tls_ca=tls_ca,
                 tls_cert=tls_cert,
                 tls_key=tls_key,
+                transport=transport,
                 link=link,
             )
         except KvError as error:
@@ -136,6 +137,7 @@ def connect(
     tls_ca: FilePath | None = None,
     tls_cert: FilePath | None = None,
     tls_key: FilePath | None = None,
+    transport: TransportName | str | None = None,
     **unknown: Never,
 ) -> Client:
     """Connect now, to the cluster that is named or found, and fail fast if there is none.
@@ -145,7 +147,8 @@ def connect(
 
     `cluster` is a kv:// or kvs:// URL, or the name of a cluster running on this machine. Without it: KVSTORE_URL, then
     the profile in ~/.config/kvstore/config.toml, then the newest cluster running on this machine, then
-    kv://127.0.0.1:7401. The `tls_` arguments are PEM files for a kvs:// URL, as in `AsyncClient`.
+    kv://127.0.0.1:7401. The `tls_` arguments are PEM files for a kvs:// URL, and `transport="grpc"` keeps the client on
+    the gRPC ports, as in `AsyncClient`.
     Raises NotConnected if no node can be reached, WrongCluster if another cluster has the addresses of the local one,
     ConfigError if the configuration makes no sense, Unauthenticated if the cluster refuses the credentials (see
     `AsyncClient`).
@@ -171,6 +174,7 @@ def connect(
         tls_ca=tls_ca,
         tls_cert=tls_cert,
         tls_key=tls_key,
+        transport=transport,
     )
     try:
         return client.connect()

@@ -93,6 +93,13 @@ async def test_a_client_stays_with_grpc_if_the_port_does_not_lead_to_its_node(
     assert not [record for record in caplog.records if record.levelno > logging.INFO]
 
 
+async def test_a_client_on_grpc_alone_asks_for_no_offer(cluster: InProcessCluster) -> None:
+    async with AsyncClient(f"kv://{cluster.members[0].client}?transport=grpc", timeout=TIMEOUT_S) as db:
+        await db.put("a", b"1")
+        assert await db.get("a") == b"1"
+        assert not cluster.listeners["n1"].framed._direct_sessions
+
+
 async def test_a_client_does_not_bypass_a_proxy(cluster: InProcessCluster) -> None:
     async with swallowing(cluster.members[0].client) as (proxy, _):
         db, transports = client_of(proxy)
