@@ -55,14 +55,16 @@ class Load(NamedTuple):
     @property
     def keyspace(self) -> str:
         """Transactions have their own, because the planner places a keyspace by its load."""
-        return "transactions" if self.call == "transaction" else self.mode
+        return self.call if self.call in TRANSACTIONS else self.mode
 
 
 CALLS: Final[dict[str, Call]] = {
     "single": scale_loads.put_or_get,
     "transaction": scale_loads.transaction,
+    "tagged": scale_loads.tagged_transaction,
     "scan": scale_loads.scan,
 }
+TRANSACTIONS: Final = ("transaction", "tagged")
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +110,9 @@ class Testbed:
         self._admin.drop_keyspace("default")
         self._modes = {load.keyspace: load.mode for load in loads}
         for keyspace, mode in self._modes.items():
-            self._admin.create_keyspace(keyspace, mode=mode, conflicts="siblings" if mode == "leader" else "lww")
+            self._admin.create_keyspace(
+                keyspace, mode=mode, conflicts="siblings" if mode == "leader" else "lww", hash_tags=keyspace == "tagged"
+            )
         for keyspace in {load.keyspace: None for load in loads if load.call == "scan"}:
             self._admin.keyspace(keyspace).put_many(scale_loads.STORED_ROWS)
         self._admin.cluster.wait()
@@ -200,9 +204,10 @@ def measure_founded(nodes: int, loads: Sequence[Load], seconds: float) -> list[P
 def measure_peaks(founded: Sequence[int], grown: Sequence[int], loads: Sequence[Load], seconds: float) -> list[Peak]:
     """Measure three nodes, with which both curves begin, and then the larger of these sizes."""
     # A join may move each of two leader keyspaces whole instead of dividing them, so they grow in separate clusters.
-    plain_leader = [load for load in loads if load.keyspace == "leader"]
-    others = [load for load in loads if load not in plain_leader]
-    peaks = [peak for some in (plain_leader, others) if some for peak in measure_grown(grown, some, seconds)]
+    clusters: dict[str, list[Load]] = {}
+    for load in loads:
+        clusters.setdefault(load.keyspace if load.mode == "leader" else "other modes", []).append(load)
+    peaks = [peak for some in clusters.values() for peak in measure_grown(grown, some, seconds)]
 
     base = [peak for peak in peaks if peak.nodes == BASE_NODES]
     peaks += [replace(peak, history="founded") for peak in base]
@@ -273,11 +278,13 @@ def command(
 ) -> None:
     """Measure throughput and the cost of a call over the number of nodes, in the simulator. It takes some minutes.
 
-    The calls are single puts and gets, transactions on two keys in leader mode, and scans of 20 rows.
+    The calls are single puts and gets, scans of 20 rows, and in leader mode transactions on two keys, which are
+    random or have one hash tag.
     """
     all_modes: tuple[ReplicationMode, ...] = ("leader", "leaderless", "multileader")
     modes = modes or all_modes
-    loads = [Load(call, mode) for call in calls or CALLS for mode in modes if call != "transaction" or mode == "leader"]
+    loads = [Load(call, mode) for call in calls or CALLS for mode in modes]
+    loads = [load for load in loads if load.mode == "leader" or load.call not in TRANSACTIONS]
     if not loads:
         raise click.UsageError("transactions are measured only with --mode leader")
     if picture is not None and (picture.suffix != ".png" or not picture.parent.is_dir()):

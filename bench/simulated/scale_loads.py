@@ -30,8 +30,16 @@ async def put_or_get(space: Space, rng: Random) -> None:
 
 
 async def transaction(space: Space, rng: Random) -> None:
-    """Read and write two random keys. Conflicts are too rare to matter."""
-    keys = [f"key{number}" for number in rng.sample(range(KEYS), 2)]
+    await _rewrite(space, [f"key{number}" for number in rng.sample(range(KEYS), 2)])
+
+
+async def tagged_transaction(space: Space, rng: Random) -> None:
+    tag = rng.randrange(KEYS)
+    await _rewrite(space, [f"{{{tag}}}first", f"{{{tag}}}second"])
+
+
+async def _rewrite(space: Space, keys: list[str]) -> None:
+    """Read and write the keys in a transaction. Conflicts are too rare to matter."""
     with suppress(TransactionConflict):
         async with space.transaction() as open_transaction:
             await open_transaction.get_many(keys)

@@ -11,7 +11,12 @@ from matplotlib.ticker import NullLocator
 
 from bench.simulated.scale import BASE_NODES, Peak
 
-TITLES: Final = {"single": "Puts and gets", "transaction": "Transactions on two keys", "scan": "Scans of 20 rows"}
+TITLES: Final = {
+    "single": "Puts and gets",
+    "transaction": "Transactions on two keys",
+    "tagged": "Transactions in a hash tag",
+    "scan": "Scans of 20 rows",
+}
 COLOURS: Final = {"leader": "tab:blue", "leaderless": "tab:orange", "multileader": "tab:green"}
 LINES: Final = {"founded": "-", "grown": "--"}
 RATIOS: Final = (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50)
