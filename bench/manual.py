@@ -30,7 +30,7 @@ from bench.load import (
     store_folder,
 )
 from bench.manual_pages import REFERENCE, publish, sections_of
-from bench.scenarios import cold
+from bench.scenarios import cold, tasks
 from bench.stores.etcd_peer import EtcdCluster
 from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
 from bench.stores.valkey_peer import ValkeyServers
@@ -53,6 +53,7 @@ LASTING_WINDOWS: Final = 20 / WINDOW_S
 KEYS_PER_RECORD: Final = 5
 """The records of YCSB are ten times as large as the other values, so fewer are loaded."""
 QUIET_SAMPLE_S: Final = 2.0
+TASKS: Final = "tasks"
 COLD: Final = "cold"
 COLD_PLAN: Final = cold.Plan(loads=("get", "put_many"))
 
@@ -98,7 +99,7 @@ TABLES: Final = (
     Table("lasting puts", ("put",), 64, (OURS, *PEERS), has_workers=False, is_lasting=True),
     Table("lasting batches", ("batch",), WORKERS, (GRPC, "etcd"), is_lasting=True),
 )
-NAMES: Final = (*(table.name for table in TABLES), COLD)
+NAMES: Final = (*(table.name for table in TABLES), TASKS, COLD)
 
 
 class Clients:
@@ -214,11 +215,13 @@ def command(
     with exit_on_failure("manual"):
         chosen = [table for table in TABLES if table.name in names]
         stores = {table: [_new_store(name, folder) for name in table.stores] for table in chosen}
+        task_stores = [_new_store(name, folder) for name in (OURS, *PEERS) if TASKS in names]
+        turns = Rounds(rounds or 1, rounds or rounds_max)
         if write:
             _require_quiet(_background_share())
 
         for table in chosen:
-            rows = measure_table(table, stores[table], seconds, keys, Rounds(rounds or 1, rounds or rounds_max))
+            rows = measure_table(table, stores[table], seconds, keys, turns)
             figures[table.name] = list(map(asdict, rows))
 
             conditions = {store.name: store.version for store in stores[table] if store.name in PEERS}
@@ -226,6 +229,15 @@ def command(
             conditions["window"] = f"{table.measurement('put', seconds, keys).seconds:g} s"
             sections = sections_of(table.name, rows, facts_line(run_facts | conditions))
             deliver(sections, fmean(row.background_cpu_share for row in rows))
+
+        if TASKS in names:
+            costs = tasks.measure_all(task_stores, seconds / WINDOW_S, 2 * seconds, turns)
+            figures[TASKS] = list(map(asdict, costs))
+
+            versions = {store.name: store.version for store in task_stores if store.name in PEERS}
+            facts |= versions
+            section = f"{tasks.as_markdown(costs)}\n\n{facts_line(run_facts | versions)}"
+            deliver({TASKS: section}, fmean(cost.background_cpu_share for cost in costs))
 
         if COLD in names:
             cold_figures = list(cold.measure_all(replace(COLD_PLAN, seconds=seconds), folder))

@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -37,22 +38,25 @@ class Memory:
 
 
 def cpu_seconds(pids: Iterable[int], *, main_thread: bool = False) -> float:
-    """Return user and system seconds of these processes, in steps of one tick (10 ms): of all their threads, or of
+    """Return user and system seconds of these processes: of all their threads, or, in steps of one tick (10 ms), of
     the main thread, which runs the event loop of a node.
 
     Raises ProcessGone if one of them has ended.
     """
-    ticks = 0
+    seconds = 0.0
     for pid in pids:
         try:
-            stat = Path(f"/proc/{pid}/task/{pid}/stat" if main_thread else f"/proc/{pid}/stat").read_text()
-        except (FileNotFoundError, ProcessLookupError) as error:
+            all_threads_s = time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
+            stat = Path(f"/proc/{pid}/task/{pid}/stat").read_text()
+        except OSError as error:
             raise ProcessGone(f"process {pid} ended while it was being measured") from error
         state, *numbers = stat.rpartition(")")[2].split()  # the name before it may contain spaces and brackets
         if state in "ZX":
             raise ProcessGone(f"process {pid} ended while it was being measured")
-        ticks += int(numbers[10]) + int(numbers[11])  # utime and stime, fields 14 and 15 of proc(5)
-    return ticks / _TICKS_PER_SECOND
+
+        ticks = int(numbers[10]) + int(numbers[11])  # utime and stime, fields 14 and 15 of proc(5)
+        seconds += ticks / _TICKS_PER_SECOND if main_thread else all_threads_s
+    return seconds
 
 
 def memory_of(pids: Iterable[int]) -> Memory:

@@ -1,7 +1,7 @@
 """The few etcd messages that the load needs, encoded by hand without a protobuf library.
 
-Field numbers as published in etcd's `etcdserverpb/rpc.proto` and `mvccpb/kv.proto` (v3). Every field used here is a
-varint or length-delimited.
+Field numbers as published in etcd's `etcdserverpb/rpc.proto`, `mvccpb/kv.proto` and `v3lockpb/v3lock.proto` (v3). Every
+field used here is a varint or length-delimited.
 """
 
 from collections.abc import Iterator, Mapping
@@ -9,6 +9,10 @@ from collections.abc import Iterator, Mapping
 PUT_PATH = "/etcdserverpb.KV/Put"
 RANGE_PATH = "/etcdserverpb.KV/Range"
 TXN_PATH = "/etcdserverpb.KV/Txn"
+WATCH_PATH = "/etcdserverpb.Watch/Watch"
+LEASE_GRANT_PATH = "/etcdserverpb.Lease/LeaseGrant"
+LOCK_PATH = "/v3lockpb.Lock/Lock"
+UNLOCK_PATH = "/v3lockpb.Lock/Unlock"
 
 _VARINT, _BYTES = 0, 2
 
@@ -63,6 +67,26 @@ def txn_if_unchanged(key: bytes, mod_revision: int, value: bytes) -> bytes:
     return encode_field(1, compare) + encode_field(2, encode_field(2, put_request(key, value)))
 
 
+def watch_request(start: bytes, end: bytes) -> bytes:
+    """Encode a WatchRequest: create_request = 1, with key = 1 and range_end = 2."""
+    return encode_field(1, encode_field(1, start) + encode_field(2, end))
+
+
+def lease_request(seconds: int) -> bytes:
+    """Encode a LeaseGrantRequest: TTL = 1."""
+    return b"\x08" + encode_varint(seconds)
+
+
+def lock_request(name: bytes, lease: int) -> bytes:
+    """Encode a LockRequest: name = 1, lease = 2."""
+    return encode_field(1, name) + b"\x10" + encode_varint(lease)
+
+
+def unlock_request(lock_response: bytes) -> bytes:
+    """Encode an UnlockRequest: key = 1, which is LockResponse.key = 2."""
+    return encode_field(1, _embedded(lock_response, 2) or b"")
+
+
 _SHORT = [bytes((length,)) for length in range(0x80)]
 
 
@@ -102,6 +126,16 @@ def mod_revision_in_range_response(message: bytes) -> int:
     """Return the revision at which the key was last written, 0 if it is missing: KeyValue.mod_revision = 3."""
     found = _embedded(message, 2)
     return 0 if found is None else _number(found, 3)
+
+
+def events_in_watch_response(message: bytes) -> list[int | bytes]:
+    """Return each Event undecoded: WatchResponse.events = 11."""
+    return [event for number, event in fields(message) if number == 11]
+
+
+def id_in_lease_response(message: bytes) -> int:
+    """Return LeaseGrantResponse.ID = 2."""
+    return _number(message, 2)
 
 
 def has_succeeded(message: bytes) -> bool:

@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 from bench import manual, manual_pages
 from bench.harness.paired import paired
+from bench.scenarios import tasks
 from tests.support.bench_rows import row_with_rate
 
 
@@ -22,6 +23,12 @@ def background(monkeypatch, tmp_path):
         windows = [row_with_rate(store, rate, op) for rate in (760, 800, 800, 800, 800, 820)]
         return replace(paired(windows, [row_with_rate("etcd", 1_000)] * 6), background_cpu_share=background.during)
 
+    def costs(*_):
+        times = {"servers_us": 3_000, "peer_servers_us": 2_000, "client_us": 40, "peer_client_us": 50}
+        ratios = {"ratio": 1.5, "interval": (1.4, 1.6), "rounds": 6}
+        return [tasks.TaskCost(task="lock", peer="etcd", **times, **ratios, background_cpu_share=background.during)]
+
+    monkeypatch.setattr(tasks, "measure_all", costs)
     monkeypatch.setattr(manual_pages, "PAGES", [shutil.copy(page, tmp_path / page.name) for page in manual_pages.PAGES])
     monkeypatch.setattr(manual, "_new_store", lambda name, _: SimpleNamespace(name=name, version="1"))
     monkeypatch.setattr(manual, "sample_cpu", lambda *_: (0.0, background.before))
@@ -47,6 +54,7 @@ def test_one_command_writes_every_table(background):
     assert set(manual.NAMES) <= set(sections())
     assert "| put | kvstore, gRPC | 800 | 0.80 | 0.76–0.82 | 6 |" in sections()["workers"]
     assert "| multi-leader | 800 | 0.80 | 800 | 0.80 |" in sections()["summary of workers"]
+    assert "| lock | etcd | 3,000 | 2,000 | 1.50 | 1.40–1.60 | 6 | 40 | 50 |" in sections()["tasks"]
     assert "up to 5 %" in sections()["summary of workers"]
 
 
