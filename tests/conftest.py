@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.cpu_times import CpuTimes
 from tests.support.forks.servers import forked_nodes, shared_servers
+from tests.support.outside_data.cases import MissingCases
 from tests.support.plain_imports import import_kvstore_plainly
 from tests.support.seeds import mark_further_combinations_heavy
 from tests.support.skips import StrictSkips
@@ -52,6 +53,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--strict-skips"):
         config.pluginmanager.register(StrictSkips())
+    config.pluginmanager.register(MissingCases())
     config.pluginmanager.register(CpuTimes(ROOT / ".cache" / "test-times.json"))
     separate_ports()
     gc.set_threshold(20_000, 10, 10)

@@ -21,6 +21,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - run: python3 -m tests.support.outside_data
       - run: .ci/run
         env:
           KVSTORE_PYTHON: python3.11

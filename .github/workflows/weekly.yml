@@ -26,6 +26,8 @@ jobs:
         with:
           python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v2
+      - run: python3 -m tests.support.outside_data
+        if: matrix.part == 'ci' || matrix.part == 'heavy'
       - name: Run the part, as root if it starts containers
         run: ${{ matrix.part == 'hosts' && 'sudo' || '' }} env "PATH=$PATH" KVSTORE_PYTHON=python3.11 tests/all.sh ${{ matrix.part }}
       - uses: actions/upload-artifact@v4

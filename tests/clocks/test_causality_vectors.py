@@ -1,4 +1,4 @@
-"""The test vectors of another implementation of dotted version vector sets, if they are beside this checkout.
+"""The test vectors of another implementation of dotted version vector sets, transcribed from its tests.
 
 A clock there is [[id, counter, [values, newest first]] …] and values without a dot, which a client has not written yet.
 Here only clients have values without a dot, so they are kept beside the versions.
@@ -10,11 +10,9 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions, after_write, descends, merged, newest_only
-from tests.support.outside_data import OUTSIDE_DATA
+from tests.support.outside_data.cases import transcribed_cases, transcription
 
-VECTORS = OUTSIDE_DATA / "causality" / "dvvset_vectors.json"
-PRESENT = VECTORS.exists()
-CASES: list[dict[str, Any]] = json.loads(VECTORS.read_text()) if PRESENT else []
+CASES = [pytest.param(case, id=case["id"]) for case in transcription("causality/dvvset_vectors.json")]
 CHECKS = {"join", "clock", "less", "equal_history", "sync_commutes", "size", "ids", "values_sorted"}
 CHECKS |= {"last_max", "lww_max", "reconcile"}
 
@@ -118,16 +116,10 @@ def holds(check: str, expected: dict[str, Any], clocks: dict[str, Clock]) -> boo
     return Clock(newest_only(clock.versions), []).as_vector() == wanted
 
 
-@pytest.mark.skipif(not PRESENT, reason="needs KVSTORE_TEST_DATA")
-def test_the_vectors_are_there_and_all_their_checks_are_known() -> None:
-    assert CASES
-    assert {next(iter(expected)) for case in CASES for expected in case["expect"]} <= CHECKS
-
-
-@pytest.mark.skipif(not PRESENT, reason="needs KVSTORE_TEST_DATA")
-@pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
+@pytest.mark.parametrize("case", transcribed_cases(CASES, 21))
 def test_a_vector(case: dict[str, Any]) -> None:
     clocks = played(case)
     for expected in case["expect"]:
         check = next(iter(expected))
+        assert check in CHECKS
         assert holds(check, expected, clocks), f"{expected} of {clocks}"

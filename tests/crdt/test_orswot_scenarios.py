@@ -1,20 +1,17 @@
-"""The cases of another implementation of add-wins sets, some found by its fuzzer, where they lie beside this checkout.
+"""The cases of another implementation of add-wins sets, some found by its fuzzer, transcribed from its tests.
 
 A step is [operation, name of the result, name of what it starts from, actor, element]; `merge` names two sets.
 """
 
-import json
 from typing import Any
 
 import pytest
 
 from kvstore.crdt.state import EMPTY_STATE, State, applied, merged, value_of
 from kvstore.crdt.updates import Type, Update, Verb
-from tests.support.outside_data import OUTSIDE_DATA
+from tests.support.outside_data.cases import transcribed_cases, transcription
 
-SCENARIOS = OUTSIDE_DATA / "causality" / "orswot_scenarios.json"
-PRESENT = SCENARIOS.exists()
-CASES: list[dict[str, Any]] = json.loads(SCENARIOS.read_text()) if PRESENT else []
+CASES = [pytest.param(case, id=case["id"]) for case in transcription("causality/orswot_scenarios.json")]
 
 
 def played(steps: list[list[Any]]) -> dict[str, State]:
@@ -44,13 +41,7 @@ def updated(state: State, verb: Verb, actor: str, element: str, held: State | No
     return applied(state, Update(Type.SET, verb, (element,)), dot, 0, held.seen if held is not None else None)
 
 
-@pytest.mark.skipif(not PRESENT, reason="needs KVSTORE_TEST_DATA")
-def test_the_scenarios_are_there() -> None:
-    assert CASES
-
-
-@pytest.mark.skipif(not PRESENT, reason="needs KVSTORE_TEST_DATA")
-@pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
+@pytest.mark.parametrize("case", transcribed_cases(CASES, 3))
 def test_a_scenario(case: dict[str, Any]) -> None:
     made = played(case["steps"])
     for name, expected in case["expect"].items():

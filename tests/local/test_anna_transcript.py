@@ -1,16 +1,11 @@
 """The smoke test of another store: its commands translated to kvstore, and the answers that it expects."""
 
-import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import pytest
-
 import kvstore
 from kvstore.client.sync.client import Client
-from tests.support.outside_data import OUTSIDE_DATA
-
-DATA = OUTSIDE_DATA / "anna_cli"
+from tests.support.outside_data.cases import published
 
 
 def answers(db: Client, command: str) -> Iterator[str]:
@@ -39,13 +34,14 @@ def in_order(line: str) -> str:
     return f"{{ {' '.join(sorted(line.strip('{ }').split()))} }}" if line.startswith("{ ") else line
 
 
-@pytest.mark.skipif(not DATA.exists(), reason="needs KVSTORE_TEST_DATA")
 def test_the_transcript(tmp_path: Path) -> None:
-    assert "in order" in json.loads((DATA / "verdicts.json").read_text())["input"]["expected"]
-    expected = [line for line in (DATA / "expected").read_text().splitlines() if " : " not in line]
+    commands = published("anna_cli", "tests/simple/input").read_text().splitlines()
+    printed = published("anna_cli", "tests/simple/expected").read_text().splitlines()
+    expected = [line for line in printed if " : " not in line]
+
     with kvstore.open(tmp_path / "db") as db:
         db.create_keyspace("lww", mode="leaderless", conflicts="lww")
         db.create_keyspace("sets", mode="leaderless", conflicts="crdt:set")
         db.create_keyspace("causal", mode="leaderless")
-        seen = [line for command in (DATA / "input").read_text().splitlines() for line in answers(db, command)]
+        seen = [line for command in commands for line in answers(db, command)]
     assert seen == [in_order(line) for line in expected]

@@ -1,6 +1,6 @@
 """Keys hash as in the published test vectors, and partitions are the top bits."""
 
-import json
+import struct
 
 import mmh3
 import pytest
@@ -21,10 +21,7 @@ from kvstore.partitioning.hashing import (
     placement_hash,
     record_digest,
 )
-from tests.support.outside_data import OUTSIDE_DATA
 
-VECTORS = OUTSIDE_DATA / "hashing" / "murmur3_x64_128.json"
-SMHASHER = VECTORS.with_name("smhasher_verification.json")
 POWERS = st.sampled_from([1 << n for n in range(13)])
 
 
@@ -41,23 +38,14 @@ def test_known_keys(key: bytes, expected: int) -> None:
     assert key_hash(key) == expected
 
 
-@pytest.mark.skipif(not VECTORS.exists(), reason="needs KVSTORE_TEST_DATA")
-def test_published_vectors() -> None:
-    vectors = json.loads(VECTORS.read_text(encoding="utf-8"))
-    assert sum(vector["seed"] == 0 for vector in vectors) >= 3
-    for vector in vectors:
-        data, first = bytes.fromhex(vector["data_hex"]), int(vector["murmur3_x64_128"][0], 16)
-        assert mmh3.mmh3_x64_128_utupledigest(data, vector["seed"])[0] == first
-        if vector["seed"] == 0:
-            assert key_hash(data) == first
-
-
-@pytest.mark.skipif(not SMHASHER.exists(), reason="needs KVSTORE_TEST_DATA")
 def test_the_library_is_the_reference_function() -> None:
     """SMHasher's check: keys 0, 0 1, 0 1 2 … under seeds 256, 255 …, and the hash of all these hashes."""
-    hashes = b"".join(mmh3.hash_bytes(bytes(range(i)), 256 - i) for i in range(256))
-    expected = int(json.loads(SMHASHER.read_text(encoding="utf-8"))["murmur3_x64_128"], 16)
-    assert int.from_bytes(mmh3.hash_bytes(hashes, 0)[:4], "little") == expected
+
+    def digest(key, seed):
+        return struct.pack("<QQ", *mmh3.mmh3_x64_128_utupledigest(key, seed))
+
+    hashes = b"".join(digest(bytes(range(i)), 256 - i) for i in range(256))
+    assert int.from_bytes(digest(hashes, 0)[:4], "little") == 0x6384BA69
 
 
 @given(st.binary(max_size=480), POWERS)

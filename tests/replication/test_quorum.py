@@ -1,41 +1,43 @@
 """Quorum arithmetic agrees with etcd's vectors and with a brute-force reference."""
 
-import json
+import re
 from itertools import product
-from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.replication.quorum import EVERYTHING, VoteResult, majority, reached_by_majority, verdict
-from tests.support.outside_data import OUTSIDE_DATA
+from tests.support.outside_data.cases import published
 
-VECTORS = OUTSIDE_DATA / "etcd_raft" / "quorum_vectors.json"
 VERDICTS = {"VoteWon": VoteResult.WON, "VoteLost": VoteResult.LOST, "VotePending": VoteResult.PENDING}
 
 
-def vectors(kind: str) -> list[dict[str, Any]]:
-    """Those of one majority; joint configurations are not implemented."""
-    if not VECTORS.exists():
-        pytest.skip("needs KVSTORE_TEST_DATA")
-    found = [v for v in json.loads(VECTORS.read_text()) if v["kind"] == kind and v["joint_voters"] is None]
-    assert found, "the file has other contents than expected"
-    return found
+def cases_of_etcd(file, argument):
+    """Return the number of voters, the values of an argument, and the last line of the answer, for each command.
+
+    A command is followed by a line of dashes, and its answer by an empty line. Joint configurations have other files.
+    """
+    text = published("etcd_raft", f"quorum/testdata/{file}").read_text(encoding="utf-8")
+    cases = []
+    for command, answer in re.findall(r"^(.+)\n----\n((?:.+\n?)+)", text, re.MULTILINE):
+        lists = {name: re.findall(r"\w+", items) for name, items in re.findall(r"(\w+)=\((.*?)\)", command)}
+        cases.append((len(lists.get("cfg", ())), lists.get(argument, []), answer.splitlines()[-1]))
+
+    assert len(cases) == text.count("----") > 0
+    return cases
 
 
 def test_commit_indexes_agree_with_etcd() -> None:
-    for vector in vectors("commit"):
-        acked = [index or 0 for index in vector["acked_index"]]
-        expected = EVERYTHING if vector["expected"] == "infinity" else vector["expected"]
-        assert reached_by_majority(acked) == expected, vector["id"]
+    for voters, indexes, answer in cases_of_etcd("majority_commit.txt", "idx"):
+        acked = [0 if index == "_" else int(index) for index in indexes]
+        assert len(acked) == voters
+        assert reached_by_majority(acked) == (EVERYTHING if answer.endswith("∞") else int(answer)), indexes
 
 
 def test_votes_agree_with_etcd() -> None:
-    for vector in vectors("vote"):
-        votes = vector["votes"]
-        got = verdict(votes.count(True), votes.count(False), len(vector["voters"]))
-        assert got == VERDICTS[vector["expected"]], vector["id"]
+    for voters, votes, answer in cases_of_etcd("majority_vote.txt", "votes"):
+        assert verdict(votes.count("y"), votes.count("n"), voters) == VERDICTS[answer], votes
 
 
 @given(st.lists(st.integers(0, 20), min_size=1, max_size=9))

@@ -1,6 +1,5 @@
 """The WARS model: what must hold in every trial, and the figures of the paper."""
 
-import json
 from functools import cache
 from random import Random
 from typing import Any
@@ -23,12 +22,10 @@ from bench.simulated.pbs_model import (
     of_ours,
     of_paper,
 )
-from tests.support.outside_data import OUTSIDE_DATA
+from tests.support.outside_data.cases import published, transcribed
 
 pytestmark = pytest.mark.heavy
 
-SHARED = OUTSIDE_DATA / "pbs"
-needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="needs KVSTORE_TEST_DATA")
 TRIALS, SEED = 150_000, 2
 """With fewer trials the largest thousandth is not within 3 %."""
 
@@ -127,9 +124,8 @@ def predicted(name: str, read: int, write: int) -> Prediction:
     return Prediction(MODELS[name], read, write, trials=TRIALS, seed=SEED)
 
 
-@needs_shared
 def test_the_figures_of_the_paper() -> None:
-    for line in json.loads((SHARED / "expected.json").read_text())["from_the_paper"]:
+    for line in transcribed("pbs/expected.json")["from_the_paper"]:
         reported = predicted(line["config"], line["R"], line["W"])
         if line["quantity"] == "p_consistent_t0":
             assert reported.consistent_at(0.0) == pytest.approx(line["value"], abs=0.01), line
@@ -137,10 +133,9 @@ def test_the_figures_of_the_paper() -> None:
             assert reported.visible_ms(0.999) == pytest.approx(line["value"], rel=0.15), line
 
 
-@needs_shared
 @pytest.mark.parametrize("name", MODELS)
 def test_the_figures_of_another_program(name: str) -> None:
-    rows = json.loads((SHARED / "expected.json").read_text())["recomputed_here"]["rows"]
+    rows = transcribed("pbs/expected.json")["recomputed_here"]["rows"]
     wanted = [row for row in rows if row["config"] == name and (row["R"], row["W"]) != (2, 2)]
     assert wanted
     for row in wanted:
@@ -152,11 +147,10 @@ def test_the_figures_of_another_program(name: str) -> None:
         assert reported.write_ms(0.999) == pytest.approx(row["Lw_999_ms"], rel=0.03), row
 
 
-@needs_shared
 def test_sampled_delays_give_the_result_of_their_distribution() -> None:
     """The file holds a thousand samples of each YMMR distribution."""
     kinds: dict[str, list[float]] = {}
-    for line in (SHARED / "generatedyammer.latencymodel").read_text().splitlines():
+    for line in published("pbs", "pbs/latencymodels/generatedyammer.latencymodel").read_text().splitlines():
         kind, _, rest = line.partition(" ")
         if rest == "latencies":
             values = kinds.setdefault(kind, [])

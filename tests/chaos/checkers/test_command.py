@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from chaos.history import HistoryRecorder, to_json_lines
-from tests.support.chaos.check_command import DATA, ROOT, last_line, run
+from tests.support.chaos.check_command import ROOT, last_line, run
+from tests.support.outside_data.cases import published
+from tests.support.outside_data.verdicts import judged_cases, judged_histories
 
 STALE = """\
 INFO  jepsen.util - 0\t:invoke\t:write\t1
@@ -199,28 +201,31 @@ def test_forty_holders_of_one_lock_are_refused_at_once() -> None:
     assert (result.exit_code, last_line(result)) == (1, "invalid")
 
 
-SAMPLE = {
-    "porcupine": ("jepsen/etcd_000.log", "jepsen/etcd_002.log", "kv/c01-ok.txt", "kv/c50-bad.txt", "kv/c50-ok.txt"),
-    "knossos": (
-        "cas-register/rethink-fail.edn",
-        "cas-register/memstress3-9.edn",
-        "cas-register/bad-analysis.edn",
-        "mutex/etcd.edn",
-        "multi-register/multi-register.edn",
-    ),
-}
-
-
-@pytest.mark.parametrize(("name", "file"), [(name, file) for name, files in SAMPLE.items() for file in files])
-def test_recorded_histories_through_the_command(name: str, file: str) -> None:
-    path = DATA / name / file
-    if not path.exists():
-        pytest.skip(f"{path} is not on this machine")
-    verdict: dict[str, Any] = json.loads((DATA / name / "verdicts.json").read_text())[file]
-    model = verdict["model"].replace("kv-put-append-get", "kv")
-    result = run("--model", model, str(path))
-    expected = (0, "valid") if verdict["expected"] else (1, "invalid")
+def assert_same_verdict(history):
+    result = run("--model", history.model, str(history.path))
+    expected = (0, "valid") if history.is_valid else (1, "invalid")
     assert (result.exit_code, last_line(result)) == expected, result.output
+
+
+@pytest.mark.parametrize(
+    ("source", "file"),
+    [
+        ("porcupine", "test_data/jepsen/etcd_000.log"),
+        ("porcupine", "test_data/jepsen/etcd_002.log"),
+        ("porcupine", "test_data/kv/c01-ok.txt"),
+        ("porcupine", "test_data/kv/c50-bad.txt"),
+        ("porcupine", "test_data/kv/c50-ok.txt"),
+        ("knossos", "data/cas-register/bad/rethink-fail.edn"),
+        ("knossos", "data/cas-register/good/memstress3-9.edn"),
+        ("knossos", "data/cas-register/bad/bad-analysis.edn"),
+        ("knossos", "data/mutex/bad/etcd.edn"),
+        ("knossos", "data/multi-register/good/multi-register.edn"),
+    ],
+)
+def test_recorded_histories_through_the_command(source, file):
+    path = published(source, file)
+    (history,) = (each for each in judged_histories(source) if each.path == path)
+    assert_same_verdict(history)
 
 
 SKEW = """\
@@ -238,25 +243,15 @@ def test_transactions_are_judged_at_the_level_that_is_asked_for() -> None:
     assert "G2-item: 2 transactions" in result.stdout and "operations a second" in result.stdout
 
 
-@pytest.mark.parametrize(
-    ("file", "status"),
-    (
-        ("elle/list-append-gh-30.edn", 1),
-        ("elle/rw-register.edn", 0),
-        ("elle/rw-register.json", 0),
-        ("jepsen/bank-neg.edn", 0),
-        ("jepsen/bank-negative-balances.json", 1),
-        ("jepsen/long-fork.edn", 1),
-        ("jepsen/set.edn", 0),
-    ),
-)
-def test_histories_of_elle_cli(file: str, status: int) -> None:
-    path = DATA / "elle_cli" / file
-    if not path.exists():
-        pytest.skip(f"{path} is not on this machine")
-    verdict: dict[str, Any] = json.loads((DATA / "elle_cli" / "verdicts.json").read_text())[file]
-    assert verdict["expected"] is (status == 0)
-    assert run("--model", verdict["model"], str(path)).exit_code == status
+@pytest.mark.parametrize("history", judged_cases("elle_cli"))
+def test_histories_of_elle_cli(history):
+    if history.path.stem != "counter":
+        assert_same_verdict(history)
+        return
+
+    # The source calls a counter valid that nobody has read. Our checkers never pass a history that proves nothing.
+    assert history.is_valid and "read" not in history.path.read_text()
+    assert last_line(run("--model", history.model, str(history.path))) == "unknown"
 
 
 def test_sessions_in_a_directory(tmp_path: Path) -> None:

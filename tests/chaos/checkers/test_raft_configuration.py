@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support.chaos.check_command import DATA, last_line, run
+from tests.support.chaos.check_command import last_line, run
+from tests.support.outside_data.cases import published
 
-FILES = sorted((DATA / "etcd_raft" / "confchange" / "testdata").glob("*.txt"))
 JOINT = """\
 # a comment
 leave-joint
@@ -42,12 +42,16 @@ def check(text):
     return run("--model", "raft-configuration", "-", text=text)
 
 
-@pytest.mark.skipif(not FILES, reason="etcd's test files are not on this machine")
-def test_our_rules_give_the_results_of_etcd():
-    for file in FILES:
-        result = run("--model", "raft-configuration", str(file))
-        assert (result.exit_code, last_line(result)) == (0, "valid"), result.output
-        assert f"{file.read_text().count('----')} commands" in result.stdout
+@pytest.mark.parametrize(
+    "name",
+    ["joint_autoleave", "joint_idempotency", "joint_learners_next", "joint_safety", "simple_idempotency",
+     "simple_promote_demote", "simple_safety", "update", "zero"],
+)  # fmt: skip
+def test_our_rules_give_the_results_of_etcd(name):
+    file = published("etcd_raft", f"confchange/testdata/{name}.txt")
+    result = run("--model", "raft-configuration", str(file))
+    assert (result.exit_code, last_line(result)) == (0, "valid"), result.output
+    assert f"{file.read_text().count('----')} commands" in result.stdout
 
 
 def test_a_joint_change_with_refusals_is_valid():

@@ -1,57 +1,42 @@
-"""Every verdict of the porcupine and knossos sets, and the operations that knossos' own tests blame."""
-
-import json
-from pathlib import Path
-from typing import Any
+"""Every verdict of Porcupine and Knossos, and the operations that the tests of Knossos blame."""
 
 import pytest
 
 from chaos.checkers.linearizable import check
-from chaos.checkers.model import Model
 from chaos.checkers.verdict import Answer
 from chaos.models.kv import KvModel
 from chaos.models.multi_register import MultiRegisterModel
 from chaos.models.mutex import MutexModel
 from chaos.models.register import RegisterModel
-from chaos.readers import ParsedHistory, read_history
-from tests.support.outside_data import OUTSIDE_DATA
-
-SETS = ("porcupine", "knossos")
-
-
-def cases() -> list[Any]:
-    found: list[Any] = []
-    for name in SETS:
-        verdicts = OUTSIDE_DATA / name / "verdicts.json"
-        if not verdicts.exists():
-            skip = pytest.mark.skip(reason=f"{verdicts} is not on this machine")
-            found.append(pytest.param(Path(name), {}, marks=skip, id=name))
-            continue
-        for file, verdict in json.loads(verdicts.read_text()).items():
-            found.append(pytest.param(OUTSIDE_DATA / name / file, verdict, id=f"{name}/{file}"))
-    return found
+from chaos.readers import read_history
+from tests.support.outside_data.cases import published
+from tests.support.outside_data.verdicts import judged_cases
 
 
-def model_for(verdict: dict[str, Any], reading: ParsedHistory) -> Model:
-    match verdict["model"]:
-        case "cas-register":
-            assert reading.initial_value == verdict["initial"], "the reader knows where its source starts"
-            return RegisterModel(reading.initial_value)
-        case "kv-put-append-get":
-            return KvModel(verdict["initial"])
-        case "mutex":
-            return MutexModel(verdict["initial"])
-        case "multi-register":
-            return MultiRegisterModel({f":{name}": value for name, value in verdict["initial"].items()})
-    raise AssertionError(f"a model we do not have: {verdict['model']}")
-
-
-@pytest.mark.parametrize(("file", "verdict"), cases())
-def test_verdict(file: Path, verdict: dict[str, Any]) -> None:
+def assert_same_verdict(history, register_at_start):
     """None of them needs to be unknown, not even those listed as hard; the bound is a tenth of the usual one."""
-    reading = read_history(file.read_text())
-    expected = Answer.VALID if verdict["expected"] else Answer.INVALID
-    assert check(reading.operations, model_for(verdict, reading), steps_max=200_000).answer is expected
+    reading = read_history(history.path.read_text())
+    if history.model == "cas-register":
+        assert reading.initial_value == register_at_start, "the reader knows where its source starts"
+
+    models = {
+        "cas-register": RegisterModel(register_at_start),
+        "kv": KvModel(""),
+        "mutex": MutexModel("free"),
+        "multi-register": MultiRegisterModel({":x": 0, ":y": 0}),
+    }
+    verdict = check(reading.operations, models[history.model], steps_max=200_000)
+    assert verdict.answer is (Answer.VALID if history.is_valid else Answer.INVALID)
+
+
+@pytest.mark.parametrize("history", judged_cases("porcupine"))
+def test_verdict_of_porcupine(history):
+    assert_same_verdict(history, register_at_start=None)
+
+
+@pytest.mark.parametrize("history", judged_cases("knossos"))
+def test_verdict_of_knossos(history):
+    assert_same_verdict(history, register_at_start=0)
 
 
 @pytest.mark.parametrize(
@@ -60,9 +45,6 @@ def test_verdict(file: Path, verdict: dict[str, Any]) -> None:
 )
 def test_the_blamed_operation_is_the_one_the_source_blames(file: str, event: int) -> None:
     """Asserted by knossos' wgl_test.clj as an index of the history; our times count events from 1."""
-    path = OUTSIDE_DATA / "knossos" / "cas-register" / file
-    if not path.exists():
-        pytest.skip(f"{path} is not on this machine")
-    reading = read_history(path.read_text())
+    reading = read_history(published("knossos", f"data/cas-register/bad/{file}").read_text())
     explanation = check(reading.operations, RegisterModel(0)).counterexample
     assert explanation is not None and explanation.stuck.returned_at == event + 1

@@ -2,6 +2,7 @@
 
 import re
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -9,9 +10,7 @@ from chaos.__main__ import main
 from chaos.models.scenarios import AnomalyCondition, Scenario, ScenarioStep
 from chaos.simulation.anomalies import run_scenarios
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from tests.support.outside_data import OUTSIDE_DATA
-
-FILE = OUTSIDE_DATA / "isolation_scenarios.json"
+from tests.support.chaos.isolation_scenarios import SCENARIOS
 
 ON_CALL = Scenario(
     id="on call",
@@ -44,13 +43,14 @@ def test_write_skew_occurs_only_at_level_snapshot(locks: bool) -> None:
     assert happened["snapshot"] > 10
 
 
-def test_the_command_runs_a_file() -> None:
-    if not FILE.exists():
-        pytest.skip("no isolation_scenarios.json on this machine")
-    result = CliRunner().invoke(main, ["scenarios", "--file", str(FILE), "--runs", "1", "--first", "2"])
+def test_the_command_runs_a_file(tmp_path) -> None:
+    file = tmp_path / "scenarios.json"
+    file.write_bytes(msgspec.json.encode({"scenarios": SCENARIOS}))
+
+    result = CliRunner().invoke(main, ["scenarios", "--file", str(file), "--runs", "1", "--first", "2"])
     assert result.exit_code == 0, result.output
     assert result.output.splitlines()[-1].startswith("valid")
-    assert "G2-item" in result.output
+    assert all(scenario.id in result.output for scenario in SCENARIOS)
 
 
 def test_the_command_has_its_own_scenarios(tmp_path, monkeypatch):

@@ -5,10 +5,8 @@ from pathlib import Path
 from click.testing import CliRunner, Result
 
 from chaos.__main__ import main
-from tests.support.outside_data import OUTSIDE_DATA
 
 ROOT = Path(__file__).parents[3]
-DATA = OUTSIDE_DATA
 
 
 def run(*arguments: str, text: str | bytes = "") -> Result:

@@ -1,12 +1,10 @@
-"""The anomalies of the isolation scenarios and of the hermitage matrix, as histories: which levels forbid them?
+"""The anomalies of the isolation scenarios, as histories: which levels forbid them?
 
 `tests/chaos/simulation/test_anomalies.py` lets the store play the same scenarios. Here the anomaly has happened, and
 the checker has to see it.
 """
 
-import json
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 import pytest
 
@@ -14,23 +12,13 @@ from chaos.checkers.isolation.check import check_registers
 from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
-from chaos.models.scenarios import Number, Scenario, load
-from tests.support.outside_data import OUTSIDE_DATA
+from chaos.models.scenarios import Number, Scenario
+from tests.support.chaos.isolation_scenarios import BUILT_IN, OF_SINGLE_KEYS
+from tests.support.outside_data.cases import published
 
-FILE, MATRIX = OUTSIDE_DATA / "isolation_scenarios.json", OUTSIDE_DATA / "hermitage_matrix.json"
-SCENARIOS = {scenario.id: scenario for scenario in load(FILE)} if FILE.exists() else {}
-NOT_IN_KEYS = ("scan", "add_matching", "delete_matching", "delete")
-"""What our histories of registers do not hold: predicates, and absence after a value."""
-
-NOT_IN_LEVELS = {("G1a-final", "read-uncommitted")}
-"""That an aborted write is undone at all is more than the formal level says, which has no word for aborted reads."""
-
-
-def is_reported_by_keys(scenario: Scenario) -> bool:
-    how = scenario.anomaly_when
-    return not (how.final_not_equal or how.read_not_equal or how.same_session) and not any(
-        step.op in NOT_IN_KEYS for step in scenario.schedule
-    )
+NOT_IN_HISTORIES = ("phantom", "G2 predicate skew", "partial commit", "lost update")
+"""Histories of registers have no scans. The condition of the last one does not say what was read."""
+SCENARIOS = {each.id: each for each in (*BUILT_IN, *OF_SINGLE_KEYS) if each.id not in NOT_IN_HISTORIES}
 
 
 def shows_at(scenario: Scenario, level: str) -> bool:
@@ -65,7 +53,8 @@ def history(scenario: Scenario, reads: Mapping[str, Number], final: Mapping[str,
     made = [operation("before", [("w", key, value) for key, value in scenario.initial.items()], 0, 1)]
     for name, result in parts.items():
         outcome = Outcome.FAILED if name in aborted else Outcome.OK
-        made.append(operation(name, result, spans[name][0], spans[name][-1], outcome))
+        client = "session" if name in scenario.anomaly_when.same_session else name
+        made.append(operation(client, result, spans[name][0], spans[name][-1], outcome))
     return [*made, operation("after", [("r", key, value) for key, value in final.items()], last, last + 1)]
 
 
@@ -79,41 +68,34 @@ def answers(scenario: Scenario, level: str) -> set[Answer]:
     return {check_registers(history(scenario, *way), LEVELS[level]).answer for way in ways(scenario)}
 
 
-def cases() -> list[Any]:
-    found = [
-        pytest.param(scenario, level, word, id=f"{scenario.id}/{level}")
-        for scenario in SCENARIOS.values()
-        if is_reported_by_keys(scenario)
-        for level, word in scenario.expected.items()
-        if level in LEVELS and word != "unspecified" and shows_at(scenario, level)
-        if (scenario.id, level) not in NOT_IN_LEVELS
-    ]
-    skip = pytest.mark.skip(reason="no isolation_scenarios.json on this machine")
-    return found or [pytest.param(None, "", "", marks=skip, id="none")]
+@pytest.mark.parametrize(
+    ("name", "level"), [(name, level) for name, each in SCENARIOS.items() for level in LEVELS if shows_at(each, level)]
+)
+def test_an_anomaly_is_seen_at_the_levels_that_prevent_it(name: str, level: str) -> None:
+    scenario = SCENARIOS[name]
+    is_prevented = scenario.expected[level] == "prevented"
+    assert answers(scenario, level) == {Answer.INVALID if is_prevented else Answer.VALID}
 
 
-@pytest.mark.parametrize(("scenario", "level", "word"), cases())
-def test_an_anomaly_is_seen_at_the_levels_that_prevent_it(scenario: Scenario, level: str, word: str) -> None:
-    if word == "prevented":
-        assert answers(scenario, level) == {Answer.INVALID}
-    else:
-        assert Answer.INVALID not in answers(scenario, level)
+HERMITAGE_COLUMNS = {
+    "G1a": "G1a aborted read",
+    "G1b": "G1b intermediate read",
+    "G1c": "G1c circular flow",
+    "OTV": "seen commit vanishes",
+    "P4": "overwritten deposit",
+    "G-single": "G-single read skew",
+    "G2-item": "G2-item write skew",
+}
 
 
-def cells() -> list[Any]:
-    """What databases let happen, with the level that they were found to keep."""
-    found = []
-    for row in json.loads(MATRIX.read_text())["rows"] if MATRIX.exists() and SCENARIOS else ():
-        level = row["actual_level"].replace(" ", "-")
-        for anomaly, word in row["prevents"].items():
-            scenario = SCENARIOS.get(anomaly)
-            if level in LEVELS and word == "no" and scenario is not None and is_reported_by_keys(scenario):
-                case = f"{row['database']}, {row['claimed_level']}/{anomaly}"
-                found.append(pytest.param(scenario, level, id=case))
-    skip = pytest.mark.skip(reason="no hermitage_matrix.json on this machine")
-    return found or [pytest.param(None, "", marks=skip, id="none")]
+@pytest.mark.parametrize("column", HERMITAGE_COLUMNS)
+def test_anomalies_of_databases_are_allowed_at_their_level(column: str) -> None:
+    """Hermitage's table has the level that each database was found to keep, and a dash for what it lets happen."""
+    lines = published("hermitage", "README.md").read_text(encoding="utf-8").splitlines()
+    head, *rows = ([cell.strip() for cell in line.split("|")] for line in lines if line.startswith("|"))
+    level_at, anomaly_at = head.index("Actual isolation level"), head.index(column)
 
-
-@pytest.mark.parametrize(("scenario", "level"), cells())
-def test_anomalies_of_databases_are_allowed_at_their_level(scenario: Scenario, level: str) -> None:
-    assert Answer.INVALID not in answers(scenario, level)
+    levels = {row[level_at].replace(" ", "-") for row in rows if row[anomaly_at] == "—"} & LEVELS.keys()
+    assert levels
+    for level in levels:
+        assert answers(SCENARIOS[HERMITAGE_COLUMNS[column]], level) == {Answer.VALID}, level

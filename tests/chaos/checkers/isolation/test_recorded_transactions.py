@@ -1,19 +1,18 @@
-"""Every verdict of the elle, register_txn_cases, polysi and cobra sets."""
+"""Histories of transactions that other checkers have judged: Elle, dbcop, IsoVista, PolySI and Cobra."""
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from chaos.checkers.isolation.check import IsolationVerdict, check_lists, check_registers
+from chaos.checkers.isolation.check import check_lists, check_registers
 from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.readers import ParsedHistory, read_history
 from chaos.readers.sessions import read_cobra, read_dbcop
-from tests.support.outside_data import OUTSIDE_DATA
+from tests.support.outside_data.cases import published, transcribed_cases, transcription
 
 OUTCOMES = {"ok": Outcome.OK, "fail": Outcome.FAILED, "info": Outcome.UNKNOWN}
 CYCLES = {"G0": "G0", "G1c": "G1", "G-single": "G2", "G-nonadjacent": "G2", "G2-item": "G2", "lost-update": "G2"}
@@ -26,16 +25,6 @@ NOT_ASKED = {
         '{"transaction_order": {"0": 1, "1": 4, "2": 2, "3": 3}}',
     ): "needs commit timestamps",
 }
-
-
-def loaded(file: str) -> Any:
-    path = OUTSIDE_DATA / file
-    return json.loads(path.read_text()) if path.exists() else []
-
-
-def skipped_without(cases: list[Any], name: str) -> list[Any]:
-    """The cases, or one that says why there are none."""
-    return cases or [pytest.param(*(None,) * 3, marks=pytest.mark.skip(reason=f"no {name} on this machine"), id=name)]
 
 
 def frozen(value: Any) -> Any:
@@ -64,17 +53,18 @@ def elle_history(case: Any) -> list[Operation]:
 def elle_checks() -> list[Any]:
     found = []
     for file, judge in (("list_append", check_lists), ("rw_register", check_registers)):
-        for case in loaded(f"elle/{file}_cases.json"):
+        for case in transcription(f"elle/{file}_cases.json"):
             for number, one in enumerate(case["checks"]):
                 why = NOT_ASKED.get((case["id"], json.dumps(one["options"])))
                 marks = () if why is None else pytest.mark.skip(reason=why)
-                found.append(pytest.param(judge, case, one, id=f"{file}/{case['id']}/{number}", marks=marks))
-    return skipped_without(found, "elle")
+                found.append(pytest.param((judge, case, one), id=f"{file}/{case['id']}/{number}", marks=marks))
+    return transcribed_cases(found, 47)
 
 
-@pytest.mark.parametrize(("judge", "case", "asked"), elle_checks())
-def test_elle(judge: Callable[..., IsolationVerdict], case: Any, asked: Any) -> None:
+@pytest.mark.parametrize("check", elle_checks())
+def test_elle(check) -> None:
     """Asked for levels, the verdict has to be the same; asked for anomalies, they have to be there or not."""
+    judge, case, asked = check
     for model in asked.get("models", ()):
         level = LEVELS[model.replace("strong-serializable", "strict-serializable")]
         assert (judge(elle_history(case), level).answer is Answer.VALID) is asked["valid"]
@@ -98,9 +88,8 @@ def test_elle(judge: Callable[..., IsolationVerdict], case: Any, asked: Any) -> 
     ),
 )
 def test_elle_files(file: str, level: str, valid: bool) -> None:
-    path = OUTSIDE_DATA / "elle" / "files" / file
-    if not path.exists():
-        pytest.skip(f"{path} is not on this machine")
+    """The verdicts are those of Elle's list_append_test.clj."""
+    path = published("elle", f"histories/{file}")
     assert (check_lists(read_history(path.read_text()).operations, LEVELS[level]).answer is Answer.VALID) is valid
 
 
@@ -114,18 +103,19 @@ SESSION_LEVELS = {
 
 def register_cases() -> list[Any]:
     found = []
-    for case in loaded("register_txn_cases/cases.json"):
+    for case in transcription("register_txn_cases/cases.json"):
         result = {**case["also_computed_here"], **case["expected"]}
         found += [
-            pytest.param(case["sessions"], SESSION_LEVELS[level], valid, id=f"{case['id']}/{level}")
+            pytest.param((case["sessions"], SESSION_LEVELS[level], valid), id=f"{case['id']}/{level}")
             for level, valid in result.items()
             if level in SESSION_LEVELS
         ]
-    return skipped_without(found, "register_txn_cases")
+    return transcribed_cases(found, 38)
 
 
-@pytest.mark.parametrize(("sessions", "level", "valid"), register_cases())
-def test_register_cases(sessions: Any, level: str, valid: bool) -> None:
+@pytest.mark.parametrize("case", register_cases())
+def test_register_cases(case) -> None:
+    sessions, level, valid = case
     written = {(key, value) for session in sessions for parts in session for how, key, value in parts if how == "w"}
     operations = []
     for number, session in enumerate(sessions):
@@ -137,21 +127,35 @@ def test_register_cases(sessions: Any, level: str, valid: bool) -> None:
     assert check_registers(operations, LEVELS[level]).answer is (Answer.VALID if valid else Answer.INVALID)
 
 
-def database_histories() -> list[Any]:
-    found = []
-    for name in ("polysi", "cobra"):
-        for file, verdict in dict(loaded(f"{name}/verdicts.json")).items():
-            for level, valid in verdict["expected"].items():
-                if level in SESSION_LEVELS:
-                    asked = level if name == "cobra" else SESSION_LEVELS[level]
-                    found.append(pytest.param(OUTSIDE_DATA / name / file, asked, valid, id=f"{name}/{file}/{level}"))
-    return skipped_without(found, "polysi and cobra")
+POLYSI = "artifact/PolySIHistories"
+SNAPSHOT, SERIAL = SESSION_LEVELS["snapshot-isolation"], SESSION_LEVELS["serializable"]
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize(("path", "level", "valid"), database_histories())
-def test_databases(path: Path, level: str, valid: bool) -> None:
-    """None of them has to stay unknown, though most of their writes are blind."""
+@pytest.mark.parametrize(
+    ("source", "file", "level", "valid"),
+    [
+        ("polysi", f"{POLYSI}/violations/dgraph/history.bincode", SNAPSHOT, False),
+        ("polysi", f"{POLYSI}/violations/galera/galera.txt", SNAPSHOT, False),
+        ("polysi", f"{POLYSI}/violations/yugabyte/yugabyte.txt", SNAPSHOT, False),
+        ("polysi", f"{POLYSI}/fig7/10_100_15_10000_0.5_uniform/hist-00000/history.bincode", SNAPSHOT, True),
+        ("polysi", f"{POLYSI}/fig7/20_10_15_10000_0.5_uniform/hist-00000/history.bincode", SNAPSHOT, True),
+        ("isovista", "history/bugs/pg_ser_bug.txt", SERIAL, False),
+        ("isovista", "history/bugs/yugabyte_tcc.txt", SNAPSHOT, False),
+        ("isovista", "history/bugs/yugabyte_tcc.txt", SERIAL, False),
+        ("cobra", "one-shot-chengRW/chengRW-100", "serializable", True),
+        ("cobra", "one-shot-chengRW/chengRW-300", "serializable", True),
+        ("cobra", "one-shot-chengRW/chengRW-1000", "serializable", True),
+        ("cobra", "ser-violation/cock-G2", "serializable", False),
+        ("cobra", "ser-violation/yuga-G2-a", "serializable", False),
+    ],
+)
+def test_databases(source: str, file: str, level: str, valid: bool) -> None:
+    """The sources keep violations in folders of their own, apart from the histories of their benchmarks.
+
+    None of them has to stay unknown, though most of their writes are blind.
+    """
+    path = published(source, file)
     assert check_registers(read(path).operations, LEVELS[level]).answer is (Answer.VALID if valid else Answer.INVALID)
 
 
