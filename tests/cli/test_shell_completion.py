@@ -46,7 +46,7 @@ def test_the_text_that_bash_inserts(
     monkeypatch.setenv("COMP_WORDS", f"kvstore {line}")
     monkeypatch.setenv("COMP_BREAKS", " \t\n\"'@><=;|&(:")
     print_completions("bash_complete", COMMAND)
-    assert capsys.readouterr().out.split("\n")[:-1] == [f"plain,{word}" for word in inserted] or [""]
+    assert capsys.readouterr().out.split("\n")[:-1] == ([f"plain,{word}" for word in inserted] or [""])
 
 
 def test_the_tab_key_never_fails(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

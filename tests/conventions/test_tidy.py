@@ -1,5 +1,5 @@
 """Conventions for all files: no leftover notes, no absolute paths, no ignored exceptions, no vague names,
-docstrings.
+no assertions that cannot fail, docstrings.
 """
 
 import ast
@@ -69,6 +69,24 @@ def swallowed(text: str) -> Iterator[Finding]:
             yield node.lineno, "suppress ignores every exception"
 
 
+def has_true_branch(test: ast.expr) -> bool:
+    """Return whether a literal decides the condition, as in `a == b or [1]`, where brackets were forgotten."""
+    match test:
+        case ast.BoolOp(values=branches):
+            return any(map(has_true_branch, branches))
+        case ast.IfExp(body=one, orelse=other):
+            return has_true_branch(one) or has_true_branch(other)
+        case ast.Constant(value=content) | ast.List(elts=content) | ast.Tuple(elts=content) | ast.Dict(keys=content):
+            return bool(content)
+    return False
+
+
+def idle_assertions(text: str) -> Iterator[Finding]:
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.Assert) and has_true_branch(node.test):
+            yield node.lineno, "a branch of this assertion is always true"
+
+
 def vague_class_names(text: str) -> Iterator[Finding]:
     """Yield class names with a word that says nothing about the class."""
     for found in re.finditer(r"^ *class (\w+)[(:\[]", text, re.MULTILINE):
@@ -117,6 +135,11 @@ def test_no_error_is_swallowed() -> None:
     assert findings(ROOT, modules(ROOT), swallowed) == []
 
 
+def test_every_assertion_can_fail() -> None:
+    tests = (path for path in modules(ROOT) if path.parts[0] == "tests")
+    assert findings(ROOT, tests, idle_assertions) == []
+
+
 def test_every_module_has_a_docstring() -> None:
     assert modules_without_docstring(ROOT) == []
 
@@ -136,6 +159,8 @@ DIRTY = [
     (swallowed, "while 1:\n    try:\n        f()\n    except (OSError, BaseException):\n        continue\n"),
     (swallowed, "try:\n    f()\nexcept Exception:\n    ...\n"),
     (swallowed, "with contextlib.suppress(Exception):\n    f()\n"),
+    (idle_assertions, "assert stored == wanted if not broken else True"),
+    (idle_assertions, "assert lines == wanted or ['']"),
     (vague_class_names, "class RaftManager: ..."),
     (vague_class_names, "class MiscThings: ..."),
 ]
@@ -151,6 +176,7 @@ CLEAN = [
     (machine_paths, "https://example.org/" + "work/main and $HOME/" + "tmp/x and {tmp_path}/" + "work/x"),
     (swallowed, "try:\n    f()\nexcept OSError:\n    pass\n"),
     (swallowed, "try:\n    f()\nexcept Exception as error:\n    log(error)\n"),
+    (idle_assertions, "assert lines == (wanted or [''])"),
     (vague_class_names, "class Commonality: ..."),
 ]
 

@@ -68,7 +68,9 @@ async def test_a_cancelled_commit_keeps_no_locks(db: AsyncClient) -> None:
         await cancelled_after(turns, tx.commit())
         await tx.rollback()  # as the end of the block does it
         async with db.transaction(strategy="pessimistic") as other:
-            assert await other.get_for_update("a", timeout=20) == await other.get_for_update("b") or turns
+            values = (await other.get_for_update("a", timeout=20), await other.get_for_update("b"))
+            before = (b"0", b"0") if turns else (None, None)
+            assert values in (before, (b"1", b"2")), "the commit took effect as a whole, or not at all"
             await other.put("a", b"0")
             await other.put("b", b"0")
 

@@ -85,7 +85,10 @@ def test_partial_failures_are_always_reported() -> None:
             assert OperationId.parse(failure.facts["operation"]).client == CLIENT
         operations = [failure.facts["operation"] for failure in error.facts["failed"].values()]
         assert len(set(operations)) == len(operations)
-        assert set(await db.get_many([*items])) == set(items) - broken if not broken else True
+
+        for node in cluster.nodes.values():
+            node.always = lambda call: False
+        assert await db.get_many([*items]) == {key: value for key, value in items.items() if key not in broken}
 
     play(scenario)
 

@@ -243,7 +243,7 @@ def test_peers_without_any_heartbeat_are_reported_down_once_after_a_timeout() ->
         now = at(1_000 + step * HEARTBEAT_MS)
         node.on_heartbeat(N2, heartbeat(22), now)
         node.on_frame(N2, now)
-        assert node.is_down(N3) == (step * HEARTBEAT_MS > ELECTION_TIMEOUT_MS + HEARTBEAT_MS) or reported
+        assert node.is_down(N3) == (step * HEARTBEAT_MS > ELECTION_TIMEOUT_MS + HEARTBEAT_MS)
         reported += node.check_timeouts(now)[1]
     assert reported == [N3] and node.is_down(N3) and not node.is_down(N2)
 

@@ -31,7 +31,7 @@ def test_a_version_round_trips_and_a_tombstone_is_not_an_empty_value(
     record = pack_current(timestamp, value, expires=expires, committed=committed)
     left = expires if value is not None else 0
     assert read_current(record) == (timestamp, value, left) and expiry_of(record) == left
-    assert committed_of(record) == committed or timestamp
+    assert committed_of(record) == (committed or timestamp)
 
 
 def test_a_row_without_expiry_has_no_bytes_for_it() -> None:
