@@ -324,6 +324,8 @@ class _PartitionedTransport(GrpcTransport):
         self._is_sending = False
         if super().writable:
             super().send(request)
+        if super().writable:  # it was written at once, but further requests may have waited behind it
+            get_running_loop().call_soon(self.on_writable)
 
     def _run_when_connected(self, act: Callable[[], None]) -> None:
         """Run the action now, or after the partition ends and all earlier messages have passed."""

@@ -1,28 +1,28 @@
-"""The client's side of an HTTP/2 connection on asyncio: streams, flow control and pings. It uses the library h2."""
+"""The client's side of an HTTP/2 connection on asyncio: streams, flow control and pings.
+
+It reads and writes the frames itself (`http2_frames.py`). With the library h2, they cost more than the rest of a call.
+"""
 
 import asyncio
+import struct
 from collections.abc import Iterable
-from contextlib import suppress
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
-from h2 import events
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.errors import ErrorCodes
-from h2.exceptions import H2Error
-from h2.settings import SettingCodes
-from hpack.hpack import Encoder, encode_integer
+from hpack import Decoder, HPACKError
 
 from kvstore.system.sockets import set_tcp_options, unacknowledged_bytes
+from kvstore.transport import http2_frames as frames
+from kvstore.transport.http2_frames import FRAME_HEAD, NUMBER_MAX, WORD, ErrorCode, Setting, encode_frame
 
 WINDOW_BYTES: Final = 16 << 20
 """What a server may send on a stream that is not being read."""
 FRAME_BYTES_MAX: Final = 256 << 10
+HEADERS_BYTES_MAX: Final = 64 << 10
 CLOSED: Final = "the connection was closed before the response"
 ENDED: Final = "the server has ended the stream"
 _CONNECTION_WINDOW_BYTES: Final = 1 << 30
 _NOT_HTTP2: Final = "the answer is not HTTP/2"
-_SETTINGS_FRAME: Final = b"\4"
+_NOTHING: Final = memoryview(b"")
 
 
 class Keepalive(NamedTuple):
@@ -33,30 +33,8 @@ class Keepalive(NamedTuple):
     tcp_timeout_s: float
 
 
-class _LiteralEncoder(Encoder):
-    """Sends headers without compression (RFC 7541, 6.2.3). The base class logs its result, which has the password."""
-
-    def encode(self, headers: Any, huffman: bool = True) -> bytes:
-        block = bytearray(b"\x20")  # a table of size 0, which every server allows
-        for name, value in headers:
-            block += b"\x10" + encode_integer(len(name), 7) + name + encode_integer(len(value), 7) + value
-        return bytes(block)
-
-
-class _DrainingH2(H2Connection):
-    """Lets open streams end after a GOAWAY, as a stopping node or a reloading proxy expects. h2 would refuse them.
-
-    The method is private, so `pyproject.toml` allows only the minor versions of h2 that were tested.
-    """
-
-    def _receive_goaway_frame(self, frame: Any) -> tuple[list[Any], list[events.Event]]:
-        event = events.ConnectionTerminated()
-        event.last_stream_id = frame.last_stream_id
-        return [], [event]
-
-
 class Http2Stream:
-    """What has arrived for one request."""
+    """What has arrived for one request, and what it has yet to send."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -64,11 +42,28 @@ class Http2Stream:
         """Includes the trailers."""
         self.data = bytearray()
         self.unacknowledged = 0
+        self.changed = asyncio.Event()
+        """Set when data has arrived, or the stream has ended."""
+
+        self.unsent = _NOTHING
+        self.has_last_data = False
+        self.credit = 0
+        """The server's updates of the window, less the bytes that were sent. Its initial window comes on top."""
+        self.drained = asyncio.Event()
+        """Set when unsent bytes may have been written, or the stream has ended."""
+
         self.end = ""
         """Why nothing more will arrive; empty while the stream is open."""
-        self.reset_code: ErrorCodes | int | None = None
+        self.reset_code: int | None = None
         """Set if the server has reset the stream. A stream beyond its GOAWAY counts as refused."""
-        self.changed = asyncio.Event()
+
+
+class _HeaderBlock(NamedTuple):
+    """Headers whose last frame has not arrived."""
+
+    stream: int
+    ends_stream: bool
+    data: bytearray
 
 
 class Http2Connection(asyncio.Protocol):
@@ -78,12 +73,23 @@ class Http2Connection(asyncio.Protocol):
 
     def __init__(self, keepalive: Keepalive) -> None:
         self._keepalive = keepalive
-        self._h2 = _DrainingH2(H2Configuration(header_encoding="latin-1"))
-        self._h2.encoder = _LiteralEncoder()
-        self._streams: dict[int, Http2Stream] = {}
-        self._is_blocked = False
-        self._received_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
+        self._streams: dict[int, Http2Stream] = {}
+        self._next_stream = 1
+
+        self._buffer = bytearray()
+        self._received_bytes = 0
+        self._unacknowledged = 0
+        self._decoder = Decoder(HEADERS_BYTES_MAX)
+        self._header_block: _HeaderBlock | None = None
+
+        # What the server allows.
+        self._window = frames.INITIAL_WINDOW_BYTES
+        self._stream_window = frames.INITIAL_WINDOW_BYTES
+        self._frame_bytes_max = frames.INITIAL_FRAME_BYTES_MAX
+        self._streams_max = NUMBER_MAX
+        self._is_blocked = False
+
         self.end = ""
         """Why it accepts no new streams; empty while it does."""
         self.settled = asyncio.Event()
@@ -96,46 +102,55 @@ class Http2Connection(asyncio.Protocol):
         """Send the headers of a request. Raises ConnectionError if nothing was sent."""
         if self.end:
             raise ConnectionError(self.end)
-        try:
-            stream = Http2Stream(self._h2.get_next_available_stream_id())
-            self._h2.send_headers(stream.number, list(headers))
-        except H2Error as error:
-            raise ConnectionError(str(error)) from None
+        if len(self._streams) >= self._streams_max or self._next_stream > NUMBER_MAX:
+            raise ConnectionError("the connection allows no further call")
+
+        stream = Http2Stream(self._next_stream)
+        self._write(frames.encode_headers(stream.number, headers))
+        self._next_stream += 2
         self._streams[stream.number] = stream
-        self._flush()
         return stream
 
-    async def send(self, stream: Http2Stream, data: bytes, *, is_last: bool) -> None:
+    def send(self, stream: Http2Stream, data: bytes, *, is_last: bool) -> None:
+        """Write what the windows and the socket take now, and the rest later. Call `drain` if there is a rest."""
+        assert not stream.unsent, "the earlier data was written"
+        if not stream.end:
+            stream.unsent = memoryview(data)
+            stream.has_last_data = is_last
+            self._send_unsent(stream)
+
+    async def drain(self, stream: Http2Stream) -> None:
         """Return when the data was written, or the stream has ended."""
-        sent = 0
-        while sent < len(data) and not stream.end:
-            window = self._h2.local_flow_control_window(stream.number)
-            size = min(window, self._h2.max_outbound_frame_size, FRAME_BYTES_MAX)
-            if size <= 0 or self._is_blocked:
-                stream.changed.clear()
-                await stream.changed.wait()
-                continue
-            self._h2.send_data(stream.number, data[sent : sent + size], is_last and sent + size >= len(data))
-            self._flush()
-            sent += size
+        while stream.unsent and not stream.end:
+            stream.drained.clear()
+            await stream.drained.wait()
 
     async def receive(self, stream: Http2Stream, size: int) -> bool:
         """Wait until `stream.data` has this size. Return False if the stream ends before."""
         while len(stream.data) < size and not stream.end:
-            self._acknowledge(stream)
+            if stream.unacknowledged >= WINDOW_BYTES // 2:
+                self._write(frames.encode_window_update(stream.number, stream.unacknowledged))
+                stream.unacknowledged = 0
             stream.changed.clear()
             await stream.changed.wait()
         return len(stream.data) >= size
+
+    def unfinished_bytes(self, stream: Http2Stream) -> tuple[int, int]:
+        """Return the bytes that were received but not read, and those that the server's kernel has not received."""
+        return len(stream.data) + len(self._buffer), len(stream.unsent) + self._unsent_bytes()
 
     def finish(self, stream: Http2Stream, reason: str) -> None:
         """End a stream, if it is open. What has arrived can still be read."""
         if self._streams.pop(stream.number, None) is None:
             return
+        is_complete = reason == ENDED and stream.has_last_data and not stream.unsent
+        if not is_complete and stream.reset_code is None:
+            self._write(encode_frame(frames.RST_STREAM, 0, stream.number, WORD.pack(ErrorCode.CANCEL)))
+
         stream.end = reason
+        stream.unsent = _NOTHING
         stream.changed.set()
-        with suppress(H2Error):  # both sides have closed it
-            self._h2.reset_stream(stream.number, ErrorCodes.CANCEL)
-        self._acknowledge(stream)
+        stream.drained.set()
         if self.end and not self._streams:
             self.transport.abort()
 
@@ -148,95 +163,180 @@ class Http2Connection(asyncio.Protocol):
             self.finish(stream, reason)
         self.transport.abort()
 
-    def _acknowledge(self, stream: Http2Stream) -> None:
-        self._h2.acknowledge_received_data(stream.unacknowledged, stream.number)
-        stream.unacknowledged = 0
-        self._flush()
+    def _send_unsent(self, stream: Http2Stream) -> None:
+        while stream.unsent and not self._is_blocked:
+            size = min(len(stream.unsent), self._window, self._stream_window + stream.credit, self._frame_bytes_max)
+            if size <= 0:
+                return
+            part = stream.unsent[:size]
+            stream.unsent = stream.unsent[size:] or _NOTHING  # an empty view would keep the data in memory
+            stream.credit -= size
+            self._window -= size
 
-    def _flush(self) -> None:
-        if (data := self._h2.data_to_send()) and not self.transport.is_closing():
+            flags = frames.END_STREAM if stream.has_last_data and not stream.unsent else 0
+            self._write(encode_frame(frames.DATA, flags, stream.number, part))
+
+    def _resume_streams(self) -> None:
+        for stream in self._streams.values():
+            if stream.unsent:
+                self._send_unsent(stream)
+                stream.drained.set()
+
+    def _write(self, data: bytes) -> None:
+        if not self.transport.is_closing():
             self.transport.write(data)
 
-    def _wake_writers(self) -> None:
-        for stream in self._streams.values():
-            stream.changed.set()
-
-    # --- events -------------------------------------------------------------------------------------------------------
+    # --- events of the socket -----------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         options = {"TCP_NODELAY": 1, "TCP_USER_TIMEOUT": int(1_000 * self._keepalive.tcp_timeout_s)}
         set_tcp_options(transport.get_extra_info("socket"), options)
-        self._h2.initiate_connection()
-        self._h2.update_settings(
-            {SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES, SettingCodes.MAX_FRAME_SIZE: FRAME_BYTES_MAX}
-        )
-        self._h2.max_inbound_frame_size = FRAME_BYTES_MAX  # such a frame may arrive with the acknowledgement
-        self._h2.increment_flow_control_window(_CONNECTION_WINDOW_BYTES)
-        self._flush()
+
+        settings = {
+            Setting.ENABLE_PUSH: 0,
+            Setting.INITIAL_WINDOW_SIZE: WINDOW_BYTES,
+            Setting.MAX_FRAME_SIZE: FRAME_BYTES_MAX,
+            Setting.MAX_HEADER_LIST_SIZE: HEADERS_BYTES_MAX,
+        }
+        window = frames.encode_window_update(0, _CONNECTION_WINDOW_BYTES)
+        self._write(frames.PREFACE + frames.encode_settings(settings) + window)
         self._ping_later()
 
     def data_received(self, data: bytes) -> None:
-        # A server's first frame must be SETTINGS. The fourth byte of a frame is its type.
-        if not self._received_bytes and data[3:4] not in (b"", _SETTINGS_FRAME):
+        # A server's first frame must be SETTINGS. The fourth byte of a frame is its kind.
+        if not self._received_bytes and len(data) > 3 and data[3] != frames.SETTINGS:
             self.close(_NOT_HTTP2)
             return
         self._received_bytes += len(data)
+        self._buffer += data
         try:
-            arrived = self._h2.receive_data(data)
-        except H2Error as error:
+            self._read_frames()
+        except (ValueError, struct.error, HPACKError) as error:
             self.close(f"the connection broke: {error}")
-            return
-        for event in arrived:
-            if stream := self._streams.get(getattr(event, "stream_id", 0)):
-                self._on_stream_event(stream, event)
-            else:
-                self._on_connection_event(event)
-        self._flush()
-
-    def _on_stream_event(self, stream: Http2Stream, event: events.Event) -> None:
-        stream.changed.set()
-        match event:
-            case events.DataReceived():
-                stream.data += event.data
-                stream.unacknowledged += event.flow_controlled_length
-            case events.ResponseReceived() | events.TrailersReceived():
-                stream.headers.update(cast(list[tuple[str, str]], event.headers))
-            case events.StreamEnded():
-                self.finish(stream, ENDED)
-            case events.StreamReset():
-                stream.reset_code = event.error_code
-                self.finish(stream, ENDED)
-
-    def _on_connection_event(self, event: events.Event) -> None:
-        match event:
-            case events.RemoteSettingsChanged() | events.WindowUpdated():
-                self.settled.set()
-                self._wake_writers()
-            case events.PingAckReceived():
-                self._ping_later()
-            case events.ConnectionTerminated():
-                self._on_goaway(event.last_stream_id or 0)
-
-    def _on_goaway(self, last_stream: int) -> None:
-        self.end = CLOSED
-        unprocessed = [stream for stream in self._streams.values() if stream.number > last_stream]
-        for stream in unprocessed:
-            stream.reset_code = ErrorCodes.REFUSED_STREAM
-            self.finish(stream, CLOSED)
-        if not self._streams:
-            self.close()
 
     def pause_writing(self) -> None:
         self._is_blocked = True
 
     def resume_writing(self) -> None:
         self._is_blocked = False
-        self._wake_writers()
+        asyncio.get_running_loop().call_soon(self._resume_streams)  # the transport is still inside its write
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost.set()
         self.close("timed out" if isinstance(exc, TimeoutError) else CLOSED)
+
+    # --- received frames ----------------------------------------------------------------------------------------------
+
+    def _read_frames(self) -> None:
+        """Handle the complete frames. This and the following methods raise if the server breaks the protocol."""
+        buffer = self._buffer
+        while len(buffer) >= FRAME_HEAD.size:
+            size_and_kind, flags, number = FRAME_HEAD.unpack_from(buffer)
+            size = size_and_kind >> 8
+            if size > FRAME_BYTES_MAX:
+                raise ValueError(f"a frame of {size:,} bytes is too large")
+            end = FRAME_HEAD.size + size
+            if len(buffer) < end:
+                return
+
+            payload = bytes(memoryview(buffer)[FRAME_HEAD.size : end])
+            del buffer[:end]
+            self._on_frame(size_and_kind & 0xFF, flags, number & NUMBER_MAX, payload)
+
+    def _on_frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
+        """Handle a frame. Unknown kinds are ignored, as are frames of streams that this side has ended."""
+        if (self._header_block is not None) != (kind == frames.CONTINUATION):
+            raise ValueError("the frames of some headers are out of order")
+
+        match kind:
+            case frames.DATA:
+                self._on_data(flags, number, payload)
+            case frames.WINDOW_UPDATE:
+                self._on_window_update(number, WORD.unpack(payload)[0] & NUMBER_MAX)
+            case frames.HEADERS | frames.CONTINUATION:
+                self._on_headers(flags, number, frames.content_of(kind, flags, payload))
+            case frames.PING if flags & frames.ACK:
+                self._ping_later()
+            case frames.PING:
+                self._write(encode_frame(frames.PING, frames.ACK, 0, payload))
+            case frames.SETTINGS if not flags & frames.ACK:
+                self._on_settings(dict(frames.SETTING.iter_unpack(payload)))
+            case frames.RST_STREAM if stream := self._streams.get(number):
+                (stream.reset_code,) = WORD.unpack(payload)
+                self.finish(stream, ENDED)
+            case frames.GOAWAY:
+                self._on_goaway(WORD.unpack_from(payload)[0] & NUMBER_MAX)
+            case frames.PUSH_PROMISE:
+                raise ValueError("the server pushes a stream")
+
+    def _on_data(self, flags: int, number: int, payload: bytes) -> None:
+        # The windows of the streams limit the memory, so that of the connection does not wait for their readers.
+        self._unacknowledged += len(payload)
+        if self._unacknowledged >= _CONNECTION_WINDOW_BYTES // 2:
+            self._write(frames.encode_window_update(0, self._unacknowledged))
+            self._unacknowledged = 0
+
+        stream = self._streams.get(number)
+        if stream is None:
+            return
+        stream.unacknowledged += len(payload)
+        if not stream.headers or stream.unacknowledged > WINDOW_BYTES:
+            raise ValueError("data has arrived before its headers, or beyond its window")
+
+        stream.data += frames.content_of(frames.DATA, flags, payload) if flags & frames.PADDED else payload
+        stream.changed.set()
+        if flags & frames.END_STREAM:
+            self.finish(stream, ENDED)
+
+    def _on_headers(self, flags: int, number: int, part: bytes) -> None:
+        block = self._header_block or _HeaderBlock(number, bool(flags & frames.END_STREAM), bytearray())
+        block.data.extend(part)
+        if number != block.stream or len(block.data) > HEADERS_BYTES_MAX:
+            raise ValueError("some headers are too large, or out of order")
+        self._header_block = None if flags & frames.END_HEADERS else block
+        if self._header_block is not None:
+            return
+
+        # The headers of ended streams are decoded, too, because later ones may refer to them.
+        fields = cast(Iterable[tuple[bytes, bytes]], self._decoder.decode(bytes(block.data), raw=True))
+        headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in fields}
+        stream = self._streams.get(number)
+        if stream is None or headers.get(":status", "").startswith("1"):  # the real response follows such a status
+            return
+        if not (block.ends_stream if stream.headers else ":status" in headers):
+            raise ValueError("a response has no status, or trailers before its end")
+
+        stream.headers.update(headers)
+        if block.ends_stream:
+            self.finish(stream, ENDED)
+
+    def _on_window_update(self, number: int, size: int) -> None:
+        if not number:
+            self._window += size
+        elif stream := self._streams.get(number):
+            stream.credit += size
+        self._resume_streams()
+
+    def _on_settings(self, settings: dict[int, int]) -> None:
+        frame_bytes_max = settings.get(Setting.MAX_FRAME_SIZE, self._frame_bytes_max)
+        self._frame_bytes_max = min(frame_bytes_max, FRAME_BYTES_MAX)
+        self._stream_window = settings.get(Setting.INITIAL_WINDOW_SIZE, self._stream_window)
+        self._streams_max = settings.get(Setting.MAX_CONCURRENT_STREAMS, self._streams_max)
+
+        self._write(encode_frame(frames.SETTINGS, frames.ACK, 0))
+        self.settled.set()
+        self._resume_streams()
+
+    def _on_goaway(self, last_stream: int) -> None:
+        """Let the accepted streams end, as a stopping node or a reloading proxy expects."""
+        self.end = CLOSED
+        unprocessed = [stream for stream in self._streams.values() if stream.number > last_stream]
+        for stream in unprocessed:
+            stream.reset_code = ErrorCode.REFUSED_STREAM
+            self.finish(stream, CLOSED)
+        if not self._streams:
+            self.close()
 
     # --- pings --------------------------------------------------------------------------------------------------------
 
@@ -247,8 +347,7 @@ class Http2Connection(asyncio.Protocol):
 
     def _ping(self) -> None:
         self._check_later(was_silent=False)
-        self._h2.ping(bytes(8))
-        self._flush()
+        self._write(encode_frame(frames.PING, 0, 0, bytes(8)))
 
     def _check_later(self, *, was_silent: bool) -> None:
         self._timer = asyncio.get_running_loop().call_later(

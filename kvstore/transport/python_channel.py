@@ -19,11 +19,11 @@ from urllib.parse import unquote
 from google.protobuf.message import DecodeError
 from grpc import StatusCode
 from grpc.aio import EOF, AioRpcError, Metadata
-from h2.errors import ErrorCodes
 
 from kvstore.system.host_names import connect, host_of
 from kvstore.transport.credentials import CallMetadata
 from kvstore.transport.http2 import CLOSED, ENDED, Http2Connection, Http2Stream, Keepalive
+from kvstore.transport.http2_frames import ErrorCode
 
 CONNECT_S_MAX: Final = 20.0
 NOT_SENT_MESSAGE: Final = "failed to connect to all addresses"
@@ -49,10 +49,10 @@ _CODES_OF_HTTP: Final = {
 }
 """From gRPC's `http-grpc-status-mapping.md`. All others are UNKNOWN."""
 _CODES_OF_RESETS: Final[dict[int, StatusCode]] = {
-    ErrorCodes.REFUSED_STREAM: StatusCode.UNAVAILABLE,
-    ErrorCodes.CANCEL: StatusCode.CANCELLED,
-    ErrorCodes.ENHANCE_YOUR_CALM: StatusCode.RESOURCE_EXHAUSTED,
-    ErrorCodes.INADEQUATE_SECURITY: StatusCode.PERMISSION_DENIED,
+    ErrorCode.REFUSED_STREAM: StatusCode.UNAVAILABLE,
+    ErrorCode.CANCEL: StatusCode.CANCELLED,
+    ErrorCode.ENHANCE_YOUR_CALM: StatusCode.RESOURCE_EXHAUSTED,
+    ErrorCode.INADEQUATE_SECURITY: StatusCode.PERMISSION_DENIED,
 }
 """From gRPC's `PROTOCOL-HTTP2.md`. All others are INTERNAL."""
 _TIMEOUT_MAX: Final = 99_999_999
@@ -187,22 +187,40 @@ class Call:
         """Set if this side has ended the call."""
 
     async def _stream(self) -> tuple[Http2Connection, Http2Stream]:
+        if self._begun is None:
+            await self._begin()
+        if self._failure is not None:
+            raise self._fail(*self._failure)
+        assert self._begun is not None, "it has begun or failed"
+        return self._begun
+
+    async def _begin(self) -> None:
         async with self._beginning:
             if self._begun is None and self._failure is None:
                 try:
                     self._begun = await self._channel.begin(self._method.path, self._metadata)
                 except ConnectionError as error:
                     self._fail(StatusCode.UNAVAILABLE, f"{NOT_SENT_MESSAGE}: {error}")
-        if self._failure is not None:
-            raise self._fail(*self._failure)
-        assert self._begun is not None, "it has begun or failed"
-        return self._begun
 
     async def write(self, message: Any, *, is_last: bool = False) -> None:
         """Send a message, and return when it was written."""
-        connection, stream = await self._stream()
+        await self._stream()
+        self.write_nowait(message, is_last=is_last)
+        await self.drain()
+
+    def write_nowait(self, message: Any, *, is_last: bool = False) -> bool:
+        """Send a message of a call that has begun. Return whether it was written; otherwise `drain` must follow."""
+        assert self._begun is not None, "an earlier message has begun the call"
+        connection, stream = self._begun
         data = self._method.encode(message)
-        await connection.send(stream, _PREFIX.pack(False, len(data)) + data, is_last=is_last)
+        connection.send(stream, _PREFIX.pack(False, len(data)) + data, is_last=is_last)
+        return not (stream.unsent or stream.end)
+
+    async def drain(self) -> None:
+        """Return when the last message was written."""
+        assert self._begun is not None, "a message has begun the call"
+        connection, stream = self._begun
+        await connection.drain(stream)
         if stream.end:
             self._check_status(stream)
 
@@ -241,6 +259,13 @@ class Call:
             trailers = [(name, b64decode(value + "==")) for name, value in headers.items() if name.endswith("-bin")]
             raise _error(code, unquote(headers.get("grpc-message", "")), *trailers)
 
+    def unfinished_bytes(self) -> tuple[int, int]:
+        """See `Http2Connection.unfinished_bytes`."""
+        if self._begun is None:
+            return 0, 0
+        connection, stream = self._begun
+        return connection.unfinished_bytes(stream)
+
     def cancel(self) -> None:
         self._fail(StatusCode.CANCELLED, CLOSED)
 
@@ -266,10 +291,10 @@ def _error_without_status(stream: Http2Stream) -> AioRpcError:
         return _error(_CODES_OF_HTTP.get(status, StatusCode.UNKNOWN), f"the answer is {answer}; {PROXY_HINT}")
 
     reset = stream.reset_code
-    if reset == ErrorCodes.REFUSED_STREAM and not headers:  # HTTP/2 guarantees that nothing was processed
+    if reset == ErrorCode.REFUSED_STREAM and not headers:  # HTTP/2 guarantees that nothing was processed
         return _error(StatusCode.UNAVAILABLE, f"{NOT_SENT_MESSAGE}: the call was refused")
     if reset is not None:
-        name = reset.name if isinstance(reset, ErrorCodes) else f"code {reset}"
+        name = next((code.name for code in ErrorCode if code == reset), f"code {reset}")
         return _error(_CODES_OF_RESETS.get(reset, StatusCode.INTERNAL), f"the call was reset ({name}); {PROXY_HINT}")
 
     if stream.end == ENDED:

@@ -19,6 +19,7 @@ from time import monotonic
 from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
+from kvstore.client.rpc.transfers import STALLED_S
 from kvstore.client.rpc.transport import WAIT_S, decode_error, last_call_of
 from kvstore.core.errors import KvError, NotConnected, OutcomeUnknown, Overloaded
 from kvstore.system.sockets import set_tcp_options
@@ -33,8 +34,6 @@ RECONNECT_S: Final = 5.0
 """Seconds after a failure to connect, or a dismissal by the node, in which no attempt is made."""
 IDLE_S: Final = 1.0
 """After this many seconds without a call, the socket is checked before it is used: a proxy may have closed it."""
-STALLED_S: Final = 1.0
-"""A transfer has stalled if it has not advanced for this many seconds."""
 _RECEIVE_BYTES: Final = 32 << 10
 _UNANSWERED: Final = pb.Failure(code=OutcomeUnknown.code, message="the node stopped before it answered the call")
 

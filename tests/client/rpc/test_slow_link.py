@@ -8,6 +8,7 @@ import pytest
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc import framed_transport, long_polls, write_attempts
+from kvstore.transport import python_channel
 from tests.support.server.real_nodes import running_cluster, until
 
 BYTES_PER_S = 500_000
@@ -16,7 +17,7 @@ SIZE = 2_000_000
 
 
 class SlowLink:
-    """Relays the framed connections of all clients, which share one rate."""
+    """Relays the connections that carry the calls of all clients, which share one rate."""
 
     def __init__(self):
         self.relayed, self.servers, self.writers, self._busy = 0, [], [], asyncio.Lock()
@@ -43,19 +44,24 @@ class SlowLink:
         writer.close()
 
 
-@pytest.fixture
-async def far(tmp_path, monkeypatch):
+async def until_on_link(db):
+    transports = [each.transport for each in db._runtime.pool.connections]
+    moving = [each for each in transports if isinstance(each, framed_transport.FramedTransport)]
+    await until(lambda: all(each.is_framed for each in moving), "sessions did not move")
+
+
+@pytest.fixture(params=["auto", pytest.param("grpc", marks=pytest.mark.heavy)])
+async def far(request, tmp_path, monkeypatch):
     """Yield a client behind the link, the link, and the cursor before PAIRS were written."""
     async with running_cluster(tmp_path, 3) as cluster:
         url, link = "kv://" + ",".join(member.client for member in cluster.members), SlowLink()
         async with AsyncClient(url, timeout=60) as near, near.watch() as watch:
             cursor = watch.cursor
             await near.put_many(PAIRS)
-        monkeypatch.setattr(framed_transport, "connect", link.open)
-        async with AsyncClient(url, timeout=60) as db:
+        monkeypatch.setattr(python_channel if request.param == "grpc" else framed_transport, "connect", link.open)
+        async with AsyncClient(url, timeout=60, transport=request.param) as db:
             await db.get_many([str(number) for number in range(50)])
-            connections = [each for each in db._runtime.pool.connections if each.transport is not None]
-            await until(lambda: all(each.transport.is_framed for each in connections), "sessions did not move")
+            await until_on_link(db)
             yield db, link, cursor
         for each in link.servers + link.writers:
             each.close()
@@ -89,8 +95,7 @@ async def test_a_write_without_a_leader_gets_more_time_after_it_has_expired_on_i
     for node in ("n1", "n2", "n3", None):  # only connections that have become framed use the link
         await db.route_to(node=node)
         await carts.get("k")
-    connections = [each for each in db._runtime.pool.connections if each.transport is not None]
-    await until(lambda: all(each.transport.is_framed for each in connections), "sessions did not move")
+    await until_on_link(db)
     monkeypatch.setattr(write_attempts, "ATTEMPT_S_MAX", 0.3)
     await carts.put("k", bytes(BYTES_PER_S), timeout=30)
     assert link.relayed < 3.5 * BYTES_PER_S
