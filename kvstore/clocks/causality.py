@@ -87,6 +87,9 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
         """What twins have in common. Two replicas may each accept another write under one reused operation id."""
         return (self.client, self.sequence, self.fingerprint)
 
+    def has_expired(self, wall: int) -> bool:
+        return 0 < self.expires <= wall
+
     def follows_in_client(self, other: "Sibling") -> bool:
         """Return whether the client of this write has made the other one before."""
         return 0 != self.client == other.client and other.sequence < self.sequence
@@ -105,7 +108,7 @@ class Versions(msgspec.Struct, frozen=True):
     @property
     def is_deleted(self) -> bool:
         """Whether a reader finds no value: at most tombstones are left."""
-        return all(sibling.value is None for sibling in self.siblings)
+        return all(sibling.value is None for sibling in without_overwritten(self.siblings))
 
     @property
     def writes(self) -> tuple[Sibling, ...]:
@@ -117,11 +120,8 @@ class Versions(msgspec.Struct, frozen=True):
             return self.siblings
         oldest_first = sorted(self.siblings, key=lambda each: (each.renewed, write_order(each)))
         newest = {each.identity: each for each in oldest_first}
-        writes = [each for each in self.siblings if not each.client or newest[each.identity] is each]
-
-        for marked in [each for each in writes if each.fingerprint == OVERWRITE_MARK and each.value is not None]:
-            writes = [each for each in writes if not marked.overwrites(each)]
-        return tuple(writes)
+        writes = tuple(each for each in self.siblings if not each.client or newest[each.identity] is each)
+        return without_overwritten(writes)
 
     @property
     def values(self) -> list[bytes]:
@@ -139,6 +139,14 @@ class Versions(msgspec.Struct, frozen=True):
 
 EMPTY_VERSIONS = Versions({})
 """The state of a key that was never written."""
+
+
+def without_overwritten(siblings: tuple[Sibling, ...]) -> tuple[Sibling, ...]:
+    """Leave out the values that an overwrite hides (`overwrites.py`). It does so even after it has expired."""
+    if len(siblings) > 1:
+        for marked in [each for each in siblings if each.fingerprint == OVERWRITE_MARK]:
+            siblings = tuple(each for each in siblings if not marked.overwrites(each))
+    return siblings
 
 
 # ── writing and merging ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -368,7 +376,7 @@ def fully_expired_at(versions: Versions) -> Millis | None:
     9
     """
     last = 0
-    for sibling in versions.siblings:
+    for sibling in without_overwritten(versions.siblings):
         if sibling.value is not None:
             if not sibling.expires:
                 return None
@@ -378,15 +386,15 @@ def fully_expired_at(versions: Versions) -> Millis | None:
 
 def without_expired(versions: Versions, wall: Millis) -> Versions:
     """Return the versions without the siblings that have expired by that instant, as if a write had replaced them."""
-    if not any(0 < each.expires <= wall for each in versions.siblings):
+    if not any(each.has_expired(wall) for each in versions.siblings):
         return versions
-    return Versions(versions.context, tuple(each for each in versions.siblings if not 0 < each.expires <= wall))
+    return Versions(versions.context, tuple(each for each in versions.siblings if not each.has_expired(wall)))
 
 
 def expired_as_tombstones(versions: Versions, wall: int) -> Versions:
     """Return the versions without the content of expired siblings. A renewal carries its value, and brings it back."""
     siblings = (
-        msgspec.structs.replace(each, value=None) if 0 < each.expires <= wall else each for each in versions.siblings
+        msgspec.structs.replace(each, value=None) if each.has_expired(wall) else each for each in versions.siblings
     )
     return Versions(versions.context, tuple(siblings))
 

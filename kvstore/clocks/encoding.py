@@ -119,12 +119,12 @@ def visible_at(data: bytes, wall: Millis, *, keeps_expiries: bool = False) -> by
     if not may_expire(data):
         return data  # the usual case
     versions = decode(data)
-    if all(not each.expires or each.expires > wall for each in versions.siblings):
+    if not any(each.has_expired(wall) for each in versions.siblings):
         return data
 
     siblings = (
         msgspec.structs.replace(each, value=None, expires=each.expires if keeps_expiries else 0)
-        if 0 < each.expires <= wall
+        if each.has_expired(wall)
         else each
         for each in versions.siblings
     )

@@ -16,10 +16,6 @@ HIDDEN_MAX: Final = 64
 """Beyond this number, a key keeps the oldest hidden values, which a replica that is away may have, and the newest."""
 
 
-def is_hidden(sibling: Sibling, wall: int) -> bool:
-    return 0 < sibling.expires <= wall
-
-
 def hidden_after_write(known: Versions, seen: Context, wall: int, final_until: int) -> list[Sibling]:
     """Return the hidden values that a write leaves.
 

@@ -26,7 +26,7 @@ def renewed_values(
 ) -> tuple[Sibling, ...]:
     """Return the values whose expiry an `Expire` edit changes, each with its new one. Expired values stay expired."""
     edit = edits.decode(command.value)
-    alive = [each for each in known.siblings if each.value is not None and not 0 < each.expires <= wall]
+    alive = [each for each in known.siblings if each.value is not None and not each.has_expired(wall)]
     renewed = []
     for each in alive:
         # Readers get merged or equal siblings as one value, with the last expiry. If it meets the condition, all do.

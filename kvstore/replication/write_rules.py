@@ -43,7 +43,6 @@ from kvstore.data_model.commands import RETURNS_SUM, Command, Kind, PutBatch, fi
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.crdt.causal_records import content_at
 from kvstore.replication.dropped_values import DroppedValue, Reason
-from kvstore.replication.hidden_values import is_hidden
 from kvstore.replication.renewals import renewed_values, with_renewals
 
 Result = tuple[int, int, int, bytes]
@@ -262,7 +261,7 @@ def _resolve_overwrite(resolve: Resolver, proposal: Proposal, sibling: Sibling, 
     if command.context.startswith(STRANDED) and not sibling.fingerprint:
         sibling = replace(sibling, fingerprint=OVERWRITE_MARK)
 
-    missed = (each for each in known.siblings if not (covers(context, each.dot) or is_hidden(each, wall)))
+    missed = (each for each in known.siblings if not (covers(context, each.dot) or each.has_expired(wall)))
     own = [each.dot for each in missed if sibling.follows_in_client(each)]
     others = Versions(known.context, tuple(each for each in known.siblings if each.dot not in own))
     write = resolve(Proposal(command, context, others), sibling, wall)

@@ -85,3 +85,25 @@ def test_a_write_with_the_version_of_an_overwrite_does_not_uncover_the_value_tha
         cluster.settle()
         for node in cluster.nodes:
             assert cluster.client(near=node).get_many("abc") == {"a": b"newer", "b": b"newer"}
+
+
+def test_an_overwrite_that_expires_does_not_uncover_the_value_that_it_hides():
+    with SimCluster(mode="multileader", partitions=1) as cluster:
+        db = cluster.client()
+        first = db.write("a", b"0").receipt.node
+        other = cluster.client(near=first)
+        cluster.partition([first])
+        db.put_many(dict.fromkeys("ab", b"old"), replace=True)
+        other.put("b", b"other")
+        cluster.kill(first)
+        db.put_many(dict.fromkeys("ab", b"new"), replace=True, ttl=30)
+        expires = db.read("a").expires
+        cluster.mend()
+        cluster.settle()
+        assert db.get("a") == b"new" and db.read("a").expires == expires
+
+        for pause_s in ((expires - cluster.utcnow()).total_seconds() + 1, 60):  # before and after its removal
+            cluster.sleep(pause_s)
+            for node in cluster.nodes:
+                reader = cluster.client(near=node)
+                assert dict(reader.scan()) == {b"b": b"other"} and not reader.exists("a")

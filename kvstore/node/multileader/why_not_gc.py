@@ -18,7 +18,7 @@ def explain_tombstone(replica: MultileaderReplica, key: bytes, wall: Millis) -> 
     """Return the answer as of the wall time `wall`."""
     try:
         siblings = replica.state.table.known(key).siblings
-        if any(each.value is not None and not 0 < each.expires <= wall for each in siblings):
+        if any(each.value is not None and not each.has_expired(wall) for each in siblings):
             return _answer("alive")
         return _answer("kept" if siblings else "absent", replica.tombstone_collector.objections(replica.state, key))
     except Corruption as error:

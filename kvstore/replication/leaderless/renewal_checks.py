@@ -10,7 +10,6 @@ from kvstore.clocks.causality import Versions, write_order
 from kvstore.clocks.encoding import encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, NodeId
-from kvstore.replication.hidden_values import is_hidden
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Record
 from kvstore.replication.leaderless.state import ReplicaState
@@ -40,7 +39,7 @@ class RenewalChecks:
         """Begin a check if a key has many values that have expired by all clocks."""
         certain = now.wall - state.clock.ahead_ms_max
         can_succeed = state.down.isdisjoint(state.peers) and state.clock.is_wall_checked
-        if not can_succeed or sum(is_hidden(each, certain) for each in after.siblings) < VALUES_MIN:
+        if not can_succeed or sum(each.has_expired(certain) for each in after.siblings) < VALUES_MIN:
             return
 
         if earlier := self._checks.get(key):
@@ -77,7 +76,7 @@ class RenewalChecks:
 
         # The newest sibling stays, because a reader that takes the newest would otherwise get an older value.
         newest = max(known.siblings, key=write_order, default=None)
-        left = tuple(each for each in known.siblings if each is newest or not is_hidden(each, check.certain))
+        left = tuple(each for each in known.siblings if each is newest or not each.has_expired(check.certain))
         after = Versions(known.context, left)
         record = encode(after)
         state.store(key, record, after, [])

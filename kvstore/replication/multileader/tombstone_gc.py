@@ -152,13 +152,14 @@ class TombstoneCollector:
             self.tombstones.retry_at([key], Millis(wall + RETRY_DELAY_MS))
             return True  # the key is in the queue again, and does not wait for the stable vector
 
-        gone = [each for each in siblings if each.value is None or 0 < each.expires <= wall]
+        gone = [each for each in siblings if each.value is None or each.has_expired(wall)]
         final = [each for each in gone if not self._may_be_renewed(state, each)]
         self._awaits_round |= len(final) < len(gone)
 
         stable = [each for each in final if covers(self._stable, each.dot)]
-        left = [each for each in siblings if each not in stable]
-        if stable and len(gone) < len(siblings) and (newest := max(siblings, key=write_order)) in stable:
+        # The values that an overwrite hides have all arrived once it is stable, and would appear again without it.
+        left = [each for each in siblings if each not in stable and not any(mark.overwrites(each) for mark in stable)]
+        if stable and any(each not in gone for each in left) and (newest := max(siblings, key=write_order)) in stable:
             left.append(replace(newest, value=None))
 
         after = build_versions(left)
