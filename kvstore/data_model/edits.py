@@ -315,7 +315,7 @@ def _add(text: bytes | None, edit: Increment | IncrementFloat) -> tuple[bytes, E
         raise NotANumber("the value is not a 64-bit integer in decimal text; nothing was written")
     number += edit.amount
     if not INTEGER_MIN <= number <= INTEGER_MAX:
-        raise NumberOutOfRange("the sum would leave 64 bits; nothing was written")
+        raise sum_out_of_range()
     return b"%d" % number, EditResult(True, number)
 
 
@@ -394,3 +394,7 @@ def decode_reply(data: bytes, key: bytes) -> EditResult:
     if isinstance(reply, _Refusal):
         raise error_from_wire(reply.code, reply.message, {"key": key})
     return reply
+
+
+def sum_out_of_range() -> NumberOutOfRange:
+    return NumberOutOfRange("the sum would leave 64 bits; nothing was written")

@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from kvstore import codecs
+from kvstore.errors import NumberOutOfRange
 from kvstore.replication import write_rules
 from kvstore.testing import SimCluster
 
@@ -50,3 +52,33 @@ def test_a_session_increments_without_the_read_quorum():
         session = cluster.client(near=1).session()
         cluster.stop("n3")
         assert [session.increment("visits") for _ in range(2)] == [1, 2]
+
+
+WITH_LEADER = [lambda db: db.increment("hits"), lambda db: db.run_transaction(lambda tx: tx.increment("hits"))]
+
+
+@pytest.mark.parametrize("increment", WITH_LEADER)
+@pytest.mark.parametrize("mode", ["leader", "leaderless"])
+def test_the_sum_of_a_copied_counter_stays_within_64_bits(mode, increment):
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("source", mode=mode, **({} if mode == "leader" else {"conflicts": "crdt"}))
+        source = db.keyspace("source")
+        source.counter("hits").add(2**63 - 2)
+        db.space(codec=codecs.stored).put("hits", source.space(codec=codecs.stored).get("hits"))
+
+        assert increment(db) == 2**63 - 1
+        with pytest.raises(NumberOutOfRange):
+            increment(db)
+        assert db.counter("hits").value() == 2**63 - 1
+
+
+@pytest.mark.parametrize("increment", [*WITH_LEADER, lambda db: db.counter("hits").increment()])
+def test_a_counter_keeps_its_sum_and_its_expiry_in_its_last_second(increment):
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        cluster.sleep(1.1 - cluster.utcnow().microsecond / 1e6)
+        db.counter("hits").add(10)
+        db.expire("hits", 0.8)
+        expires = db.read("hits").expires
+        assert increment(db) == 11 and db.read("hits").expires == expires
