@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from kvstore import codecs
-from kvstore.core.errors import CodecError, InvalidRequest
+from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest
 from kvstore.testing import SimCluster
 
 pydantic = pytest.importorskip("pydantic")
@@ -180,6 +180,32 @@ def test_decimals_are_equal_by_value(db, define):
 def test_only_a_field_of_decimals_ignores_trailing_zeros(db, kind):
     releases = indexed(db, kind, "number", a=kind(number="3.1"), b=kind(number="3.10"))
     assert list(releases.find(number=Decimal("3.10"))) == [b"b"]
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        msgspec.defstruct("Item", [("net_price", Decimal)], rename="camel"),
+        pydantic.create_model("Item", net_price=(Decimal | None, None)),
+    ],
+)
+def test_a_unique_index_compares_decimals_by_value(db, kind):
+    prefix = f"unique{next(NUMBERS)}/"
+    items = db.documents(prefix, kind)
+    items.create_index("net_price", unique=True)
+    items.put("a", kind(net_price=Decimal("1.5")))
+    items.put("a", kind(net_price=Decimal("1.50")))
+    for price in ("1.5", "1.500"):
+        with pytest.raises(DuplicateValue):
+            items.put("b", kind(net_price=Decimal(price)))
+
+    untyped = db.documents(prefix, dict)  # it compares texts, as older clients do
+    untyped.put("b", dict.fromkeys(untyped.get("a"), "1.5"))
+    assert items.update("b", lambda item: item).net_price == Decimal("1.5")
+    items.create_index("net_price", unique=True, rebuild=True)
+    items.drop_index("net_price")
+    with pytest.raises(DuplicateValue):
+        items.create_index("net_price", unique=True)
 
 
 def test_the_advice_for_a_subclass_works():
