@@ -24,6 +24,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.partitioning.keyspaces import Settings
+from kvstore.testing import SimCluster
 from tests.support.node.causal_feeds import N1, N2, N3, events, values
 from tests.support.node.three_nodes import SteppedCluster
 from tests.support.seeds import heavy_after
@@ -176,3 +177,15 @@ def test_compacted_logs_are_reported() -> None:
     for node in notes.cluster.names:
         answer = notes.cluster.answer(node, FeedRequest(notes.partition_id, position))
         assert isinstance(answer, Failure) and isinstance(answer.error(), FeedCompacted)
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_late_watch_gets_a_put_that_has_expired_and_was_removed(conflicts) -> None:
+    with SimCluster(1, mode="multileader", conflicts=conflicts, partitions=1, feed_retention="1d") as cluster:
+        db = cluster.client()
+        with db.watch() as watch:
+            cursor = watch.cursor
+        db.put("mail", b"hello", ttl=1)
+        cluster.sleep(90)
+        with db.watch(since=cursor) as watch:
+            assert [next(watch).value, next(watch).kind] == [b"hello", "delete"]
