@@ -17,7 +17,7 @@ from bench.harness.cold_disk import can_limit_reads
 from bench.harness.paired import Rounds, sample_cpu, take_turns
 from bench.harness.report import OTHER_CPU_SHARE_NOISY, Row, facts_line, machine_facts, row_of
 from bench.harness.store import BenchError, MeasuredStore
-from bench.harness.workers import GRPC, WORKER_OPS, connect_workers, measure_batches, measure_workers
+from bench.harness.workers import GRPC, GRPC_ALONE, WORKER_OPS, connect_workers, measure_batches, measure_workers
 from bench.harness.workload import KEY_COUNT_DEFAULT
 from bench.load import (
     NODES_DEFAULT,
@@ -91,7 +91,7 @@ class Table(NamedTuple):
 
 
 TABLES: Final = (
-    Table("workers", ("get", "put"), WORKERS, (OURS, *OTHER_MODES, GRPC, *PEERS)),
+    Table("workers", ("get", "put"), WORKERS, (OURS, *OTHER_MODES, GRPC_ALONE, GRPC, *PEERS)),
     Table("one worker", ("get", "put"), 1, (OURS, "etcd")),
     Table("ycsb", ("E", "A"), WORKERS, (OURS, *OTHER_MODES, "etcd")),
     Table("few keys", ("get", "put"), WORKERS, (OURS, *OTHER_MODES, "etcd"), key_count=2_000),

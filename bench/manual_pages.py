@@ -9,7 +9,7 @@ from typing import Final
 from bench.compare import OURS
 from bench.harness.paired import margin_of
 from bench.harness.report import ROOT, Row, error_remarks, interval_text
-from bench.harness.workers import GRPC
+from bench.harness.workers import GRPC, GRPC_ALONE
 
 PAGES: Final = (
     ROOT / "README.md",
@@ -21,6 +21,7 @@ README_ROWS: Final = {
     OURS: "leader",
     "multileader": "multi-leader",
     "leaderless": "leaderless",
+    GRPC_ALONE: "leader, with our client on gRPC alone",
     GRPC: "leader, with a stock gRPC client",
 }
 LINE_LENGTH: Final = 120

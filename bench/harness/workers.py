@@ -9,7 +9,7 @@ from typing import Final
 
 from bench.harness.store import MeasuredStore
 from bench.harness.workload import BATCH_PUTS, VALUE_BYTES, CpuSample, LoadResult, key_of
-from bench.stores.worker_clients import CLIENTS, open_grpc
+from bench.stores.worker_clients import CLIENTS, open_grpc, open_kvstore
 from kvstore.benchmark.distributions import latest, uniform
 from kvstore.benchmark.pool import WorkerPool
 from kvstore.benchmark.worker import OpenClient, StoreClient
@@ -17,6 +17,8 @@ from kvstore.benchmark.workloads import Operation, Workload
 
 GRPC: Final = "gRPC"
 """The name of a kvstore cluster that workers call through generated stubs."""
+GRPC_ALONE: Final = "gRPC alone"
+"""The name of one that they call through our client, with `transport="grpc"`."""
 WORKER_OPS: Final = {
     "put": Workload({Operation.UPDATE: 1.0}, uniform, key_of, VALUE_BYTES),
     "get": Workload({Operation.READ: 1.0}, uniform, key_of, VALUE_BYTES),
@@ -29,6 +31,8 @@ def connect_workers(pool: WorkerPool, store: MeasuredStore) -> None:
 
 
 def _client_of(store: MeasuredStore, workers: int) -> OpenClient:
+    if store.name == GRPC_ALONE:
+        return partial(open_kvstore, store.endpoints, workers, transport="grpc")
     open_client = open_grpc if store.name == GRPC else CLIENTS[store.generator]
     return partial(open_client, store.endpoints, workers)
 

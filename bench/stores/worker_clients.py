@@ -81,11 +81,13 @@ class ValkeyClient:
         raise TypeError("Valkey does not keep its keys in order")
 
 
-def open_kvstore(endpoints: Sequence[str], _workers: int) -> AbstractContextManager[StoreClient]:
+def open_kvstore(
+    endpoints: Sequence[str], _workers: int, transport: str = "auto"
+) -> AbstractContextManager[StoreClient]:
     from bench.stores.kvstore_load import KEYSPACE
     from kvstore.client import Client
 
-    return Client(f"kv://{','.join(endpoints)}/{KEYSPACE}", timeout=CALL_TIMEOUT_S)
+    return Client(f"kv://{','.join(endpoints)}/{KEYSPACE}", timeout=CALL_TIMEOUT_S, transport=transport)
 
 
 @contextmanager

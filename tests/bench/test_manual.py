@@ -53,6 +53,7 @@ def test_one_command_writes_every_table(background):
     assert changed == set(sections()) - {"cold"}
     assert set(manual.NAMES) <= set(sections())
     assert "| put | kvstore, gRPC | 800 | 0.80 | 0.76–0.82 | 6 |" in sections()["workers"]
+    assert "| leader, with our client on gRPC alone | 800 |" in sections()["summary of workers"]
     assert "| multi-leader | 800 | 0.80 | 800 | 0.80 |" in sections()["summary of workers"]
     assert "| lock | etcd | 3,000 | 2,000 | 1.50 | 1.40–1.60 | 6 | 40 | 50 |" in sections()["tasks"]
     assert "up to 5 %" in sections()["summary of workers"]
