@@ -309,6 +309,8 @@ def reply_size(answer: Answer) -> int:
         return REPLY_OVERHEAD_BYTES + len(answer.results)
     if isinstance(answer, Found):
         return REPLY_OVERHEAD_BYTES + len(answer.versions)
+    if isinstance(answer, FeedFound):
+        return REPLY_OVERHEAD_BYTES + len(answer.feed) + len(answer.position)
     return REPLY_OVERHEAD_BYTES + sum(len(part) for part in astuple(answer) if isinstance(part, bytes | str))
 
 

@@ -5,6 +5,8 @@ position up to which the client has read the partition's change feed.
 
 * The request router calls `on_request`. If there are matching changes, they are the answer. Otherwise the request
   becomes a *poll*: it waits, and costs nothing until a matching key is written.
+* The watchers of one prefix get the same answer, so their next requests are equal. Only the first is routed and
+  searched. The others wait beside it (`join_equal_poll`).
 * At the end of each step, the node calls `finish`, which answers the polls that the step's writes match.
 * `on_heartbeat` answers the polls that have waited long enough with the present position, and closes unused feeds.
 
@@ -103,6 +105,8 @@ class Feeds:
         self._watched_by_log: dict[ReplicaSetId, WatchedLog] = {}
         """Watched partitions by the replica set whose log has their changes."""
         self.polls: dict[int, WaitingPoll] = {}
+        self._new_polls: dict[FeedRequest, int] = {}
+        """The ids of the requests that have become polls since the last heartbeat. Some may be answered by now."""
         self.backlog: Backlog[tuple[int, FeedRequest, Millis]] = Backlog()
         """Request ids and requests, with the time of their arrival."""
         self.examined = 0
@@ -166,9 +170,16 @@ class Feeds:
 
         # Nothing matches yet, so the request becomes a poll.
         until = Millis(now + min(request.wait_ms, EXPIRY_WAIT_MS_MAX if request.expirations else WAIT_MS_MAX))
-        self.polls[request_id] = WaitingPoll(feed_id, key_filter, until, position.get(LOG, 0))
-        self._due.setdefault(until // 1_000, set()).add(request_id)
-        watched.add(request_id, key_filter)
+        self._add_waiting(request_id, WaitingPoll(feed_id, key_filter, until, position.get(LOG, 0)))
+        self._new_polls[request] = request_id
+
+    def join_equal_poll(self, request_id: int, request: FeedRequest) -> bool:
+        """Let a request wait as if it had arrived with an equal one that still waits. Return False if there is none."""
+        first = self._new_polls.get(request)
+        if first is None or first not in self.polls:
+            return False
+        self._add_waiting(request_id, self.polls[first])
+        return True
 
     def resume(self, now: Millis) -> Iterator[tuple[int, FeedRequest]]:
         """At the end of a step: yield the deferred requests that still fit into it. Their delay counts as waiting."""
@@ -203,6 +214,7 @@ class Feeds:
     def on_heartbeat(self, out: StepOutput, partition_of: Callable[[PartitionId], AnyPartition | None]) -> None:
         """At every heartbeat: answer requests that have waited long enough, or whose partition is gone."""
         now = out.now.monotonic
+        self._new_polls.clear()  # a request that joins one of them takes over the end of its wait
         for second in [second for second in self._due if second < now // 1_000]:
             for request_id in list(self._due.get(second, ())):
                 self._end_wait(out, request_id)
@@ -310,6 +322,11 @@ class Feeds:
         return FeedFound(EMPTY_FEED, encode_context(watched.position), behind_ms, watched.feed.receipt())
 
     # ── waiting requests ──────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _add_waiting(self, request_id: int, poll: WaitingPoll) -> None:
+        self.polls[request_id] = poll
+        self._watched[poll.feed_id].add(request_id, poll.key_filter)
+        self._due.setdefault(poll.until // 1_000, set()).add(request_id)
 
     def _remove_waiting(self, request_id: int) -> None:
         poll = self.polls.pop(request_id)

@@ -54,6 +54,41 @@ def test_no_change_is_skipped(watched: Watched, monkeypatch: pytest.MonkeyPatch,
     ]
 
 
+def poll(watched, prefix=b"k", wait_ms=60_000):
+    request = FeedRequest(watched.partition_id, watched.position, prefix, False, wait_ms)
+    return watched.cluster.request(watched.leader, request, deadline_ms=90_000)
+
+
+def test_equal_polls_share_one_search(watched, monkeypatch):
+    find, searched = change_search.ChangeSearch.find, []
+    monkeypatch.setattr(change_search.ChangeSearch, "find", lambda *each: searched.append(each) or find(*each))
+    equal = [poll(watched) for _ in range(5)]
+    other = poll(watched, b"other")
+    watched.put(b"k1", b"")
+
+    answers = watched.cluster.answers
+    assert len(searched) == 2
+    assert [[change.key for change in changes(answers[each])] for each in equal] == [[b"k1"]] * 5
+    assert other not in answers
+
+
+def test_a_poll_gets_the_changes_that_an_equal_one_has_just_got(watched, monkeypatch):
+    monkeypatch.setattr(watchers.Feeds, "on_heartbeat", lambda *_: None)
+    first = poll(watched)
+    watched.put(b"k1", b"")
+    late = poll(watched)
+    watched.cluster.run(10)
+    assert changes(watched.cluster.answers[late]) == changes(watched.cluster.answers[first]) != []
+
+
+def test_a_later_equal_poll_waits_for_its_own_time(watched):
+    first = poll(watched, wait_ms=5_000)
+    watched.cluster.run(4_000)
+    later = poll(watched, wait_ms=5_000)
+    watched.cluster.run(3_000)
+    assert first in watched.cluster.answers and later not in watched.cluster.answers
+
+
 def test_a_batch_for_many_waiting_requests_is_examined_once(watched, monkeypatch):
     cluster, keys = watched.cluster, [b"k%d" % number for number in range(50)]
     polls = [
