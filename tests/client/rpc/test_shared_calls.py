@@ -98,6 +98,8 @@ def test_nodes_that_merge_no_partitions_get_one_call_for_each(cluster, calls, mo
 def test_a_scan_continues_behind_its_merged_page(cluster, calls, monkeypatch, seed):
     if seed % 2:
         cluster.run(divide(cluster.db))
+    if seed == 3:  # all values are large for such pages
+        monkeypatch.setattr(scan, "FIRST_PAGES_BYTES", 1)
     monkeypatch.setattr(scan, "MERGED_PAGE_ROWS", 7)
     monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", 16 * mvcc_store.ROW_EFFORT)
     rng, model, keys = Random(seed), dict(ROWS), list(ROWS)
@@ -118,6 +120,48 @@ def test_a_scan_continues_behind_its_merged_page(cluster, calls, monkeypatch, se
 
     cluster.run(work(cluster.db))
     assert calls.count("merged") >= 40 and "page" in calls
+
+
+@pytest.mark.parametrize("nodes_merge", [True, False])
+def test_several_leaders_send_few_large_values_beyond_the_limit(cluster, monkeypatch, nodes_merge):
+    rows = {b"large:%02d" % number: bytes([number]) * 100_000 for number in range(40)}
+    cluster.run(divide(cluster.db))
+    cluster.run(cluster.db.put_many(rows))
+    if not nodes_merge:
+        monkeypatch.setattr(reads, "merged_page", lambda *_: None)
+    settle, sizes = ScanPageCall.settle, []
+    monkeypatch.setattr(ScanPageCall, "settle", lambda it, reply: sizes.append(reply.ByteSize()) or settle(it, reply))
+
+    for first in (0, 7, 30, 35):
+        sizes.clear()
+        expected = list(rows.items())[first : first + 10]
+        assert cluster.run(rows_of(cluster.db, start=expected[0][0], limit=10)) == expected
+        assert sum(sizes) < (1.1 if nodes_merge else 1.5) * len(expected) * 100_000
+
+
+@pytest.mark.parametrize("change", ["delete", "put"])
+def test_a_scan_of_large_values_fills_its_limit_if_keys_change_after_they_were_listed(cluster, monkeypatch, change):
+    rows = {b"large:%02d" % number: bytes(100_000) for number in range(40)}
+    cluster.run(divide(cluster.db))
+    cluster.run(cluster.db.put_many(rows))
+    read_subscans, changed = scan.ScanCursor._read_subscans, []
+
+    async def change_after_keys(cursor, ranges):
+        pages = await read_subscans(cursor, ranges)
+        if ranges and ranges[0][1].keys_only:
+            listed = min(key for _, (page_rows, _) in pages for key, _ in page_rows)
+            changed.append(listed)
+            if change == "delete":
+                del rows[listed]
+                await cluster.db.delete(listed)
+            else:
+                rows[listed] = b"new"
+                await cluster.db.put(listed, b"new")
+        return pages
+
+    monkeypatch.setattr(scan.ScanCursor, "_read_subscans", change_after_keys)
+    assert cluster.run(rows_of(cluster.db, "large:", limit=10)) == list(rows.items())[:10]
+    assert changed
 
 
 def test_a_scan_has_the_keys_of_a_partition_that_has_moved(cluster, calls, monkeypatch):
