@@ -1,4 +1,4 @@
-"""Counts the bytecodes that client, nodes and engines execute, and the steps and frames of the nodes."""
+"""Counts the bytecodes that client, nodes and engines execute, and the steps, frames and pages of the nodes."""
 
 import gc
 import sys
@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 import kvstore
 from kvstore.node.node import Node
+from kvstore.node.requests.messages import PageFound
 
 PACKAGE = f"{Path(kvstore.__file__).parent}/"
 SIMULATOR = ("sim/", "testing/", "faults/", "storage/memory_engine.py")
@@ -22,6 +23,7 @@ class Counts:
     """By function."""
     steps: int = 0
     frames: int = 0
+    page_bytes: int = 0
 
 
 def count(work):
@@ -33,6 +35,7 @@ def count(work):
         effects = step(node, now, events)
         counts.steps += 1
         counts.frames += len(effects.send)
+        counts.page_bytes += sum(len(answer.rows) for _, answer in effects.replies if isinstance(answer, PageFound))
         return effects
 
     with patch.object(Node, "step", counted_step):

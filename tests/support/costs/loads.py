@@ -1,11 +1,14 @@
 """The calls whose cost is recorded. Each load has a cluster of its own, so that it does not depend on the others."""
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
 
+from kvstore.core.errors import ClientClosed
 from kvstore.faults import NetworkFaults
 from kvstore.sim.cluster import SimSettings
 from kvstore.testing import SimCluster
@@ -60,6 +63,25 @@ def fill_set(db):
     db.set("members").add(*range(-300, 0))
 
 
+def fill_large(db):
+    for key in KEYS[:40]:
+        db.put(key, bytes(100_000))
+
+
+def scan_large(db, number):
+    list(db.scan(start=sorted(KEYS[:40])[5 * number], limit=10))
+
+
+async def start_watchers(clients):
+    async def follow(db):
+        with suppress(ClientClosed):  # at the end of the cluster
+            async with db.watch(prefix="key:") as events:
+                async for _ in events:
+                    pass
+
+    return [asyncio.create_task(follow(db)) for db in clients]
+
+
 class Load(NamedTuple):
     call: Callable
     """Gets the client and the number of the call."""
@@ -70,6 +92,8 @@ class Load(NamedTuple):
     pause_s: float = 0
     writes: bool = True
     nodes: int = 3
+    watchers: int = 0
+    """Further clients, which watch all keys."""
 
 
 def reads(call, calls):
@@ -98,6 +122,9 @@ LOADS = {
     "miss of 100": reads(lambda db, number: db.get_many([key + b"?" for key in batch(number)]), 10),
     "scan of 10": reads(lambda db, number: list(db.scan(start=KEYS[number], limit=10)), 20),
     "scan of 500": reads(lambda db, number: list(db.scan(limit=500)), 3),
+    "large page": Load(scan_large, 5, (fill_large,), writes=False),
+    "large page on nine nodes": Load(scan_large, 5, (fill_large,), writes=False, nodes=9),
+    "put with 20 watchers": Load(put, 20, pause_s=0.05, watchers=20),
     "transaction": Load(transfer, 50),
     "transaction on nine nodes": Load(transfer, 50, nodes=9),
     **causal_loads("leaderless"),
@@ -114,6 +141,8 @@ def measure(load, seed=1):
     ):
         db = cluster.client()
         db.get("connects")
+        if load.watchers:
+            cluster.run(start_watchers([cluster.async_client() for _ in range(load.watchers)]))
         cluster.sleep(IDLE_S)
         for prepare in load.before:
             prepare(db)

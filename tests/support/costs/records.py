@@ -11,11 +11,14 @@ BYTECODES = f"bytecodes of Python {sys.version_info.major}.{sys.version_info.min
 
 
 def figures_of(counts, calls):
-    return {
+    figures = {
         BYTECODES: round(counts.bytecodes.total() / calls),
         "steps": round(counts.steps / calls, 1),
         "frames": round(counts.frames / calls, 1),
     }
+    if counts.page_bytes:
+        figures["bytes of pages"] = round(counts.page_bytes / calls)
+    return figures
 
 
 def exceeded(figures, recorded):
