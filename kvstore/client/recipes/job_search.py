@@ -1,7 +1,8 @@
 """JobSearch: finds and takes the next job for the workers of one queue object.
 
-A worker scans the first keys, and takes the due ones in order. If another worker was faster, it scans again and
-continues at a random one, so that the workers spread out instead of all competing for the first job.
+A worker scans the first keys, and takes the due ones in order. If another worker was faster, it continues at a random
+one, so that the workers spread out instead of all competing for the first job. A scan costs the leader as much as a
+dozen reads, so the worker scans again only after several jobs in a row were gone.
 """
 
 import asyncio
@@ -18,8 +19,13 @@ from kvstore.client.recipes.retries import Retries
 from kvstore.core.errors import KvError, TransactionConflict
 
 SCAN_KEYS: Final = 128
+SHORT_SCAN_KEYS: Final = 8
+"""For a worker that takes jobs so seldom that it uses only the first of each scan."""
 SCAN_VALID_S: Final = 1.0
 """After this time a worker returns to the first job, which it may have left to a worker that has stopped."""
+JUMPS_MAX: Final = 3
+JUMP_KEYS_MIN: Final = 16
+"""With fewer candidates, a jump would probably find another job that is gone."""
 
 
 class Delivery:
@@ -64,6 +70,7 @@ class JobSearch:
         self._candidates: deque[Entry] = deque()
         """The due jobs of the last scan that were not tried yet."""
         self._scanned_at = -inf
+        self._taken_at = -inf
         self._searches: set[asyncio.Timeout] = set()
         """A timeout for each running call of `take`, by which `stop` ends it."""
         self.is_stopped = False
@@ -136,34 +143,49 @@ class JobSearch:
         """Take a job; None if none is due. Each is tried once, because a dead worker's transaction may lock it."""
         tried: set[Entry] = set()
         if not self._candidates or self._clock() > self._scanned_at + SCAN_VALID_S:
-            await self._scan(tried, is_contended=False)
+            is_slow = self._clock() > self._taken_at + SCAN_VALID_S
+            await self._scan(tried, SHORT_SCAN_KEYS if is_slow else SCAN_KEYS, is_contended=False)
 
         claim = None
+        jumps = 0
         has_met_lock = False
         while self._candidates:
             entry = self._candidates.popleft()
             with suppress(TransactionConflict):
                 claim = await delivery.claim(entry)
             if claim is not None:
+                self._taken_at = self._clock()
                 break
 
             tried.add(entry)
             if has_met_lock and self._candidates:
                 continue  # one transaction may have locked many jobs, and a scan after each would find the same ones
+
             # A job without attempts left has become a dead letter, which is no sign of another worker.
-            has_met_lock = await self._scan(tried, is_contended=entry.attempts < self._store.attempts)
+            is_contended = entry.attempts < self._store.attempts
+            if is_contended and jumps < JUMPS_MAX and len(self._candidates) >= JUMP_KEYS_MIN:
+                jumps += 1
+                self._jump()
+            else:
+                jumps = 0
+                has_met_lock = await self._scan(tried, SCAN_KEYS, is_contended)
 
         self._retries.on_success()
         return claim
 
-    async def _scan(self, tried: set[Entry], is_contended: bool) -> bool:
+    async def _scan(self, tried: set[Entry], limit: int, is_contended: bool) -> bool:
         """Find the candidates. Return whether a job that was tried is still there, as it is if it is locked."""
-        first_entries = await self._store.first_entries(SCAN_KEYS + len(tried))
+        first_entries = await self._store.first_entries(limit + len(tried))
         entries = [entry for entry in first_entries if entry not in tried]
-        now = await self._store.now() if entries else 0
-        due = [entry for entry in entries if entry.due <= now]
+        due = await self._store.due_among(entries)
 
-        first = self._runtime.rng.randrange(len(due)) if due and is_contended else 0
-        self._candidates = deque(due[first:])
+        self._candidates = deque(due)
         self._scanned_at = self._clock()
+        if due and is_contended:
+            self._jump()
         return len(entries) < len(first_entries)
+
+    def _jump(self) -> None:
+        """Continue at a random candidate."""
+        for _ in range(self._runtime.rng.randrange(len(self._candidates))):
+            self._candidates.popleft()

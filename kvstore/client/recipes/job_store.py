@@ -149,6 +149,13 @@ class JobStore:
         await self.check_mode()
         return [Entry.parse(key) async for key in self.keys.scan(DUE, limit=limit, keys_only=True)]
 
+    async def due_among(self, entries: list[Entry]) -> list[Entry]:
+        """Return those of the sorted entries that are due. In a full queue that needs no request."""
+        now = self.runtime.latest_timestamp
+        if entries and entries[-1].due > now:
+            now = await self.now()
+        return [entry for entry in entries if entry.due <= now]
+
     async def claim(self, entry: Entry) -> Claim | None:
         """Take a due job; None if it is gone or had no attempt left.
 

@@ -289,3 +289,27 @@ def test_a_worker_outlasts_a_pause_while_it_takes_a_job(db, monkeypatch):
     queue.put(1)
     monkeypatch.setattr(JobStore, "ttl", pause_once)
     assert queue.take().attempt == 1
+
+
+@pytest.mark.parametrize("job_s", [0, 2])
+def test_the_workers_of_a_full_queue_scan_few_keys_and_do_not_read_the_time(cluster, monkeypatch, job_s):
+    limits = []
+    scan = JobStore.first_entries
+    monkeypatch.setattr(JobStore, "first_entries", lambda store, limit: limits.append(limit) or scan(store, limit))
+
+    async def work(number, jobs):
+        queue = cluster.async_client().queue("q")
+        await asyncio.sleep(number / 10 * job_s)
+        for _ in range(jobs):
+            async with await queue.take():
+                await asyncio.sleep(job_s)
+
+    async def scenario(jobs):
+        await asyncio.gather(*(work(number, jobs) for number in range(8)))
+
+    cluster.client().queue("q").put_many([b""] * 600)
+    time_reads = count_calls(monkeypatch, "now")
+    jobs = 3 if job_s else 50
+    cluster.run(scenario(jobs))
+    assert sum(limits) / (8 * jobs) < 13
+    assert len(time_reads) <= 8
