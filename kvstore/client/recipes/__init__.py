@@ -1,6 +1,6 @@
 """Queues, leases, elections and mirrors. The cluster does not know them: they consist of ordinary keys and calls.
 
-    queue       adds and takes jobs: `job_store` has the keys, `due_watch` wakes idle workers
+    queue       adds and takes jobs: `job_store` has the keys, `due_watch` wakes idle workers, `idle_line` parks them
     job         a job in the hands of a worker, with `held_job` for its key and its renewal
     lease       keys that live as long as their process, each an `owned_key`
     election    a lock whose holder announces itself

@@ -178,6 +178,7 @@ class JobSearch:
         first_entries = await self._store.first_entries(limit + len(tried))
         entries = [entry for entry in first_entries if entry not in tried]
         due = await self._store.due_among(entries)
+        self._due_watch.on_scan(len(due))
 
         self._candidates = deque(due)
         self._scanned_at = self._clock()
