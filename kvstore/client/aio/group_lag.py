@@ -102,7 +102,9 @@ async def _backlog(
     runtime: ClientRuntime, route: Route, partition_id: PartitionId, rows: GroupRows, silent: set[str]
 ) -> Backlog:
     newest_first = [partition_id, *reversed(route.former_partition_ids(partition_id))]
-    row = next(filter(None, (rows.get(b"partition/%d" % each) for each in newest_first)), None)
+    has_run = any(row.startswith(b"partition/") for row in rows)  # otherwise it comes from a replaced keyspace
+    kind = b"partition" if has_run else b"start"
+    row = next(filter(None, (rows.get(b"%s/%d" % (kind, each)) for each in newest_first)), None)
     if row is None:  # the group watches a key or a hash tag in another partition
         return Backlog()
     lease = msgspec.msgpack.decode(row, type=PartitionLease)
