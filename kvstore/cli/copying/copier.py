@@ -6,7 +6,7 @@ values: each batch is read anew, so an old page or a repeated event cannot undo 
 """
 
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from heapq import merge
 from itertools import groupby, islice
 from operator import attrgetter
@@ -70,6 +70,12 @@ class Copier:
         if self._is_finishing:
             return self.has_caught_up
         return not (self._follows or self.is_in_pass or self._batch)
+
+    @property
+    def cursor(self) -> Cursor:
+        """How far a following copy that `is_done` has read the changes of the source."""
+        assert self._watch is not None, "it has caught up"
+        return Cursor.parse(self._watch.cursor)
 
     @property
     def _batch_keys_max(self) -> int:
@@ -167,14 +173,6 @@ class Copier:
                 self.last_changed_key = event.key
                 self._batch |= dict.fromkeys([event.key] if self._position is None else self._position.advance(event))
                 self._largest_bytes = max(self._largest_bytes, len(event.value or b""))
-
-    def late_key(self) -> bytes | None:
-        """Return the key of a write that has reached the watch since the last step, although the source is gone."""
-        with suppress(KvError):
-            while self._watch is not None and (event := next(self._watch)).kind != EventKind.PROGRESS:
-                if event.key:
-                    return event.key
-        return None
 
     def _gather_differences(self, start: bytes) -> None:
         self._scans = self._scans or self._scan_both(start)

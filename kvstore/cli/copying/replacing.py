@@ -1,8 +1,8 @@
 """`keyspace copy --replace`: once the two keyspaces are equal, the target takes the name of the source.
 
 The switch deletes the source. So the copy also watches it, and ends without a switch if anyone still writes. Before the
-last check it *fences* the source: all nodes refuse its writes. A fence expires if the command dies
-(`node/metadata/abandoned_drops.py`), and the switch is refused without one.
+last check it *fences* the source: all nodes refuse its writes. That check asks the feeds, because a watch can be late.
+A fence expires if the command dies (`node/metadata/abandoned_drops.py`), and the switch is refused without one.
 """
 
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from typing import Final
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.copying.copier import Copier
 from kvstore.cli.error_messages import describe_error, remedy_for
-from kvstore.client.backup.copies import check_replaceable, replace_by_copy, set_fence
+from kvstore.client.backup.copies import check_replaceable, find_write_after, replace_by_copy, set_fence
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.results import settings_of
 from kvstore.core.errors import KvError, PermissionDenied
@@ -21,7 +21,6 @@ from kvstore.partitioning.keyspaces import PUBLIC_SETTINGS
 
 TIMEOUT_S: Final = 60.0
 UNFENCE_S: Final = 5.0
-LATE_WRITE: Final = 1
 
 
 def changed_settings(source: KeyspaceInfo, target: KeyspaceInfo) -> str:
@@ -58,7 +57,10 @@ class Replacement:
         )
 
     def check_no_writer(self, copier: Copier) -> None:
-        if (key := copier.last_changed_key) is not None:
+        self._refuse_if_written(copier.last_changed_key)
+
+    def _refuse_if_written(self, key: bytes | None) -> None:
+        if key is not None:
             raise CommandRefused(
                 f"nothing was replaced: a client has just written {self._context.key_text(key)} in {self._source.name}",
                 "stop its writers, and run the copy again; `kvstore top` shows the busiest clients",
@@ -74,7 +76,7 @@ class Replacement:
             with self._fence():
                 self._check_last_writes(copier)
                 may_be_switched = True
-                warnings = client._run(replace_by_copy, self._source, target, self._timeout_s)  # noqa: SLF001
+                return client._run(replace_by_copy, self._source, target, self._timeout_s)  # noqa: SLF001
         except KvError as error:
             is_unknown = may_be_switched and not error.definite
             outcome = f"was replaced only if {target.name} is gone" if is_unknown else "was not replaced"
@@ -83,12 +85,6 @@ class Replacement:
                 f"{remedy_for(error)}; then run it again",
                 error.exit_code,
             ) from error
-
-        # A transaction that was prepared before the fence may have been decided only now.
-        if (key := copier.late_key()) is not None:
-            what = f"{name} was replaced, but a client wrote {self._context.key_text(key)} just before, which is lost"
-            raise CommandRefused(what, "repeat the writes of the last second", LATE_WRITE)
-        return warnings
 
     @contextmanager
     def _fence(self) -> Iterator[None]:
@@ -103,12 +99,10 @@ class Replacement:
             raise
 
     def _check_last_writes(self, copier: Copier) -> None:
-        """Catch up once more, to find the writes that were accepted before the fence."""
+        """Find the writes that were accepted before the fence, and have not reached the watch of the copy."""
         self._settle()
-        copier.finish()
-        while not copier.is_done:
-            copier.step()
-            self.check_no_writer(copier)
+        client = self._context.client
+        self._refuse_if_written(client._run(find_write_after, self._source.name, copier.cursor, self._timeout_s))  # noqa: SLF001
 
     def _check_groups(self) -> None:
         """Refuse to delete the events that a consumer group has yet to handle."""

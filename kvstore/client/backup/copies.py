@@ -1,7 +1,10 @@
 """What `kvstore keyspace copy` shares with a restore: it creates a keyspace like another, and switches their names."""
 
+from asyncio import sleep
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -10,15 +13,22 @@ from kvstore.client.backup.manifest import KeyspaceCopy, Setting
 from kvstore.client.backup.predecessor import Predecessor
 from kvstore.client.backup.restore import fitted_settings
 from kvstore.client.backup.take import saved_settings
+from kvstore.client.options import Options
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.results import settings_of
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
+from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.errors import InvalidRequest
+from kvstore.client.rpc.scan import Range, ScanCursor
+from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.format_levels import Feature, require_level
+from kvstore.core.staged_names import intents_name
+from kvstore.data_model.change_feed import Cursor
 from kvstore.partitioning.alteration import LEADER_ONLY
 from kvstore.partitioning.keyspaces import Settings, check_settings
 from kvstore.v1 import admin_pb2 as pb
+
+POLL_S: Final = 0.2
 
 
 def settings_like(source: KeyspaceInfo, nodes: Sequence[str], chosen: dict[str, Setting]) -> dict[str, Setting]:
@@ -68,6 +78,47 @@ async def set_fence(runtime: ClientRuntime, source: KeyspaceInfo, is_fenced: boo
     """Let all nodes refuse the writes to a keyspace, or accept them again. Raises KvError."""
     request = pb.AlterKeyspaceRequest(name=source.name, id=source.id, is_fenced=is_fenced)
     await call_admin(runtime, request, runtime.clock() + timeout_s, repeatable=True)
+
+
+async def find_write_after(runtime: ClientRuntime, name: str, cursor: Cursor, timeout_s: float) -> bytes | None:
+    """Return a key that a fenced keyspace has got after a cursor; None if it gets none any more. Raises KvError."""
+    deadline = runtime.clock() + timeout_s
+    route = await find_route(runtime, name, deadline)
+
+    # A scan waits for the prepared transactions. The intents of a leaderless one stay until its replicas have them.
+    if route.info.mode == "leader":
+        await _has_keys(runtime, name, deadline)
+    while route.info.has_intents and await _has_keys(runtime, intents_name(name), deadline):
+        if runtime.clock() + POLL_S >= deadline:
+            raise Unavailable(f"a committed transaction has not reached the replicas of {name} yet")
+        await sleep(POLL_S)
+
+    cursor.check(route.timeline, route.info.id, route.partition_ids)
+    polls = LongPolls(runtime, route, route.partition_ids, b"", is_key=False, outage_s=0)
+    positions = polls.positions_to_request(cursor.positions)
+    while positions:
+        responses = await polls.fetch(positions, peek=True)
+        if responses.keys() != positions.keys() or runtime.clock() >= deadline:
+            raise Unavailable(f"the last changes of {name} could not be read from all its replicas")
+
+        positions = {}
+        for source, response in responses.items():
+            if isinstance(response, BaseException):
+                raise response
+            if keys := [key for _, rows in response.feed for key, _ in rows]:
+                return keys[0]
+            if response.behind_s:
+                positions[source] = response.position
+    return None
+
+
+async def _has_keys(runtime: ClientRuntime, name: str, deadline: float) -> bool:
+    first = Range(b"", b"", limit=1, keys_only=True)
+    scan = ScanCursor(runtime, partial(find_route, runtime, name), first, Options(), lambda: deadline)
+    try:
+        return bool(await scan.chunk())
+    finally:
+        scan.close()
 
 
 async def replace_by_copy(

@@ -24,6 +24,7 @@ from kvstore.partitioning.alteration import (
 )
 from kvstore.partitioning.keyspaces import STAR, Keyspace, Settings, with_default_quorums
 from kvstore.partitioning.ring import Ring
+from kvstore.server.admin.drop_keyspace import DropPreparation
 from kvstore.server.admin.maintenance import REPLY_RESERVE_MS, NodeHandle, now, repair
 from kvstore.v1 import admin_pb2 as pb
 
@@ -79,11 +80,17 @@ class KeyspaceAlteration:
         return await self._set(keyspace, after)
 
     async def _fence(self, keyspace: Keyspace, settings: Settings) -> Keyspace:
-        """Return once no member accepts a write to the keyspace, not even after a restart."""
+        """Return once no member accepts a write, not even after a restart, and the logs have applied the others."""
         await self._reports()  # it raises before any write is refused if a member is down
         keyspace = await self._set(keyspace, settings)
         if silent := await self._members_without_ring():
             raise ChangeIncomplete(f"{silent} may still accept writes to {keyspace.name}")
+
+        # The question that precedes a drop passes through each log, behind the writes that are not committed yet.
+        decider = self._ring.keyspaces.decider_of(keyspace)
+        preparation = DropPreparation(self._host, decider, self._commit, self._ends_at)
+        if decider.settings.mode == "leader" and (obstacle := await preparation.wait_for_decisions()):
+            raise ChangeIncomplete(obstacle)
         return keyspace
 
     async def accept(self, request: pb.AcceptKeyspaceRequest) -> None:

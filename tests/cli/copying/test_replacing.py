@@ -8,10 +8,14 @@ import pytest
 
 from kvstore.cli.copying import replacing
 from kvstore.cli.copying.copier import Copier
-from kvstore.errors import DeadlineExceeded, KvError, PermissionDenied, Unavailable, UnknownKeyspace
+from kvstore.client.rpc.long_polls import LongPolls
+from kvstore.errors import DeadlineExceeded, InvalidRequest, KvError, PermissionDenied, Unavailable, UnknownKeyspace
 from kvstore.local.process import wait_until
-from kvstore.node.requests import validation
+from kvstore.node.leader.transactions.transaction_coordinator import Retry, TransactionCoordinators
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.messages import WriteRequest
 from kvstore.testing import LocalCluster, SimCluster
+from kvstore.transactions.messages import Decision, DecisionQuery, Publication, decode_any
 from tests.support.cli.real_client import command_line_on
 
 MODES = ["leader", "multileader", "leaderless"]
@@ -140,6 +144,7 @@ def test_a_write_after_the_last_check_is_refused(cluster, settings, write, monke
 
 @pytest.mark.parametrize(("settings", "write"), WRITES)
 def test_a_write_just_before_the_fence_prevents_the_switch(cluster, settings, write, monkeypatch):
+    monkeypatch.setattr(LongPolls, "_on_response", lambda *_: None)  # the watch of the copy does not learn of it
     carts = fill(db := cluster.client(), **settings)
     late = cluster.async_client().keyspace("carts")
     precede(monkeypatch, "set_fence", lambda: write(late))
@@ -151,10 +156,11 @@ def test_a_write_just_before_the_fence_prevents_the_switch(cluster, settings, wr
     assert dict(carts.scan()) == rows
 
 
-def test_a_write_that_has_waited_for_a_lock_since_before_the_fence_is_refused(cluster, monkeypatch):
+@pytest.mark.parametrize("settings", [{"transactions": "pessimistic"}, {"mode": "leaderless", "transactions": True}])
+def test_a_write_that_has_waited_for_a_lock_since_before_the_fence_is_refused(cluster, settings, monkeypatch):
     async def hold_the_lock():
         with suppress(Unavailable):
-            async with late.transaction(timeout=30) as tx:
+            async with late.transaction(strategy="pessimistic", timeout=30) as tx:
                 await tx.put("late", await tx.get("late") or b"tea")
                 await may_end.wait()
                 raise Unavailable
@@ -162,7 +168,8 @@ def test_a_write_that_has_waited_for_a_lock_since_before_the_fence_is_refused(cl
     async def begin():
         tasks.append(asyncio.ensure_future(hold_the_lock()))
         await asyncio.sleep(0.1)
-        tasks.append(asyncio.ensure_future(put(late)))
+        write = late.run_transaction(put, strategy="optimistic") if "mode" in settings else put(late)
+        tasks.append(asyncio.ensure_future(write))
         await asyncio.sleep(0.1)
 
     async def end():
@@ -173,20 +180,72 @@ def test_a_write_that_has_waited_for_a_lock_since_before_the_fence_is_refused(cl
 
     tasks = []
     may_end = asyncio.Event()
-    fill(db := cluster.client(), transactions="pessimistic")
+    fill(db := cluster.client(), **settings)
     late = cluster.async_client().keyspace("carts").with_options(timeout=8)
     precede(monkeypatch, "set_fence", begin)
     precede(monkeypatch, "replace_by_copy", end)
     assert replace(db).code == 0
 
 
-def test_a_write_that_passes_the_fence_is_reported(cluster, monkeypatch):
-    fill(db := cluster.client(), mode="multileader")
-    late = cluster.async_client().keyspace("carts")
-    monkeypatch.setattr(validation, "check_write_fence", lambda settings: None)
-    precede(monkeypatch, "replace_by_copy", lambda: put(late))
-    done = replace(db)
-    assert done.code == 1 and "wrote late just before" in done.err
+@pytest.mark.parametrize("settings", [{"mode": "leader"}, {"mode": "leaderless", "transactions": True}])
+def test_a_commit_from_before_the_fence_that_arrives_late_prevents_the_switch(cluster, settings, monkeypatch):
+    def send(self, out, request, real=TransactionCoordinators._send):
+        batch = decode_any(request.request.commands) if isinstance(request.request, WriteRequest) else None
+        if cluster.now < arrives_at and isinstance(batch, Decision | DecisionQuery | Publication):
+            self._retries.append(Retry(out.now.monotonic + 100, request))
+        else:
+            real(self, out, request)
+
+    async def commit_to_both():
+        async with cluster.async_client().keyspace("other").transaction() as tx:
+            await tx.put("late", b"milk")
+            await tx.keyspace("carts").put("late", b"milk")
+
+    async def begin():
+        nonlocal arrives_at
+        arrives_at = cluster.now + 8
+        tasks.append(asyncio.ensure_future(commit_to_both()))
+        await asyncio.sleep(0.2)
+
+    tasks = []
+    arrives_at = 0
+    carts = fill(db := cluster.client(), **settings)
+    db.create_keyspace("other", replicas=1, partitions=1)
+    monkeypatch.setattr(TransactionCoordinators, "_send", send)
+    monkeypatch.setattr(LongPolls, "_on_response", lambda *_: None)
+    precede(monkeypatch, "set_fence", begin)
+    assert "has just written late" in replace(db).err
+    assert db.keyspace("other").get("late") == carts.get("late") == b"milk"
+
+
+def test_a_write_that_is_not_committed_at_the_fence_prevents_the_switch(cluster, monkeypatch):
+    def receive(self, out, group, sender, message, real=Replicas.receive):
+        if cluster.now > commits_at or not group or not getattr(message, "entries", None):
+            real(self, out, group, sender, message)
+
+    async def begin():
+        nonlocal commits_at
+        commits_at = cluster.now + 7
+        tasks.append(asyncio.gather(put(cluster.async_client().keyspace("carts")), return_exceptions=True))
+        await asyncio.sleep(0.1)
+
+    tasks = []
+    commits_at = 0
+    carts = fill(db := cluster.client(), partitions=1)
+    monkeypatch.setattr(Replicas, "receive", receive)
+    precede(monkeypatch, "set_fence", begin)
+    assert "has just written late" in replace(db).err
+    assert carts.get("late") == b"milk"
+
+
+def test_a_fenced_keyspace_is_not_split_because_its_fence_could_not_expire(cluster, monkeypatch):
+    async def split():
+        with pytest.raises(InvalidRequest, match="being replaced"):
+            await cluster.async_client().alter_keyspace("carts", partitions=16)
+
+    fill(db := cluster.client())
+    precede(monkeypatch, "replace_by_copy", split)
+    assert replace(db).code == 0
 
 
 @pytest.mark.detects("replacing-needs-its-fence")
@@ -215,6 +274,12 @@ def test_a_group_handles_its_events_first(cluster, mode):
     assert "mailer have unhandled events" in replace(db).err
     assert consume(carts) == [b"waiting"]
     assert replace(db).code == 0
+
+    # The group has not run in the new keyspace yet.
+    cluster.sleep(1)
+    carts.put("next", b"milk")
+    assert "mailer have unhandled events" in replace(db).err
+    assert consume(carts) == [b"next"]
 
 
 def test_nothing_is_replaced_while_a_leader_has_unsent_writes(cluster):

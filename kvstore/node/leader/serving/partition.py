@@ -27,7 +27,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId
 from kvstore.core.ranges import KeySet
-from kvstore.core.staged_names import is_intents
+from kvstore.core.staged_names import is_intents, owner_name
 from kvstore.data_model.commands import Command, CommandBatch, Kind, WriteBatch
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.serving.admission import NO_PREPARED_LOCKS
@@ -229,6 +229,7 @@ class LeaderPartition(LeaderPartitionReads):
                 if settings.is_fenced and isinstance(batch, (*PLAIN_BATCHES, PrepareRequest)):
                     check_write_fence(settings)  # the write may have waited for a lock since before the fence
                 if not isinstance(batch, PLAIN_BATCHES):
+                    self._check_fence_of_owner(batch)
                     check_drop_fence(batch, self.keyspace, 0 if state is None else state.revision)
                     write = write if state is None else _with_writes(write, state, out.now.wall)
                 elif write.partition_runs:
@@ -242,6 +243,14 @@ class LeaderPartition(LeaderPartitionReads):
             else:
                 taken.append(write)
         return taken
+
+    def _check_fence_of_owner(self, batch: TransactionBatch) -> None:
+        """Refuse a commit of intents while their keyspace is fenced. The deletes of published intents go on."""
+        name = self.keyspace.name
+        if isinstance(batch, PrepareRequest) and is_intents(name):
+            owner = self.raft_group.changes.metadata.keyspaces.get(owner_name(name))
+            if owner is not None:
+                check_write_fence(owner.settings)
 
     def _without_repeated_decisions(self, writes: list[QueuedWrite]) -> Iterator[QueuedWrite]:
         """Let a decision wait while another one for its transaction is not applied yet.
