@@ -177,6 +177,47 @@ def test_page_tokens_and_contexts_stay_valid(nodes):
     assert db.keyspace(name).get_many(KEYS) == dict.fromkeys(KEYS, b"new")
 
 
+@pytest.mark.parametrize("mode", ["leader", *MODES])
+def test_scans_and_watches_over_http_continue_through_splits(nodes, mode):
+    name = create(nodes.client(), mode)
+    later = [f"later{number}" for number in range(8)]
+
+    async def receive(next_event, expected):
+        """Return the id of the last event. Without a leader, an event may come twice."""
+        missing = set(expected)
+        while missing:
+            event = await next_event()
+            assert event["event"] in ("put", "progress"), event
+            if event["event"] == "put":
+                assert event["data"]["key"] in (missing if mode == "leader" else later)
+                missing.discard(event["data"]["key"])
+        return event["id"]
+
+    async def keys_of(api, query):
+        return [record["key"] for record in (await api.get(f"{name}/keys?{query}")).json["records"]]
+
+    async def main():
+        async with api_of(nodes) as api:
+            space = api.db.keyspace(name)
+            await space.put_many(dict.fromkeys(KEYS, b"old"))
+            page = (await api.get(f"{name}/keys?prefix=key&limit=5")).json["next"]
+
+            async with api.watch(f"{name}/watch?prefix=later") as next_event:
+                await space.put(later[0], b"new")
+                first_id = await receive(next_event, later[:1])
+                await api.db.alter_keyspace(name, partitions=2)
+                await space.put_many(dict.fromkeys(later[1:], b"new"))
+                await receive(next_event, later[1:])
+
+            await api.db.alter_keyspace(name, partitions=4)
+            assert await keys_of(api, f"prefix=key&page={page}") == KEYS[5:]
+            assert await keys_of(api, f"prefix=key&after={KEYS[4]}") == KEYS[5:]
+            async with api.watch(f"{name}/watch?prefix=later", headers={"Last-Event-ID": first_id}) as next_event:
+                await receive(next_event, later[1:])
+
+    nodes.run(main())
+
+
 @pytest.mark.heavy
 async def test_a_gateway_that_is_behind_the_switch_accepts_a_newer_context(tmp_path, monkeypatch):
     send = NodeRuntime.send
