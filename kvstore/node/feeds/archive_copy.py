@@ -1,20 +1,27 @@
-"""Completes the feed archives of leader keyspaces with a retention, from the other replicas.
+"""Completes the archives of the retained feeds in leader mode, from the other replicas.
 
-A snapshot brings only the newest writes of a partition, so that its size does not depend on the retention. The replica
-fetches the older ones afterwards, the newest first, until its archive covers the retention or no peer has more. It also
-asks after each start, so nothing of the copy is stored but the archive itself. Until then a cursor from before the
-archive gets NotReady, the results of old writes stay in the client table, and a move keeps its old replicas.
+A snapshot brings only the newest writes of a partition, because its receiver holds them in memory. The replica fetches
+the older ones afterwards, the newest first, until its archive has reached its limits or no peer has more. Until then a
+cursor from before the archive gets NotReady, the results of old writes stay in the client table, and a move keeps its
+old replicas. Nothing of the copy is stored but the archive itself. So the replica asks again after a start, if it is
+new in a move or the keyspace has a retention.
+
+After a split, each child fetches only the writes of its own keys. Otherwise a move would multiply the parent's feed.
 """
 
+from collections.abc import Iterator, Set
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import groupby, islice
 from typing import Final
 
 import msgspec
 
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.feed_retention import CutCause
+from kvstore.core.format_levels import Feature
 from kvstore.core.ids import Millis, NodeId, PartitionId, ReplicaSetId
+from kvstore.data_model.commands import encode
+from kvstore.data_model.log_entries import Subentry
 from kvstore.node.leader.group.archiving import writes_before
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.members.liveness import Liveness
@@ -23,10 +30,11 @@ from kvstore.node.requests.cluster_requests import ArchivePage, ArchiveRequest, 
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
-from kvstore.partitioning.keyspace_table import NO_KEYSPACES
+from kvstore.partitioning.keyspace_table import NO_KEYSPACES, Place
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.partitioning.replica_change import ReplicaChange
 from kvstore.storage.feed_archive import LoggedWrites
+from kvstore.transactions.messages import PLAIN_BATCHES, decode_logged, keys_written
 
 RESEND_MS: Final = 1_000
 SILENCE_MS_MAX: Final = 60_000
@@ -42,6 +50,8 @@ _WRITES = msgspec.msgpack.Decoder(list[LoggedWrites])
 class _Copy:
     before: int
     """The position at which the feed of this replica begins."""
+    owner: PartitionId
+    """Whose archive begins there."""
     progressed_at: Millis
     resend_at: int = 0
     exhausted: set[NodeId] = field(default_factory=set)
@@ -66,11 +76,11 @@ class ArchiveCopies:
         self._copies: dict[PartitionId, _Copy] = {}
         self._confirmed: dict[int, set[str]] = {}
         """The new replicas that have their archives, by the number of the running move."""
+        self._arrivals: set[int] = set()
+        """The running moves to this node for which this process has begun to copy."""
 
     def on_heartbeat(self, out: StepOutput) -> None:
         self._follow_retentions()
-        if not self._archives.retentions:
-            return
 
         incomplete = self._archives.incomplete
         for partition in list(islice(incomplete, EXAMINED_AT_ONCE)):
@@ -79,10 +89,10 @@ class ArchiveCopies:
 
         changes = self._replicas.metadata.changes
         self._confirmed = {each.number: self._confirmed.get(each.number, set()) for each in changes}
+        self._arrivals &= self._confirmed.keys()
         for change in changes:
-            if self._me in change.arriving and self._has_archives(change.replica_set_id):
-                for node in change.before:
-                    self._forwards.notify(out, ArchivesCopied(change.number, self._me), node, after_fsync=True)
+            if self._me in change.arriving:
+                self._follow_arrival(out, change)
 
     def _follow_retentions(self) -> None:
         """Tell the archives which of them have a retention."""
@@ -113,14 +123,15 @@ class ArchiveCopies:
         """Request the next page if that is due, or end the copy."""
         now = out.now.monotonic
         group = self._group_of(partition)
-        if group is None or group.data_of(partition) is None:
-            self._end(partition)  # the snapshot that brings the partition begins a copy
+        if group is None or not self._is_wanted(group, partition):
+            self._end(partition)
             return
 
         before = _start_of(group, partition)
+        owner = group.archive.oldest_owner(partition)
         copy = self._copies.get(partition)
-        if copy is None or copy.before != before:
-            copy = self._copies[partition] = _Copy(before, now)
+        if copy is None or (copy.before, copy.owner) != (before, owner):
+            copy = self._copies[partition] = _Copy(before, owner, now)
         if now < copy.resend_at:
             return
 
@@ -136,7 +147,19 @@ class ArchiveCopies:
             # A peer that does not answer is passed over after a while.
             peer = up[(now - copy.progressed_at) // (2 * RESEND_MS) % len(up)]
             copy.resend_at = now + RESEND_MS
-            self._forwards.notify(out, ArchiveRequest(partition, self._me, before), peer, after_fsync=True)
+            request = ArchiveRequest(partition, self._me, before, copy.owner)
+            self._forwards.notify(out, request, peer, after_fsync=True)
+
+    def _is_wanted(self, group: SharedGroup, partition: PartitionId) -> bool:
+        if group.data_of(partition) is None:
+            return False  # the snapshot that brings the partition begins a copy
+        is_retained = partition in self._archives.retentions or partition in self._retained_by(group)
+        return is_retained and partition in self._archives.incomplete
+
+    def _retained_by(self, group: SharedGroup) -> Set[PartitionId]:
+        """Return the partitions of a group that have had a reader. None count while older nodes could be asked."""
+        can_copy = Feature.FEED_RETENTION.is_at(self._replicas.metadata.level)
+        return group.state.partitions.retained if group.state is not None and can_copy else frozenset()
 
     def _has_room(self, out: StepOutput, group: SharedGroup, partition: PartitionId) -> bool:
         """Return whether there can be older writes that the limits of the archive allow."""
@@ -150,9 +173,12 @@ class ArchiveCopies:
         if not _start_of(group, partition) or (cut is not None and cut.cause is CutCause.FULL_DISK):
             return False
 
-        retention = self._archives.retentions[partition]
-        is_old_enough = 0 < oldest_ms < out.now.wall - retention.ms
-        return not is_old_enough and group.archive.size_of(partition) < retention.bytes_max
+        retention = self._archives.retentions.get(partition)
+        if retention is None:
+            is_enough = self._archives.shared_bytes >= self._archives.shared_bytes_max
+        else:
+            is_enough = 0 < oldest_ms < out.now.wall - retention.ms
+        return not is_enough and group.archive.has_room(partition)
 
     def _end(self, partition: PartitionId) -> None:
         self._archives.incomplete.pop(partition, None)
@@ -167,6 +193,8 @@ class ArchiveCopies:
             return
         if not page.before == copy.before == _start_of(group, partition):
             return  # the answer to an earlier request
+        if page.owner != group.archive.oldest_owner(partition):
+            return
 
         copy.resend_at = 0
         if page.after < page.before:
@@ -186,23 +214,42 @@ class ArchiveCopies:
         writes: list[LoggedWrites] = []
         is_complete = False
         if group is not None and group.data_of(partition) is not None:
-            after, writes = writes_before(group, partition, request.before)
             is_complete = partition not in self._archives.incomplete
-        page = ArchivePage(partition, self._me, after, request.before, msgspec.msgpack.encode(writes), is_complete)
+            # Ids rise with each split. The archive of a later descendant may lack keys of the owner.
+            if group.archive.oldest_owner(partition) <= request.owner:
+                after, writes = writes_before(group, partition, request.before)
+
+        place = self._keyspaces.place_of(partition)
+        if place is not None and place.keyspace.ancestors and request.owner == partition:
+            own = (each._replace(subentries=list(_own_parts(each.subentries, place))) for each in writes)
+            writes = [each for each in own if each.subentries]
+
+        encoded = msgspec.msgpack.encode(writes)
+        page = ArchivePage(partition, self._me, after, request.before, request.owner, encoded, is_complete)
         self._forwards.notify(out, page, NodeId(request.sender))
 
     # ── moves ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _retained_in(self, group: ReplicaSetId) -> list[PartitionId]:
-        return [each for each in self._archives.retentions if self._keyspaces.shared_group_of(each) == group]
-
-    def _has_archives(self, replica_set_id: ReplicaSetId) -> bool:
-        """Return whether this replica of a group has partitions with a retention, and all their older writes."""
+    def _retained_in(self, replica_set_id: ReplicaSetId) -> list[PartitionId]:
         group = self._replicas.by_id(replica_set_id)
-        retained = self._retained_in(replica_set_id)
-        if not isinstance(group, SharedGroup) or not retained:
-            return False
-        return all(group.data_of(each) is not None and each not in self._archives.incomplete for each in retained)
+        if not isinstance(group, SharedGroup):
+            return []
+        retained = self._archives.retentions.keys() | self._retained_by(group)
+        return sorted(each for each in retained if self._keyspaces.shared_group_of(each) == group.id)
+
+    def _follow_arrival(self, out: StepOutput, change: ReplicaChange) -> None:
+        """At a new replica: tell the old ones when it has the older writes of all retained feeds."""
+        group = self._replicas.by_id(change.replica_set_id)
+        retained = self._retained_in(change.replica_set_id)
+        if not isinstance(group, SharedGroup) or not retained or not all(map(group.data_of, retained)):
+            return
+
+        if change.number not in self._arrivals:  # a restart may have interrupted the copy
+            self._arrivals.add(change.number)
+            self._archives.incomplete |= dict.fromkeys(retained)
+        if self._archives.incomplete.keys().isdisjoint(retained):
+            for node in change.before:
+                self._forwards.notify(out, ArchivesCopied(change.number, self._me), node, after_fsync=True)
 
     def on_copied(self, out: StepOutput, notice: ArchivesCopied) -> None:
         if notice.change in self._confirmed:
@@ -214,6 +261,25 @@ class ArchiveCopies:
             return ""
         copying = [each for each in change.arriving if each not in self._confirmed.get(change.number, ())]
         return f"waits until {copying[0]} has copied the retained change feeds" if copying else ""
+
+
+def _own_parts(subentries: list[Subentry], place: Place) -> Iterator[Subentry]:
+    """Yield what a child needs of its parent's writes. Each command keeps its timestamp, which cursors count."""
+    for subentry in subentries:
+        timestamp = subentry.first_timestamp
+        for encoded in subentry.batches:
+            batch = decode_logged(encoded)
+            are_own = [place.keyspace.partition_of(key) == place.number for key in keys_written(batch)]
+            if isinstance(batch, PLAIN_BATCHES) and not batch.atomic:
+                start = 0
+                for is_own, run in groupby(are_own):
+                    end = start + len(list(run))
+                    if is_own:
+                        yield Subentry(subentry.partition, timestamp + start, [encode(batch.part(start, end))])
+                    start = end
+            elif any(are_own):
+                yield Subentry(subentry.partition, timestamp, [encoded], subentry.transaction_number)
+            timestamp += len(batch)
 
 
 def _with_ancestors(keyspace: Keyspace) -> list[PartitionId]:

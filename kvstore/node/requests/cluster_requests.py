@@ -357,6 +357,8 @@ class ArchiveRequest(msgspec.Struct, frozen=True, gc=False):
     group: PartitionId
     sender: str
     before: int
+    owner: PartitionId
+    """The partition whose keys are wanted: this one, or an ancestor whose archive the sender shares among children."""
 
 
 class ArchivePage(msgspec.Struct, frozen=True, gc=False):
@@ -366,13 +368,14 @@ class ArchivePage(msgspec.Struct, frozen=True, gc=False):
     sender: str
     after: int
     before: int
+    owner: PartitionId
     writes: bytes
     is_complete: bool
     """Whether the sender expects no older writes itself."""
 
 
 class ArchivesCopied(msgspec.Struct, frozen=True, gc=False):
-    """The new replica `sender` of the move with this number has the writes that its keyspaces retain."""
+    """The new replica `sender` of the move with this number has the past writes of the retained feeds."""
 
     change: int
     sender: str

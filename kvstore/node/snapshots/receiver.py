@@ -127,4 +127,6 @@ class SharedSnapshotReceiver(SnapshotReceiver):
                 # snapshot. `offset` turns an index of the group's log into a position of the partition.
                 start = max(last_included.index, row.adopted_at - 1) + row.offset
                 self._inherited_feed.begin_archive(batch, self._archive, partition, start)
+                if self._inherited_feed.has(partition):
+                    self._archive.mark_incomplete(partition)
         return super().install(batch, metadata, last_included)

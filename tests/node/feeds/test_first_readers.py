@@ -10,6 +10,7 @@ from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.snapshots import inherited_feed
 from kvstore.server.monitoring.metrics import raft_group_metrics
 from kvstore.testing import SimCluster
+from tests.support.node.archive_copies import turn_off_archive_copies
 from tests.support.node.disks import MIB, log_bytes, table_bytes
 from tests.support.node.hand_overs import KEY, changes, founded, write
 
@@ -236,6 +237,7 @@ def test_a_cut_does_not_search_all_partitions_for_each_dropped_keyspace(monkeypa
 
 
 def test_a_snapshot_spends_its_history_on_watched_keyspaces(monkeypatch):
+    turn_off_archive_copies(monkeypatch)
     monkeypatch.setattr(inherited_feed, "GROUP_BYTES_MAX", 10_000)
     with SimCluster(3, settings={**SETTINGS, "raft": {"log_entries_max": 32}}) as cluster:
         db = cluster.client()

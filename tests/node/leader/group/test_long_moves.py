@@ -9,6 +9,7 @@ from kvstore.node.requests.messages import FeedRequest
 from kvstore.node.snapshots import rolling as rolling_snapshot
 from kvstore.storage.keys import VALUE
 from kvstore.testing import SimCluster
+from tests.support.node.archive_copies import turn_off_archive_copies
 from tests.support.node.hand_overs import KEY, changes, metadata, read, write
 from tests.support.node.raft_moves import begin, finish, founded, move, others, raft_of, replicas, run_until, waits_for
 
@@ -60,6 +61,7 @@ def test_the_log_of_a_group_that_has_adopted_a_partition_is_not_sent_beside_its_
 
 @pytest.mark.detects("history-reaches-running-watches")
 def test_the_history_reaches_back_to_the_cursor_of_a_running_watch(monkeypatch):
+    turn_off_archive_copies(monkeypatch)
     monkeypatch.setattr("kvstore.node.snapshots.inherited_feed.RETAINED_BYTES_MAX", 0)
     cluster = founded(6, values=0)
     _, cursor = changes(cluster, b"")

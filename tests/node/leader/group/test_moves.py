@@ -17,6 +17,7 @@ from kvstore.replication.raft import election
 from kvstore.replication.raft.messages import VoteRequest
 from kvstore.storage.keys import VALUE
 from kvstore.storage.replica_metadata import load_all_metadata, load_partitions
+from tests.support.node.archive_copies import turn_off_archive_copies
 from tests.support.node.hand_overs import KEY, changes, metadata, read, write
 from tests.support.node.raft_moves import (
     begin,
@@ -221,6 +222,7 @@ def test_a_cursor_continues_on_new_replicas(single_groups):
 
 @pytest.mark.detects("moved-history-has-no-gap")
 def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
+    turn_off_archive_copies(monkeypatch)
     monkeypatch.setattr(inherited_feed, "GROUP_BYTES_MAX", 3_500)
     monkeypatch.setattr(inherited_feed, "WORK_PER_CHUNK", 2)
     cluster = founded(6)
