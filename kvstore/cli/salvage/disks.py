@@ -55,6 +55,11 @@ def save_disks(disks: Sequence[Disk], target: Path) -> Saved:
         for storage_id, keys in disk.stored.unassigned_keys():
             key_files.save_unknown(f"_unknown-{storage_id}" + (f"-dir{number + 1}" if number else ""), keys)
 
+    # A disk from before a split may have the only copy of keys, as after a recovery that has emptied their partition.
+    for partition_id, found in replicas.items():
+        if ring.keyspaces.successor_of(partition_id) is not None:
+            key_files.save_parent(found[0].place, salvaged_rows(newest_first(found)))
+
     with_files = {each.id for each in saved_keyspaces(ring) if not is_hidden(each.name)}
 
     def rows_of(partition_id: PartitionId) -> Iterable[Row] | None:

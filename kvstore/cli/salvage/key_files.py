@@ -38,14 +38,19 @@ class KeyFiles:
 
     def saving(self, place: Place, rows: Iterable[Row]) -> Iterator[Row]:
         """Yield the rows of a partition, and save their keys meanwhile."""
+        items = ((row, row[0], self._values_in(place, row)) for row in rows)
+        return self._write(place.keyspace.name, tuple(sorted(place.partition.replicas)), items)
+
+    def _values_in(self, place: Place, row: Row) -> Values:
         settings = place.keyspace.settings
+        if settings.mode == "leader":
+            return [(row[2], row[3])]
+        return values_of(causal_records.visible_at(row[1], self._now) if settings.merges else row[1])
 
-        def with_values(row: Row) -> tuple[Row, bytes, Values]:
-            if settings.mode == "leader":
-                return row, row[0], [(row[2], row[3])]
-            return row, row[0], values_of(causal_records.visible_at(row[1], self._now) if settings.merges else row[1])
-
-        return self._write(settings.name, tuple(sorted(place.partition.replicas)), map(with_values, rows))
+    def save_parent(self, place: Place, rows: Iterable[Row]) -> None:
+        """Save the rows of a partition that a split has replaced since. The backup has no place for them."""
+        keys = ((row[0], self._values_in(place, row)) for row in rows)
+        self.save_unknown(f"_{place.keyspace.name}-before-split", keys)
 
     def save_unknown(self, name: str, keys: Iterable[tuple[bytes, Values]]) -> None:
         for _ in self._write(name, (), ((None, key, values) for key, values in keys)):

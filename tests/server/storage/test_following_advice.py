@@ -199,6 +199,20 @@ def test_lost_partitions_come_back_after_a_split(tmp_path, settings):
         assert "restored no keys" in operator.kvstore(f"cluster restore {operator.salvaged}").text
 
 
+@pytest.mark.parametrize("mode", ["leader", "leaderless"])
+def test_a_disk_from_before_a_split_is_not_left_out_beside_a_later_one(tmp_path, mode):
+    with SimCluster(1, seed=1, mode=mode, partitions=2) as cluster:
+        operator = SimulatedOperator(cluster, tmp_path)
+        db = cluster.client(timeout=60)
+        db.put_many({key: key for key in KEYS})
+        operator.moved.append(operator.read_disk("n1"))
+        db.alter_keyspace("default", partitions=4)
+        cluster.sleep(10)
+        operator.moved.append(operator.read_disk("n1"))
+
+        assert re.search("24 keys .*\n.*import .*_default-before-split.jsonl", operator.salvage())
+
+
 def test_a_leaderless_partition_is_filled_once_it_has_its_replicas_back(tmp_path):
     with SimCluster(7, seed=1, mode="leaderless", partitions=8) as cluster:
         operator = SimulatedOperator(cluster, tmp_path)
