@@ -1,10 +1,9 @@
 """The embedded database of `kvstore.open`: a node in the application's process, without ports.
 
-    database.py          opens the node and a client of it
-    joining.py           makes the node an offline leader of a cluster
-    default_keyspace.py  chooses the keyspace if the call names none
-    channel.py           the way of a calling thread to that node
-    read_only.py         reads a database in a folder that cannot be written
+    database.py   opens the node and a client of it
+    joining.py    makes the node an offline leader of a cluster
+    channel.py    the way of a calling thread to that node
+    read_only.py  reads a database in a folder that cannot be written
 
 The tests are in `tests/embedded`.
 """

@@ -7,7 +7,6 @@
     DIR/addresses.json       peer addresses of the last start (see storage/address_file.py); optional
     DIR/discovery.json       whether the node bootstrapped or joined (see discovery/decisions.py); only with --peers
     DIR/protected            empty; with it the node needs TLS and users beyond loopback (see server/exposure.py)
-    DIR/joined-keyspace      the keyspace that an embedded database opens (see embedded/default_keyspace.py); optional
     DIR/data/                the LMDB environment and its files
     DIR/data/journal         rows that are durable but not yet in the environment (see storage/journal.py)
 

@@ -21,7 +21,6 @@ from kvstore.core.errors import (
     InvalidRequest,
     NotConnected,
     OutsidePrefix,
-    UnknownKeyspace,
     WrongTimeline,
 )
 from kvstore.local.cluster import ProcessCluster
@@ -67,42 +66,20 @@ def test_the_first_sync_waits_for_a_replica_that_connects_later(cluster, notes, 
     assert [copy.values for copy in notes.replicas("a")] == [(b"1",)] * 3
 
 
-async def test_a_folder_that_was_created_by_a_url_opens_its_keyspace(cluster, notes, tmp_path, caplog):
-    with pytest.raises(UnknownKeyspace):
-        kvstore.open(tmp_path, join=cluster.url.rstrip("/") + "/misspelt")
-    with kvstore.open(tmp_path, join=cluster.url.rstrip("/") + "/notes") as laptop:
+async def test_a_joined_folder_keeps_writes_local_unless_its_keyspace_is_named(cluster, notes, tmp_path, caplog):
+    kvstore.open(tmp_path, join=cluster.url.rstrip("/") + "/notes").close()
+    with kvstore.open(tmp_path, keyspace="notes") as laptop:
         laptop.put("monday", b"roof")
-
-    with kvstore.open(tmp_path) as laptop:
-        laptop.put("tuesday", b"door")
         laptop.sync(timeout="1m")
-    async with await kvstore.open_async(tmp_path) as laptop:
-        assert await laptop.get("monday") == b"roof"
-    assert (b"door",) in [copy.values for copy in notes.replicas("tuesday")]
+    assert (b"roof",) in [copy.values for copy in notes.replicas("monday")]
     assert "reach no cluster" not in caplog.text
 
-
-@pytest.mark.parametrize("is_local_first", [False, True])
-def test_a_local_keyspace_stays_the_default_also_while_it_is_empty(cluster, notes, tmp_path, caplog, is_local_first):
-    if is_local_first:
-        kvstore.open(tmp_path).close()
-    with kvstore.open(tmp_path, join=cluster.url.rstrip("/") + "/notes") as laptop:
-        if not is_local_first:
-            laptop.keyspace("default").put("draft", b"private")
-
-    for _ in range(2):
-        with kvstore.open(tmp_path) as laptop:
-            assert laptop.info().name == "default"
-            laptop.delete("draft")
-    assert caplog.text.count("whose writes reach no cluster: pass keyspace='notes'") == 1
-
-
-def test_a_program_that_names_the_joined_keyspace_keeps_its_other_writes_local(cluster, notes, tmp_path, caplog):
-    kvstore.open(tmp_path, join=cluster.url, keyspace="notes").close()
     with kvstore.open(tmp_path) as laptop:
         laptop.put("draft", b"private")
         assert laptop.keyspace("notes").get("draft") is None
-    assert "whose writes reach no cluster" in caplog.text
+    async with await kvstore.open_async(tmp_path) as laptop:
+        assert await laptop.get("draft") == b"private"
+    assert caplog.text.count("whose writes reach no cluster: pass keyspace='notes'") == 1
 
 
 def test_a_restore_does_not_replace_a_joined_keyspace(cluster, notes, tmp_path):
