@@ -5,9 +5,10 @@ import asyncio
 import pytest
 
 from kvstore.core import format_levels
-from kvstore.core.errors import KvError, NotReady
+from kvstore.core.errors import DeadlineExceeded, KvError, NotReady
 from kvstore.server.admin.api import AdminApi
 from kvstore.testing import LocalCluster, SimCluster
+from kvstore.testing.sim_transport import SimTransport
 
 NODES = ("n1", "n2", "n3")
 CALLS = {
@@ -149,7 +150,44 @@ def test_the_replicas_of_a_key_are_listed_while_one_is_frozen(mode):
         cluster.pause("n2")
         began = cluster.now
         assert "down, cut off or too slow" in str(db.replicas("colour"))
-        assert cluster.now - began < 2
+        assert cluster.now - began < 5
+
+
+def slow_down(monkeypatch, cluster, node, round_trip_s):
+    """Delay all messages of a node. `slow` alone spares the admin calls of clients."""
+    call_admin = SimTransport.call_admin
+
+    async def call_slowly(self, request, timeout_s):
+        delay_s = round_trip_s if self._node == node else 0
+        if delay_s >= timeout_s:
+            await asyncio.sleep(timeout_s)
+            raise DeadlineExceeded("no answer")
+        await asyncio.sleep(delay_s)
+        return await call_admin(self, request, timeout_s - delay_s)
+
+    monkeypatch.setattr(SimTransport, "call_admin", call_slowly)
+    cluster.slow(node, 500 * round_trip_s)
+
+
+@pytest.mark.parametrize("round_trip_s", [1.5, 3])
+def test_a_distant_replica_is_listed_with_its_value(monkeypatch, round_trip_s):
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        db.put("colour", b"blue", write="all")
+        db.replicas("colour")
+        slow_down(monkeypatch, cluster, "n3", round_trip_s)
+        for _ in range(3):
+            assert [copy.values for copy in db.replicas("colour")] == [(b"blue",)] * 3
+            cluster.sleep(5)
+
+
+def test_the_status_has_the_report_of_a_distant_node(monkeypatch):
+    with SimCluster(seed=1) as cluster:
+        db = cluster.client(near="n1")
+        db.replicas("colour")
+        slow_down(monkeypatch, cluster, "n3", 1.7)
+        cluster.sleep(5)
+        assert all("groups" in report for report in db.status().nodes)
 
 
 @pytest.mark.cluster
