@@ -82,6 +82,7 @@ class _Trial(NamedTuple):
     use: _Use
     result: Any = None
     error: Exception | None = None
+    returns_values: bool = False
 
     @classmethod
     def of(cls, function: ValuesResolver, values: list[Any]) -> "_Trial":
@@ -91,30 +92,43 @@ class _Trial(NamedTuple):
         except Exception as error:
             return cls(max(uses), error=error)
         if isinstance(result, _WatchedValues):
-            return cls(max(*uses, _Use.AMBIGUOUS), list(result))
+            return cls(max(*uses, _Use.AMBIGUOUS), list(result), returns_values=True)
         return cls(max(uses), result)
+
+    def outcome(self) -> Any:
+        if self.error is not None:
+            raise self.error
+        return self.result
 
 
 @dataclass(frozen=True, slots=True)
 class _EitherForm:
     """Released programs have both `(cart_id, carts=None)` and `(carts, limit=None)`. Only a call tells them apart.
 
-    No list sees all its uses. So a result for the values alone stands, unless the other form shows that it reads them.
+    No list sees all its uses. So unless the function has clearly read the values alone, its first name decides.
     """
 
     function: Callable[..., Any]
+    begins_with_plural: bool
 
     def __call__(self, key: bytes, values: list[Any]) -> Any:
-        chosen = alone = _Trial.of(self.function, values)
-        if alone.use is not _Use.CERTAIN:
+        alone = _Trial.of(self.function, values)
+        if alone.use is _Use.CERTAIN or alone.returns_values:
+            return alone.outcome()
+        if alone.error is not None:
+            return self.function(key, values)
+
+        if self.begins_with_plural:
             with_key = _Trial.of(partial(self.function, key), values)
             contradicts_result = with_key.error is not None and alone.use is not _Use.NONE
-            if alone.error is not None or (with_key.use > alone.use and not contradicts_result):
-                chosen = with_key
+            return with_key.outcome() if with_key.use > alone.use and not contradicts_result else alone.result
 
-        if chosen.error is not None:
-            raise chosen.error
-        return chosen.result
+        try:
+            return self.function(key, values)
+        except Exception:
+            if alone.use is _Use.NONE:
+                raise
+            return alone.result
 
 
 def with_key_argument(function: Callable[..., Any]) -> Resolver:
@@ -154,10 +168,11 @@ def _with_optional_second(function: Callable[..., Any], parameters: Signature) -
         return _WithoutKey(function)
 
     warn_once(
-        f"{line_of(current_caller())}: the resolver ({first.name}, {second.name}=…) gets only the values, and the "
-        "key too if only then it reads them: declare it as (key, values), or as (values, *, option)"
+        f"{line_of(current_caller())}: the resolver ({first.name}, {second.name}=…) is tried with the values "
+        "alone, and then with the key too: declare it as (key, values), or as (values, *, option)"
     )
-    return _EitherForm(function)
+    is_plural = first.name.endswith(("s", "list")) and not first.name.endswith(("ss", "us"))  # not `address`, `status`
+    return _EitherForm(function, is_plural)
 
 
 def _accepts(parameters: Signature, count: int) -> bool:

@@ -105,6 +105,12 @@ def test_a_resolver_with_an_optional_parameter_gets_what_it_expects(db, resolver
         (lambda name, counts=(): counts, [1, 2]),
         (lambda name, counts=(): sum(counts) if b"a" in name else 0, 3),
         (lambda name, counts=(): 0 if b"z" in name else sum(counts), 3),
+        (lambda name, counts=None: msgspec.json.encode(counts), b"[1,2]"),
+        (lambda name, counts=None: {"key": name, "all": counts}, {"key": b"a", "all": [1, 2]}),
+        (lambda status, counts=(): len(counts) if b"a" in status else -1, 2),
+        (lambda name, counts=(): type(counts), list),
+        (lambda counts, order=None: order[0] if order else counts[:1], [1]),
+        (lambda seen, option=None: "a" in seen, False),
     ],
 )
 def test_a_resolver_that_could_take_the_key_for_its_values(resolver, expected):
