@@ -27,6 +27,11 @@ RULES = (
         replace_with(call_state.Run, "repeats", lambda self, first: True),
     ),
     Rule(
+        "skipped-call-needs-proof",
+        "An inner call is skipped only if the same call has committed before.",
+        replace_with(call_state.Run, "continues", lambda self, first: True),
+    ),
+    Rule(
         "waiting-requests-are-repeated",
         "A client that waits for a lock repeats its request, which may have been lost.",
         replace_with(lock_turn, "REPEAT_S", 3600.0),

@@ -1,14 +1,14 @@
 """Describes a call and its result by value, so that a later attempt can tell whether it makes the same call.
 
 An attempt may change an object and pass it again, so identity proves nothing. The description runs no code of the
-application: `==` or `pickle` may load a lazy object from a database.
+application, unless a value is too large: `==` or `pickle` may load a lazy object from a database.
 """
 
 import sys
-from collections import deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
-from copy import deepcopy
+from copy import copy, deepcopy
 from dataclasses import is_dataclass
 from functools import partial
 from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 
 T = TypeVar("T")
 VALUES_MAX: Final = 10_000
-"""How many values a description may have. It bounds the cost of each inner call."""
+"""How many values a description may have. A larger value is compared with `==`, which bounds the cost."""
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _LIBRARIES: Final = sys.stdlib_module_names | {"kvstore"}
 
@@ -28,7 +28,8 @@ class _TooLarge(Exception):
 class _Description:
     """The contents of a value at one time."""
 
-    def __init__(self, value: object) -> None:
+    def __init__(self, value: object, *, is_variable: bool = False) -> None:
+        self.value = value
         self.shared: dict[int, Any] = {}
         """The objects of libraries, such as clients, loggers and locks, by their ids. Their contents do not count."""
         self.has_finalizer = False
@@ -40,7 +41,9 @@ class _Description:
             self.contents = self._describe(value)
             self.is_complete = True
         except Exception:  # it is too large or too deep, or another thread is changing it
-            self.contents = id(value)
+            # The next attempt may fill a container with other items. A variable is more likely a huge table.
+            is_copied = type(value) in (list, dict, set) and not is_variable
+            self.contents = [copy(value) if is_copied else value]
             self.is_complete = False
 
     def equals(self, other: "_Description") -> bool:
@@ -65,9 +68,17 @@ class _Description:
         if self._left < 0:
             raise _TooLarge
         self._depths[id(value)] = len(self._depths)
-        contents = [self._describe(part) for part in (parts.items() if isinstance(parts, dict) else parts)]
+        contents = self._describe_each(parts)
         del self._depths[id(value)]
         return kind, contents
+
+    def _describe_each(self, parts: Any) -> object:
+        """As for `==`, the order in a plain dict or set does not count."""
+        if type(parts) in (dict, defaultdict, Counter):
+            return {key: self._describe((key, part)) for key, part in parts.items()}
+        if type(parts) in (set, frozenset):
+            return {part: self._describe(part) for part in parts}
+        return [self._describe(part) for part in (parts.items() if isinstance(parts, dict) else parts)]
 
 
 def _parts_of(value: Any) -> Any:
@@ -116,9 +127,10 @@ class CallState:
     """A function, its arguments, and the variables around it that it uses, at one time."""
 
     def __init__(self, work: Any, arguments: tuple[Any, ...]) -> None:
+        keywords: dict[str, Any] = {}
         while isinstance(work, partial | MethodType):
             if isinstance(work, partial):
-                work, arguments = work.func, (work.keywords, *work.args, *arguments)
+                work, arguments, keywords = work.func, (*work.args, *arguments), work.keywords | keywords
             else:
                 work, arguments = work.__func__, (work.__self__, *arguments)
 
@@ -128,38 +140,55 @@ class CallState:
             variables = {name: work.__globals__[name] for name in used} | _closure_of(work)
             work = work.__code__, work.__defaults__, work.__kwdefaults__
 
-        self.arguments = _Description((work, arguments))
-        self.variables = {name: _Description(value) for name, value in variables.items()}
+        given = [*enumerate((work, *arguments)), *((f"{name}=", value) for name, value in keywords.items())]
+        self.values: dict[object, _Description] = {name: _Description(value) for name, value in given}
+        self.values |= {name: _Description(value, is_variable=True) for name, value in variables.items()}
+        self.variables = set(variables)
 
-    def has_arguments_of(self, other: "CallState") -> bool:
-        return self.arguments.is_complete and self.arguments.equals(other.arguments)
+    def differences(self, other: "CallState") -> set[object]:
+        """Return the names of the arguments and variables whose contents differ."""
+        shared = self.values.keys() & other.values.keys()
+        equal = {name for name in shared if self.values[name].equals(other.values[name])}
+        return (self.values.keys() | other.values.keys()) - equal
 
-    def variables_that_differ(self, other: "CallState") -> set[str]:
-        shared = self.variables.keys() & other.variables.keys()
-        equal = {name for name in shared if self.variables[name].equals(other.variables[name])}
-        return (self.variables.keys() | other.variables.keys()) - equal
+    def has_same_object(self, other: "CallState", name: object) -> bool:
+        return name in self.values and name in other.values and self.values[name].value is other.values[name].value
 
 
 class Run:
-    """The state of a call before and after its function has run."""
+    """The state of a call before and after its function has run, and when the attempt around it has ended."""
 
     def __init__(self, work: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
         self._call = work, arguments
-        self.before = self.after = CallState(work, arguments)
+        self.before = self.after = self.left_behind = CallState(work, arguments)
 
     def end(self) -> None:
         self.after = CallState(*self._call)
 
-    def repeats(self, first: "Run") -> bool:
-        """Return whether this is provably the same call, and has left its arguments as the first one did."""
-        had_same_arguments = any(map(self.before.has_arguments_of, (first.before, first.after)))
-        if not (had_same_arguments and self.after.has_arguments_of(first.after)):
-            return False
+    def end_attempt(self) -> None:
+        self.left_behind = CallState(*self._call)
 
-        # What grows with each run, such as a list of log lines, is no input of the function.
-        own = self.before.variables_that_differ(self.after) & first.before.variables_that_differ(first.after)
-        growing = own & self.after.variables_that_differ(first.after)
-        return self.before.variables_that_differ(first.before) <= growing
+    def begins_where_it_ended(self, first: "Run") -> bool:
+        """Return whether this is the same call, and still has the changes that the first run has made."""
+        return not self.before.differences(first.after)
+
+    def continues(self, first: "Run") -> bool:
+        """Like `begins_where_it_ended`, but the earlier attempt may have gone on to change the same objects."""
+        changed_by_first = first.before.differences(first.after) & first.after.variables
+        changed_since = self.before.differences(first.left_behind) - changed_by_first
+        return all(
+            self.before.has_same_object(first.after, name) and name not in changed_since
+            for name in self.before.differences(first.after)
+        )
+
+    def repeats(self, first: "Run") -> bool:
+        """Return whether this is provably the same call, and its run has left everything as the first one did."""
+        # What grows with each run, such as a list of log lines, is neither an input nor a result of the function.
+        changed_by_both = self.before.differences(self.after) & first.before.differences(first.after)
+        growing = changed_by_both & self.before.differences(first.before) & self.before.variables
+
+        other_inputs = self.before.differences(first.before) & self.before.differences(first.after)
+        return (other_inputs | self.after.differences(first.after)) <= growing
 
 
 class SavedResult(Generic[T]):
@@ -182,7 +211,7 @@ class SavedResult(Generic[T]):
         return self._result if self._is_unchanged() else self._copy(self._copies[0])
 
     def _is_unchanged(self) -> bool:
-        return self._description.is_complete and self._description.equals(_Description(self._result))
+        return self._description.equals(_Description(self._result))
 
     def _copy(self, result: T) -> T:
         return deepcopy(result, dict(self._description.shared))

@@ -118,13 +118,17 @@ class _InnerCommit:
     run: Run
     result: SavedResult[Any]
     writes: "set[tuple[RoutedKey, object]]"
+    enclosing_runs: list[Run | None]
 
 
 class FunctionCall(Generic[T]):
     """One call of a transactional function, with all its attempts.
 
-    An inner function always runs. If its commit has made the enclosing function run again, and the same call wants to
-    write once more, that commit is left out, and the call returns its first result. Nothing else could end the loop.
+    Once an inner commit has made it conflict, its later attempts must not repeat that. So the same inner calls are
+    skipped, and return their first results. A second run could answer "sold out" because of the first one.
+
+    But a function that also writes one of their keys would lose updates with a stale result. So its inner
+    functions run again. Only if they want to write once more, that commit is left out in favour of the first result.
     """
 
     result: T
@@ -132,6 +136,8 @@ class FunctionCall(Generic[T]):
     """Whether it cannot succeed unless the commits of its inner calls are left out. From then on that applies to all of
     them: otherwise the credit of a transfer would be repeated, but not its debit.
     """
+    needs_present_results = False
+    """Whether it may write a key that one of its inner calls has written."""
     _attempt: "Attempt"
     _scope: Scope
 
@@ -157,6 +163,27 @@ class FunctionCall(Generic[T]):
         keeps_snapshot = self._never_locks and self._attempt.as_of != 0
         return any(keeps_snapshot or self._attempt.depends_on(key) for key, _ in writes & self._own_conflicts)
 
+    def is_skipped(self) -> bool:
+        """Return whether an earlier commit of the same call takes the place of its run."""
+        if self._run is None:
+            return False
+
+        outers = [outer for outer in reversed(self._enclosing) if not outer.needs_present_results]
+        for is_same in (self._run.begins_where_it_ended, self._run.continues):
+            for outer in outers:
+                for commit in outer._unrepeated:  # noqa: SLF001
+                    if commit.space == self._space and is_same(commit.run) and commit.result.is_available:
+                        self._reuse(commit, outer)
+                        return True
+        return False
+
+    def _reuse(self, commit: _InnerCommit, outer: "FunctionCall[Any]") -> None:
+        # The commits of the calls inside it are repeated with it.
+        others = (each for each in outer._unrepeated if commit.run not in (each.run, *each.enclosing_runs))  # noqa: SLF001
+        outer._unrepeated = list(others)  # noqa: SLF001
+        outer.is_in_loop = True
+        self._first = commit
+
     def has_committed_before(self, *, only_in_loop: bool = False) -> bool:
         """Return whether an earlier commit of the same call takes the place of this one."""
         outers = [outer for outer in reversed(self._enclosing) if outer._unrepeated]  # noqa: SLF001
@@ -169,9 +196,7 @@ class FunctionCall(Generic[T]):
                 was_cause = not only_in_loop and bool(commit.writes & outer._own_conflicts)  # noqa: SLF001
                 is_same = (outer.is_in_loop or was_cause) and commit.space == self._space
                 if is_same and self._run.repeats(commit.run) and commit.result.is_available:
-                    outer._unrepeated.remove(commit)  # noqa: SLF001
-                    outer.is_in_loop = True
-                    self._first = commit
+                    self._reuse(commit, outer)
                     return True
         return False
 
@@ -189,11 +214,19 @@ class FunctionCall(Generic[T]):
                 warn_once(f"{line}: this write makes the transaction around it conflict, and run again: {_REMEDY}")
 
         inner_writes = self._scope.inner_writes.copy()
-        self._own_conflicts |= {(key, code) for key, code in inner_writes if self._attempt.depends_on(key)}
-        if self._own_conflicts:
-            self._unrepeated = list(self._commits)
-        else:
+        if causes := {(key, code) for key, code in inner_writes if self._attempt.depends_on(key)}:
+            self._own_conflicts |= causes
+
+            # An attempt that has failed before its commit has not shown all its writes.
+            has_shown_writes = self._attempt.end_state == "was not committed"
+            writes_same_key = any(key in self._attempt.read_write_set.writes for key, _ in inner_writes)
+            self.needs_present_results |= writes_same_key or not has_shown_writes
+
+        if not self._own_conflicts:
             self._commits.clear()
+        self._unrepeated = list(self._commits)
+        for commit in self._commits:
+            commit.run.end_attempt()
 
     def conclude(self) -> T:
         """Return the result for the caller, and tell the enclosing functions of the commit."""
@@ -201,10 +234,12 @@ class FunctionCall(Generic[T]):
             return self.result
 
         commit = self._first
-        keys = self._attempt.read_write_set.writes
-        if commit is None and keys and self._attempt.end_state == "was committed":
+        keys = self._attempt.read_write_set.writes if commit is None else ()
+        if keys and self._attempt.end_state == "was committed":
             self._run.end()
-            commit = _InnerCommit(self._space, self._run, SavedResult(self.result), {(key, self.code) for key in keys})
+            writes = {(key, self.code) for key in keys}
+            enclosing_runs = [outer._run for outer in self._enclosing]  # noqa: SLF001
+            commit = _InnerCommit(self._space, self._run, SavedResult(self.result), writes, enclosing_runs)
 
         for outer in self._enclosing:
             if commit is not None and (commit is not self._first or commit not in outer._commits):  # noqa: SLF001

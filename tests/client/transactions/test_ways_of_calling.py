@@ -335,7 +335,8 @@ def test_inner_calls_beside_a_helper_that_writes_only_once_commit_in_each_attemp
     assert slots == [1, 1] and db.get("slots") == 0
 
 
-def test_a_commit_that_is_left_out_returns_the_first_result_as_it_was(db):
+@pytest.mark.parametrize("own_key", ["a", "c"])
+def test_a_commit_that_is_left_out_returns_the_first_result_as_it_was(db, own_key):
     runs = []
 
     @db.transactional
@@ -351,9 +352,90 @@ def test_a_commit_that_is_left_out_returns_the_first_result_as_it_was(db):
         result = through_another()
         result["numbers"].append("changed")
         tx.put("b", result)
+        tx.increment(own_key, 0)
 
     outer()
-    assert db.get_many(["a", "b"]) == {"a": 1, "b": {"numbers": [1, "changed"]}} and len(runs) == 2
+    assert db.get_many(["a", "b"]) == {"a": 1, "b": {"numbers": [1, "changed"]}}
+    assert len(runs) == (2 if own_key == "a" else 1)
+
+
+def order_with(db, inner_calls):
+    """Run a function that reads the key `a`, which its inner calls then write."""
+
+    def order(tx):
+        tx.put("order", [tx.get("a")])
+        return inner_calls()
+
+    return db.run_transaction(order)
+
+
+def test_an_inner_function_that_has_taken_the_last_item_does_not_answer_sold_out(db):
+    db.put("a", 1)
+    take = db.transactional(lambda tx: tx.get("a") > 0 and tx.increment("a", -1) >= 0)
+    assert order_with(db, take) is True
+
+
+def test_the_side_effects_of_inner_calls_are_those_of_their_commits(db):
+    numbers = {}
+
+    class Service:
+        calls = 0
+
+        @db.transactional
+        def count(self, tx, key):
+            self.calls += 1
+            numbers[key] = tx.increment(key)
+            db.increment("audit")
+
+    service = Service()
+    order_with(db, lambda: [service.count("b"), service.count(key="a")])
+    assert service.calls == db.get("audit") == 2 and numbers == db.get_many(["a", "b"]) == {"a": 1, "b": 1}
+
+
+def test_the_calls_inside_a_skipped_function_lend_their_results_to_no_other(db):
+    number = db.transactional(lambda tx: tx.increment("a"))
+
+    @db.transactional
+    def invoice(tx):
+        tx.put("invoice", first := number())
+        return first
+
+    assert order_with(db, lambda: [invoice(), number()]) == [1, 2]
+
+
+def test_a_variable_never_gets_the_result_of_a_commit_that_is_left_out(db):
+    def next_number():
+        numbers = []
+        db.run_transaction(lambda tx: numbers.append(tx.increment("a")))
+        return numbers
+
+    with pytest.raises(InvalidRequest, match="earlier inner calls stay committed"):
+        order_with(db, next_number)
+
+
+def test_inner_calls_commit_once_if_their_caller_reads_the_key_only_afterwards(db):
+    add = db.transactional(lambda tx, key: tx.increment(key))
+    db.run_transaction(lambda tx: tx.put("order", [tx.get("c"), add("b"), add("a"), tx.get("a")]))
+    assert db.get_many(["a", "b"]) == {"a": 1, "b": 1}
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "commits"),
+    [
+        ({"x": 1, "y": 2}, {"y": 2, "x": 1}, 1),
+        ({0, 8}, {8} | {0}, 1),
+        ([*range(20_000)], [*range(20_000)], 1),
+        ([*range(20_000)], [*range(20_001)], 2),
+    ],
+    ids=["dict", "set", "large", "large and changed"],
+)
+def test_equal_arguments_of_any_size_and_order_make_the_same_call(db, first, second, commits):
+    arguments = iter([first, second])
+    credit = db.transactional(lambda tx, rows: tx.increment("b"))
+    debit = db.transactional(lambda tx: [tx.increment("a")] * 20_000)
+
+    _, result = order_with(db, lambda: [credit(next(arguments)), debit()])
+    assert db.get_many(["a", "b"]) == {"a": 1, "b": commits} and result == [1] * 20_000
 
 
 def test_an_inner_function_may_commit_explicitly_or_object_to_its_own_first_commit(db):
@@ -372,7 +454,7 @@ def test_an_inner_function_may_commit_explicitly_or_object_to_its_own_first_comm
     assert db.get_many(["name", "users"]) == {"name": "Ada", "users": 1}
 
 
-@pytest.mark.detects("left-out-commit-needs-proof")
+@pytest.mark.detects("left-out-commit-needs-proof", "skipped-call-needs-proof")
 @pytest.mark.parametrize("way", ["argument", "method", "closure", "inner assigns"])
 def test_an_inner_call_with_a_changed_object_is_refused(db, way):
     class Invoice:
