@@ -19,7 +19,7 @@ from kvstore.cli.verbs.import_keys import BATCH_BYTES, BATCH_KEYS
 from kvstore.client.aio.view import view_of
 from kvstore.client.deadlines import clocks
 from kvstore.client.records import Record
-from kvstore.client.results import EventKind
+from kvstore.client.results import Event, EventKind
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
 from kvstore.core.errors import FeedCompacted, KvError
@@ -59,7 +59,7 @@ class Copier:
         """The age of the oldest change in the last batch."""
         self.has_caught_up = False
         self.last_changed_key: bytes | None = None
-        """The key of the latest event."""
+        """The key of the latest event that may come from a client."""
 
     @property
     def is_in_pass(self) -> bool:
@@ -129,10 +129,12 @@ class Copier:
         keys = list(islice(self._batch, self._batch_keys_max))
         records = self._current_source().read_many(keys)
         self._check_keyspaces()
+        changes_before = self._writer.written + self._writer.deleted
         self._writer.copy(records)
         for key in keys:
             del self._batch[key]
-        self._on_activity()
+        if self._writer.written + self._writer.deleted > changes_before:
+            self._on_activity()
 
     def _on_activity(self) -> None:
         self._quiet_since = self._clocks.monotonic()
@@ -165,14 +167,22 @@ class Copier:
             event = next(self._watch)
             if event.kind == EventKind.PROGRESS:
                 return
-            self._on_activity()
+            self.has_caught_up = False
+            if not self._is_cleanup(event):
+                self._on_activity()
+                self.last_changed_key = event.key or self.last_changed_key
+
             self.lag_s = max(self.lag_s, event.behind)
             if event.version is not None and event.version.wall:
                 self.lag_s = max(self.lag_s, self._clocks.wall() - event.version.wall / 1_000)
             if event.key:
-                self.last_changed_key = event.key
                 self._batch |= dict.fromkeys([event.key] if self._position is None else self._position.advance(event))
                 self._largest_bytes = max(self._largest_bytes, len(event.value or b""))
+
+    def _is_cleanup(self, event: Event[bytes]) -> bool:
+        """A multileader feed shows the removal of an expired value as a delete. The end must not wait for those."""
+        may_be_cleanup = self._is_finishing and self._position is not None and event.kind == EventKind.DELETE
+        return may_be_cleanup and not self._target.exists(event.key)
 
     def _gather_differences(self, start: bytes) -> None:
         self._scans = self._scans or self._scan_both(start)

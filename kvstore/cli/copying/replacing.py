@@ -74,7 +74,7 @@ class Replacement:
         try:
             self._check_groups()
             with self._fence():
-                self._check_last_writes(copier)
+                self._check_last_writes(target, copier)
                 may_be_switched = True
                 return client._run(replace_by_copy, self._source, target, self._timeout_s)  # noqa: SLF001
         except KvError as error:
@@ -98,11 +98,12 @@ class Replacement:
                 client._run(set_fence, self._source, False, UNFENCE_S)  # noqa: SLF001
             raise
 
-    def _check_last_writes(self, copier: Copier) -> None:
+    def _check_last_writes(self, target: KeyspaceInfo, copier: Copier) -> None:
         """Find the writes that were accepted before the fence, and have not reached the watch of the copy."""
         self._settle()
         client = self._context.client
-        self._refuse_if_written(client._run(find_write_after, self._source.name, copier.cursor, self._timeout_s))  # noqa: SLF001
+        key = client._run(find_write_after, self._source.name, target.name, copier.cursor, self._timeout_s)  # noqa: SLF001
+        self._refuse_if_written(key)
 
     def _check_groups(self) -> None:
         """Refuse to delete the events that a consumer group has yet to handle."""

@@ -8,6 +8,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from kvstore.client import codecs
+from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.manifest import KeyspaceCopy, Setting
 from kvstore.client.backup.predecessor import Predecessor
@@ -20,6 +23,7 @@ from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_rout
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
+from kvstore.clocks.causality import Versions
 from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.staged_names import intents_name
@@ -80,8 +84,13 @@ async def set_fence(runtime: ClientRuntime, source: KeyspaceInfo, is_fenced: boo
     await call_admin(runtime, request, runtime.clock() + timeout_s, repeatable=True)
 
 
-async def find_write_after(runtime: ClientRuntime, name: str, cursor: Cursor, timeout_s: float) -> bytes | None:
-    """Return a key that a fenced keyspace has got after a cursor; None if it gets none any more. Raises KvError."""
+async def find_write_after(
+    runtime: ClientRuntime, name: str, copy: str, cursor: Cursor, timeout_s: float
+) -> bytes | None:
+    """Return a key that a fenced keyspace has got after a cursor; None if it gets none any more. Raises KvError.
+
+    The delete of a key that the `copy` lacks does not count. A multileader feed has one for each expired value.
+    """
     deadline = runtime.clock() + timeout_s
     route = await find_route(runtime, name, deadline)
 
@@ -96,6 +105,7 @@ async def find_write_after(runtime: ClientRuntime, name: str, cursor: Cursor, ti
     cursor.check(route.timeline, route.info.id, route.partition_ids)
     polls = LongPolls(runtime, route, route.partition_ids, b"", is_key=False, outage_s=0)
     positions = polls.positions_to_request(cursor.positions)
+    copied = AsyncDataSpace(KeyspaceView(runtime, copy, b"", codecs.raw, Options(timeout_s=timeout_s)))
     while positions:
         responses = await polls.fetch(positions, peek=True)
         if responses.keys() != positions.keys() or runtime.clock() >= deadline:
@@ -105,8 +115,9 @@ async def find_write_after(runtime: ClientRuntime, name: str, cursor: Cursor, ti
         for source, response in responses.items():
             if isinstance(response, BaseException):
                 raise response
-            if keys := [key for _, rows in response.feed for key, _ in rows]:
-                return keys[0]
+            for key, row in (change for _, changes in response.feed for change in changes):
+                if not (isinstance(row, Versions) and row.is_deleted) or await copied.exists(key):
+                    return key
             if response.behind_s:
                 positions[source] = response.position
     return None

@@ -333,3 +333,16 @@ def test_the_rights_stay_with_the_name():
         for name in "carts", "carts2":
             with pytest.raises((PermissionDenied, UnknownKeyspace)):
                 tester.keyspace(name).get("next")
+
+
+def test_values_that_keep_expiring_in_a_multileader_source_are_no_writers(cluster, monkeypatch):
+    carts = fill(db := cluster.client(), mode="multileader")
+    for number in range(120):
+        carts.put(f"session:{number}", b"", ttl=1 + number / 2)
+    cluster.sleep(20)
+
+    began = cluster.now
+    precede(monkeypatch, "find_write_after", lambda: asyncio.sleep(5))
+    done = replace(db)
+    assert done.code == 0 and cluster.now - began < 30, done.err
+    assert dict(db.keyspace("carts").scan("{ann}")) == ROWS
