@@ -153,7 +153,9 @@ STRIKES = {
 
 @pytest.mark.parametrize("victims", [slice(0, 1), slice(1, 2), slice(0, 6)], ids=["first", "second", "most"])
 @pytest.mark.parametrize("strike", STRIKES)
-def test_struck_workers_delay_a_job_by_one_lease_at_most(cluster, strike, victims):
+def test_struck_workers_delay_a_job_by_one_lease_at_most(cluster, monkeypatch, strike, victims):
+    cluster._workers.allow_faults(monkeypatch)
+
     async def scenario(pool):
         pool.add(9)
         await pool.trickle()
@@ -166,6 +168,7 @@ def test_struck_workers_delay_a_job_by_one_lease_at_most(cluster, strike, victim
             assert await pool.wait_for_start(1, FOR_EVER_S) < wait_s_max
 
         if strike == "pause":
+            assert pool.in_line == struck
             for worker in struck:
                 worker.process.recover()
             assert await pool.wait_for_start(len(struck), FOR_EVER_S) < 0.2
