@@ -1,4 +1,4 @@
-"""Counts the bytecodes that client, nodes and engines execute, and the steps, frames and pages of the nodes."""
+"""Counts the bytecodes that client, nodes and engines execute, and the requests, steps, frames and pages."""
 
 import gc
 import sys
@@ -8,6 +8,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import kvstore
+from kvstore.node.effects import ClientRequest
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import PageFound
 
@@ -21,6 +22,7 @@ MACHINE_DEPENDENT = ("system/", "storage/lmdb_engine/file_space.py")
 class Counts:
     bytecodes: Counter = field(default_factory=Counter)
     """By function."""
+    requests: int = 0
     steps: int = 0
     frames: int = 0
     page_bytes: int = 0
@@ -33,6 +35,7 @@ def count(work):
 
     def counted_step(node, now, events):
         effects = step(node, now, events)
+        counts.requests += sum(type(event) is ClientRequest for event in events)
         counts.steps += 1
         counts.frames += len(effects.send)
         counts.page_bytes += sum(len(answer.rows) for _, answer in effects.replies if isinstance(answer, PageFound))

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from random import Random
 from typing import NamedTuple
 from unittest.mock import patch
@@ -82,6 +82,45 @@ async def start_watchers(clients):
     return [asyncio.create_task(follow(db)) for db in clients]
 
 
+def lock(db, number):
+    with db.lock("lock"):
+        pass
+
+
+@cache
+def queue_of(db):
+    """A queue object keeps the keys of its last scan."""
+    return db.queue("jobs")
+
+
+def fill_queue(db):
+    queue_of(db).put_many([VALUE] * 500)
+
+
+def add_job(db, number):
+    queue_of(db).put(VALUE)
+
+
+def do_job(db, number):
+    add_job(db, number)
+    queue_of(db).take().finish()
+
+
+async def start_workers(producer, clients):
+    """Add jobs until the workers stand in line."""
+
+    async def work(db):
+        with suppress(ClientClosed):  # at the end of the cluster
+            async for job in db.queue("jobs"):
+                await job.finish()
+
+    workers = [asyncio.create_task(work(db)) for db in clients]
+    for _ in range(25):
+        await producer.queue("jobs").put(VALUE)
+        await asyncio.sleep(0.1)
+    return workers
+
+
 class Load(NamedTuple):
     call: Callable
     """Gets the client and the number of the call."""
@@ -94,6 +133,8 @@ class Load(NamedTuple):
     nodes: int = 3
     watchers: int = 0
     """Further clients, which watch all keys."""
+    workers: int = 0
+    """Further clients, which take jobs."""
 
 
 def reads(call, calls):
@@ -125,6 +166,9 @@ LOADS = {
     "large page": Load(scan_large, 5, (fill_large,), writes=False),
     "large page on nine nodes": Load(scan_large, 5, (fill_large,), writes=False, nodes=9),
     "put with 20 watchers": Load(put, 20, pause_s=0.05, watchers=20),
+    "lock": Load(lock, 100),
+    "job of a full queue": Load(do_job, 100, (fill_queue,)),
+    "job with 32 idle workers": Load(add_job, 20, pause_s=0.1, workers=32),
     "transaction": Load(transfer, 50),
     "transaction on nine nodes": Load(transfer, 50, nodes=9),
     **causal_loads("leaderless"),
@@ -144,6 +188,8 @@ def measure(load, seed=1):
         if load.watchers:
             cluster.run(start_watchers([cluster.async_client() for _ in range(load.watchers)]))
         cluster.sleep(IDLE_S)
+        if load.workers:
+            cluster.run(start_workers(cluster.async_client(), [cluster.async_client() for _ in range(load.workers)]))
         for prepare in load.before:
             prepare(db)
             cluster.sleep(FLUSH_S)

@@ -13,6 +13,7 @@ BYTECODES = f"bytecodes of Python {sys.version_info.major}.{sys.version_info.min
 def figures_of(counts, calls):
     figures = {
         BYTECODES: round(counts.bytecodes.total() / calls),
+        "requests": round(counts.requests / calls, 1),
         "steps": round(counts.steps / calls, 1),
         "frames": round(counts.frames / calls, 1),
     }
