@@ -47,6 +47,7 @@ hypothesis.settings.register_profile(
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--broken", metavar="RULE", help="Run the tests with this rule of chaos/mutations broken.")
+    parser.addoption("--grpc-alone", action="store_true", help='Give clients transport="grpc" by default.')
     parser.addoption("--strict-skips", action="store_true", help="Fail on a skip that tests/expected_skips.txt lacks.")
 
 
@@ -106,6 +107,15 @@ def process_defaults() -> Iterator[None]:
     logger.handlers.clear()
     logger.setLevel(logging.NOTSET)
     logger.propagate = True
+
+
+@pytest.fixture(autouse=True, scope="session")
+def default_transport(pytestconfig: pytest.Config) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        if pytestconfig.getoption("--grpc-alone"):
+            patch.setattr("kvstore.client.config.TRANSPORT_DEFAULT", "grpc")
+            patch.setenv("KVSTORE_TRANSPORT", "grpc")  # for the programs that tests start
+        yield
 
 
 @pytest.fixture

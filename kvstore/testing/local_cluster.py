@@ -313,6 +313,9 @@ class _PartitionedTransport(GrpcTransport):
         else:
             super().open(hello, self)
 
+    def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
+        """Offer no direct channel, which would bypass the partition."""
+
     def _on_welcome_timeout(self) -> None:
         self.on_lost(NotConnected(f"{self.address} did not respond within {WELCOME_TIMEOUT_S:g} s", timed_out=1))
 

@@ -12,7 +12,7 @@ from hpack import Decoder, HPACKError
 
 from kvstore.system.sockets import set_tcp_options, unacknowledged_bytes
 from kvstore.transport import http2_frames as frames
-from kvstore.transport.http2_frames import FRAME_HEAD, NUMBER_MAX, WORD, ErrorCode, Setting, encode_frame
+from kvstore.transport.http2_frames import FRAME_HEAD, NUMBER_MAX, WORD, ErrorCode, Http2Error, Setting, encode_frame
 
 WINDOW_BYTES: Final = 16 << 20
 """What a server may send on a stream that is not being read."""
@@ -71,7 +71,8 @@ class Http2Connection(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, keepalive: Keepalive) -> None:
+    def __init__(self, keepalive: Keepalive | None) -> None:
+        """Without `keepalive` it sends no pings. It then needs an event loop only for its coroutines."""
         self._keepalive = keepalive
         self._timer: asyncio.TimerHandle | None = None
         self._streams: dict[int, Http2Stream] = {}
@@ -128,12 +129,16 @@ class Http2Connection(asyncio.Protocol):
     async def receive(self, stream: Http2Stream, size: int) -> bool:
         """Wait until `stream.data` has this size. Return False if the stream ends before."""
         while len(stream.data) < size and not stream.end:
-            if stream.unacknowledged >= WINDOW_BYTES // 2:
-                self._write(frames.encode_window_update(stream.number, stream.unacknowledged))
-                stream.unacknowledged = 0
+            self.acknowledge(stream)
             stream.changed.clear()
             await stream.changed.wait()
         return len(stream.data) >= size
+
+    def acknowledge(self, stream: Http2Stream) -> None:
+        """Let the server send more, because the stream's reader waits for it."""
+        if stream.unacknowledged >= WINDOW_BYTES // 2 and not stream.end:
+            self._write(frames.encode_window_update(stream.number, stream.unacknowledged))
+            stream.unacknowledged = 0
 
     def unfinished_bytes(self, stream: Http2Stream) -> tuple[int, int]:
         """Return the bytes that were received but not read, and those that the server's kernel has not received."""
@@ -190,8 +195,9 @@ class Http2Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
-        options = {"TCP_NODELAY": 1, "TCP_USER_TIMEOUT": int(1_000 * self._keepalive.tcp_timeout_s)}
-        set_tcp_options(transport.get_extra_info("socket"), options)
+        if self._keepalive is not None:
+            options = {"TCP_NODELAY": 1, "TCP_USER_TIMEOUT": int(1_000 * self._keepalive.tcp_timeout_s)}
+            set_tcp_options(transport.get_extra_info("socket"), options)
 
         settings = {
             Setting.ENABLE_PUSH: 0,
@@ -212,7 +218,7 @@ class Http2Connection(asyncio.Protocol):
         self._buffer += data
         try:
             self._read_frames()
-        except (ValueError, struct.error, HPACKError) as error:
+        except (Http2Error, struct.error, HPACKError) as error:
             self.close(f"the connection broke: {error}")
 
     def pause_writing(self) -> None:
@@ -235,7 +241,7 @@ class Http2Connection(asyncio.Protocol):
             size_and_kind, flags, number = FRAME_HEAD.unpack_from(buffer)
             size = size_and_kind >> 8
             if size > FRAME_BYTES_MAX:
-                raise ValueError(f"a frame of {size:,} bytes is too large")
+                raise Http2Error(f"a frame of {size:,} bytes is too large")
             end = FRAME_HEAD.size + size
             if len(buffer) < end:
                 return
@@ -247,7 +253,7 @@ class Http2Connection(asyncio.Protocol):
     def _on_frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:
         """Handle a frame. Unknown kinds are ignored, as are frames of streams that this side has ended."""
         if (self._header_block is not None) != (kind == frames.CONTINUATION):
-            raise ValueError("the frames of some headers are out of order")
+            raise Http2Error("the frames of some headers are out of order")
 
         match kind:
             case frames.DATA:
@@ -268,7 +274,7 @@ class Http2Connection(asyncio.Protocol):
             case frames.GOAWAY:
                 self._on_goaway(WORD.unpack_from(payload)[0] & NUMBER_MAX)
             case frames.PUSH_PROMISE:
-                raise ValueError("the server pushes a stream")
+                raise Http2Error("the server pushes a stream")
 
     def _on_data(self, flags: int, number: int, payload: bytes) -> None:
         # The windows of the streams limit the memory, so that of the connection does not wait for their readers.
@@ -282,7 +288,7 @@ class Http2Connection(asyncio.Protocol):
             return
         stream.unacknowledged += len(payload)
         if not stream.headers or stream.unacknowledged > WINDOW_BYTES:
-            raise ValueError("data has arrived before its headers, or beyond its window")
+            raise Http2Error("data has arrived before its headers, or beyond its window")
 
         stream.data += frames.content_of(frames.DATA, flags, payload) if flags & frames.PADDED else payload
         stream.changed.set()
@@ -293,7 +299,7 @@ class Http2Connection(asyncio.Protocol):
         block = self._header_block or _HeaderBlock(number, bool(flags & frames.END_STREAM), bytearray())
         block.data.extend(part)
         if number != block.stream or len(block.data) > HEADERS_BYTES_MAX:
-            raise ValueError("some headers are too large, or out of order")
+            raise Http2Error("some headers are too large, or out of order")
         self._header_block = None if flags & frames.END_HEADERS else block
         if self._header_block is not None:
             return
@@ -305,7 +311,7 @@ class Http2Connection(asyncio.Protocol):
         if stream is None or headers.get(":status", "").startswith("1"):  # the real response follows such a status
             return
         if not (block.ends_stream if stream.headers else ":status" in headers):
-            raise ValueError("a response has no status, or trailers before its end")
+            raise Http2Error("a response has no status, or trailers before its end")
 
         stream.headers.update(headers)
         if block.ends_stream:
@@ -343,13 +349,15 @@ class Http2Connection(asyncio.Protocol):
     def _ping_later(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(self._keepalive.interval_s, self._ping)
+        if self._keepalive is not None:
+            self._timer = asyncio.get_running_loop().call_later(self._keepalive.interval_s, self._ping)
 
     def _ping(self) -> None:
         self._check_later(was_silent=False)
         self._write(encode_frame(frames.PING, 0, 0, bytes(8)))
 
     def _check_later(self, *, was_silent: bool) -> None:
+        assert self._keepalive is not None, "a ping was sent"
         self._timer = asyncio.get_running_loop().call_later(
             self._keepalive.ping_timeout_s / 2, self._check, self._received_bytes, self._unsent_bytes(), was_silent
         )

@@ -40,6 +40,10 @@ SETTING: Final = Struct(">HI")
 _PRIORITY_BYTES: Final = 5
 
 
+class Http2Error(Exception):
+    """The server has broken the protocol."""
+
+
 class Setting(IntEnum):
     ENABLE_PUSH = 2
     MAX_CONCURRENT_STREAMS = 3
@@ -102,7 +106,7 @@ def _literal(text: str) -> bytes:
 
 
 def content_of(kind: int, flags: int, payload: bytes) -> bytes:
-    """Return the data or the headers in a frame, without padding and priority. Raises ValueError."""
+    """Return the data or the headers in a frame, without padding and priority. Raises Http2Error."""
     start = 0
     end = len(payload)
     if flags & PADDED and kind != CONTINUATION:
@@ -111,5 +115,5 @@ def content_of(kind: int, flags: int, payload: bytes) -> bytes:
     if flags & PRIORITY and kind == HEADERS:
         start += _PRIORITY_BYTES
     if start > end:
-        raise ValueError("a frame is shorter than its padding")
+        raise Http2Error("a frame is shorter than its padding")
     return payload[start:end]

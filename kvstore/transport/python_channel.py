@@ -69,7 +69,7 @@ class PythonChannel:
 
     def __init__(self, address: str, options: Mapping[str, Any], tls: SSLContext | None) -> None:
         self._address = address
-        self._tls = tls
+        self.tls = tls
         options = {**_DEFAULTS, **options}
         self.reply_bytes_max: int = options["grpc.max_receive_message_length"]
         self._keepalive = Keepalive(
@@ -114,16 +114,23 @@ class PythonChannel:
     async def begin(self, path: str, metadata: CallMetadata) -> tuple[Http2Connection, Http2Stream]:
         """Begin a call, connecting if necessary. Raises ConnectionError."""
         connection = await self._connection()
-        headers = [
+        return connection, connection.begin(self.headers_of(path, metadata))
+
+    def headers_of(self, path: str, metadata: CallMetadata) -> list[tuple[str, str]]:
+        return [
             (":method", "POST"),
-            (":scheme", "https" if self._tls else "http"),
+            (":scheme", "https" if self.tls else "http"),
             (":path", path),
             (":authority", self._address),
             ("te", "trailers"),
             ("content-type", "application/grpc"),
             *metadata,
         ]
-        return connection, connection.begin(headers)
+
+    @property
+    def peer(self) -> tuple[Any, ...] | None:
+        """The socket address that the newest connection leads to; None if it is closed."""
+        return self._connections[-1].transport.get_extra_info("peername") if self._connections else None
 
     async def _connection(self) -> Http2Connection:
         if self._is_closed:
@@ -144,7 +151,7 @@ class PythonChannel:
         connection = None
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                connection = await connect(create, host_of(self._address), int(port), self._tls)
+                connection = await connect(create, host_of(self._address), int(port), self.tls)
                 self._connections = [*(each for each in self._connections if not each.lost.is_set()), connection]
                 await connection.settled.wait()
                 return connection.end

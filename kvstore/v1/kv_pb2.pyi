@@ -664,16 +664,18 @@ class SessionReply(_message.Message):
     def __init__(self, welcome: _Optional[_Union[SessionWelcome, _Mapping]] = ..., ring: _Optional[_Union[_ring_pb2.Ring, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ..., refused: _Optional[_Union[Failure, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class SessionWelcome(_message.Message):
-    __slots__ = ("node", "cluster", "timeline", "framed")
+    __slots__ = ("node", "cluster", "timeline", "framed", "direct_ticket")
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     FRAMED_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_TICKET_FIELD_NUMBER: _ClassVar[int]
     node: str
     cluster: str
     timeline: int
     framed: FramedOffer
-    def __init__(self, node: _Optional[str] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., framed: _Optional[_Union[FramedOffer, _Mapping]] = ...) -> None: ...
+    direct_ticket: str
+    def __init__(self, node: _Optional[str] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., framed: _Optional[_Union[FramedOffer, _Mapping]] = ..., direct_ticket: _Optional[str] = ...) -> None: ...
 
 class FramedOffer(_message.Message):
     __slots__ = ("port", "greeting", "ticket", "grpc_port", "tls", "direct_ticket")

@@ -19,6 +19,9 @@ RESPONSE_BYTES_MAX: Final = RECORD_BYTES_MAX + REQUEST_BYTES_MAX
 """Largest message of a node in bytes. It may contain all siblings of a key, and several replies share a message."""
 TOKEN_BYTES: Final = 16
 """Size of the greeting and of the ticket, which precede the frames."""
+SESSION_METHOD: Final = "/kvstore.v1.Kv/Session"
+DIRECT_TICKET_KEY: Final = "kvstore-direct-ticket"
+"""The metadata of a direct connection on gRPC. See `SessionWelcome` in kv.proto."""
 _LENGTH: Final = Struct(">I")
 
 M = TypeVar("M", pb.SessionRequest, pb.SessionReply)

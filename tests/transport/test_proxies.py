@@ -1,5 +1,6 @@
 """Sessions through a real nginx and haproxy, with the settings of the manual."""
 
+import asyncio
 import shutil
 import socket
 import subprocess
@@ -8,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore import AsyncClient
+from kvstore import AsyncClient, Client
 from kvstore.core.errors import OutcomeUnknown
+from tests.support.client.direct_calls import until_direct
 from tests.support.nginx import documented_configuration, needs_nginx, nginx
 from tests.support.server.real_nodes import running_cluster
 
@@ -53,6 +55,21 @@ async def test_the_error_names_a_proxy_if_nginx_has_its_default_limit(tmp_path):
     configuration = documented_configuration(PAGE).replace("client_max_body_size 0;", "")
     with pytest.raises(OutcomeUnknown, match=r"the call was reset .*proxy"):
         await write_two_mebibytes(tmp_path, nginx, configuration)
+
+
+@needs_nginx
+async def test_calling_threads_make_their_calls_through_nginx(tmp_path):
+    def calls(address):
+        with Client(f"kv://{address}", timeout=60) as db:
+            until_direct(lambda: db.get("key"))
+            for number in range(100):  # more than the windows of nginx
+                db.put("key", value := bytes([number]) * 10_000)
+                assert db.get("key") == value
+
+    async with running_cluster(tmp_path, 1) as cluster:
+        with nginx(tmp_path, cluster.members[0].client, documented_configuration(PAGE)) as address:
+            await asyncio.to_thread(calls, address)
+        assert b"kvstore_direct_connections_total 1.0" in cluster.one.metrics.text()
 
 
 @pytest.mark.skipif(HAPROXY is None, reason="haproxy is not installed")

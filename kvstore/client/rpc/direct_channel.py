@@ -1,8 +1,7 @@
 """Direct channel: a second TCP connection to a node, on which a synchronous caller blocks (`direct_calls.py`).
 
-It has the frames of `framed_transport.py`, but carries one call at a time, and no updates of the ring. The event loop
-opens it, and reads the replies for which the calling thread has stopped waiting. `FramedOffer` in kv.proto has the
-protocol.
+It uses frames or gRPC, as its session does (`direct_protocols.py`), but carries one call at a time, and no updates of
+the ring. The event loop opens it, and reads the replies for which the calling thread has stopped waiting.
 
 One thread at a time owns the socket: the one that has taken it out of a list, which is atomic. Only the owner closes
 it, so no thread can use a descriptor that belongs to another file by now.
@@ -19,21 +18,37 @@ from time import monotonic
 from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
+from kvstore.client.rpc.direct_protocols import DirectProtocol
 from kvstore.client.rpc.transfers import STALLED_S
 from kvstore.client.rpc.transport import WAIT_S, decode_error, last_call_of
 from kvstore.core.errors import KvError, NotConnected, OutcomeUnknown, Overloaded
 from kvstore.system.sockets import set_tcp_options
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
 
 OPEN_AFTER_CALLS: Final = 4
 """The channel is opened after this many calls that could have used it: a short script gains nothing from it."""
 CONNECT_S_MAX: Final = 5.0
-"""Seconds for the framed endpoint to accept a connection and send its greeting."""
+"""Seconds for a node to accept a connection and send its greeting."""
 RECONNECT_S: Final = 5.0
 """Seconds after a failure to connect, or a dismissal by the node, in which no attempt is made."""
+RECONNECT_FACTOR_MAX: Final = 64
+"""Each further failure doubles that time, up to this factor: thousands of clients may be trying at a full node."""
+UNUSED_S: Final = 5.0
+"""A socket on gRPC is closed if no call has used it for this time. Nobody would answer the pings of the node."""
 IDLE_S: Final = 1.0
 """After this many seconds without a call, the socket is checked before it is used: a proxy may have closed it."""
+TCP_OPTIONS: Final = {
+    "TCP_NODELAY": 1,
+    "SO_KEEPALIVE": 1,
+    "TCP_KEEPIDLE": 1,
+    "TCP_KEEPINTVL": 1,
+    "TCP_KEEPCNT": 2,
+    "TCP_USER_TIMEOUT": 3_000,
+}
+"""Set where the platform has them. A connection that the network has dropped ends after 3 s, so that a call with the
+default timeout can still be sent again. The kernel of a busy or stopped node still answers the probes.
+"""
+_OWN_MODULES: Final = ("kvstore.client.rpc.direct_", "kvstore.transport.http2")
 _RECEIVE_BYTES: Final = 32 << 10
 _UNANSWERED: Final = pb.Failure(code=OutcomeUnknown.code, message="the node stopped before it answered the call")
 
@@ -41,15 +56,16 @@ log = logging.getLogger("kvstore.client")
 
 
 class DirectEndpoint(NamedTuple):
-    """Where the framed connection of the session leads, and how it was made."""
+    """Where the connection of the session leads, and how it was made."""
 
     address: tuple[Any, ...]
     """The socket address: two fields for IPv4, four for IPv6."""
     host: str
     """The name that the certificate must have."""
     tls: SSLContext | None
-    offer: pb.FramedOffer
-    tcp_options: dict[str, int]
+    create_protocol: Callable[[socket.socket], DirectProtocol]
+    on_used: Callable[[], None] | None = None
+    """For gRPC: called every `UNUSED_S` while calls use the socket."""
 
 
 class SocketChannel:
@@ -60,7 +76,7 @@ class SocketChannel:
         self._on_reply = on_reply
         self._on_lost = on_lost
         self.endpoint: DirectEndpoint | None = None
-        """None until the session has a framed connection, and with a node that offers no direct one."""
+        """None until the session has chosen between frames and gRPC, and with a node that offers no direct channel."""
         self._idle: list[_Socket] = []
         """The socket, while it is free for the next call."""
         self._unanswered: list[_Socket] = []
@@ -69,8 +85,11 @@ class SocketChannel:
         """The socket, whichever thread owns it."""
         self._task: asyncio.Task[None] | None = None
         """Owns the socket while it connects, or reads a late reply."""
+        self._timer: asyncio.TimerHandle | None = None
         self._missed_calls = 0
+        self._missed_at = -inf
         self._retry_at = -inf
+        self._retry_factor = 1
         self._advanced_at = -inf
         self._is_closed = False
 
@@ -118,13 +137,18 @@ class SocketChannel:
 
     def on_missed(self) -> None:
         """Count a call that found the channel not ready, and connect if that is due."""
+        now = monotonic()
+        if self.endpoint is not None and self.endpoint.on_used is not None and now - self._missed_at > UNUSED_S:
+            self._missed_calls = 0  # the socket would be closed between such rare calls
         self._missed_calls += 1
+        self._missed_at = now
+
         is_in_use = self.is_ready or (self._task is not None and not self._task.done())
         if self.endpoint is None or self._is_closed or is_in_use:
             return
         if socket.socket.__module__ != "socket":  # a socket of gevent or eventlet cannot change its thread
             return
-        if self._missed_calls >= OPEN_AFTER_CALLS and monotonic() >= self._retry_at:
+        if self._missed_calls >= OPEN_AFTER_CALLS and now >= self._retry_at:
             self._close_unowned()
             self._task = asyncio.create_task(self._connect(self.endpoint))
 
@@ -133,9 +157,29 @@ class SocketChannel:
             async with asyncio.timeout(CONNECT_S_MAX):
                 self._newest = await _Socket.connect(endpoint)
                 self._idle.append(self._newest)
-        except OSError as error:
+        except (OSError, KvError) as error:
             log.debug("no direct connection to %s: %r", endpoint.host, error)
-            self._retry_at = monotonic() + RECONNECT_S
+            self._retry_at = monotonic() + RECONNECT_S * self._retry_factor
+            self._retry_factor = min(2 * self._retry_factor, RECONNECT_FACTOR_MAX)
+            return
+
+        self._retry_factor = 1
+        if endpoint.on_used is not None and self._timer is None:
+            self._check_use_later(endpoint.on_used)
+
+    def _check_use_later(self, on_used: Callable[[], None]) -> None:
+        self._timer = asyncio.get_running_loop().call_later(UNUSED_S, self._check_use, on_used)
+
+    def _check_use(self, on_used: Callable[[], None]) -> None:
+        self._timer = None
+        assert self._newest is not None, "a socket has started the timer"
+        if monotonic() - self._newest.sent_at < UNUSED_S:
+            on_used()
+        else:
+            with suppress(IndexError):
+                self._idle.pop().socket.close()
+        if self._newest.socket.fileno() != -1:
+            self._check_use_later(on_used)
 
     def read_late_reply(self) -> None:
         if self._unanswered:
@@ -162,7 +206,7 @@ class SocketChannel:
     async def _receive_reply(self, owned: "_Socket") -> pb.SessionReply:
         owned.socket.setblocking(False)
         while (reply := owned.take_reply()) is None:
-            if owned.reader.buffer:
+            if owned.protocol.has_input:
                 self._advanced_at = monotonic()
             await owned.when_readable(owned.receive)
         owned.socket.settimeout(WAIT_S)
@@ -181,6 +225,8 @@ class SocketChannel:
 
     async def close(self) -> None:
         self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
         if self._task is not None and self._task.cancel():
             await asyncio.wait([self._task])
         self._close_unowned()
@@ -194,18 +240,19 @@ class SocketChannel:
 class _Socket:
     """A socket with its received bytes. It blocks for `WAIT_S` at most, and not at all while the event loop owns it."""
 
+    protocol: DirectProtocol
+
     def __init__(self, family: int) -> None:
         self.socket = socket.socket(family)
-        self.reader = SessionFrameReader(pb.SessionReply, RESPONSE_BYTES_MAX)
         self._call = pb.Call()
         """The call that was sent last."""
-        self._sent_at = -inf
+        self.sent_at = -inf
         self.is_dismissed = False
         """Whether the node has announced that it closes the connection."""
 
     @classmethod
     async def connect(cls, endpoint: DirectEndpoint) -> "_Socket":
-        """Connect, check the greeting and send the ticket. Raises OSError."""
+        """Connect, and present the ticket. Raises OSError, or the errors of `take_message`."""
         new = cls(socket.AF_INET if len(endpoint.address) == 2 else socket.AF_INET6)
         try:
             await new._handshake(endpoint)
@@ -217,7 +264,7 @@ class _Socket:
     async def _handshake(self, endpoint: DirectEndpoint) -> None:
         loop = asyncio.get_running_loop()
         self.socket.setblocking(False)
-        set_tcp_options(self.socket, endpoint.tcp_options)
+        set_tcp_options(self.socket, TCP_OPTIONS)
 
         with suppress(BlockingIOError):  # uvloop's `sock_connect` may start threads, with which forked children crash
             self.socket.connect(endpoint.address)
@@ -229,39 +276,36 @@ class _Socket:
             self.socket = secure
             await self.when_readable(secure.do_handshake)
 
-        while (greeting := self.reader.take_token()) is None:
+        self.protocol = endpoint.create_protocol(self.socket)
+        while not self.protocol.take_greeting():
             await self.when_readable(self.receive)
-        if greeting != endpoint.offer.greeting:
-            raise ConnectionError("it belongs to another process")
-
-        self.socket.sendall(endpoint.offer.direct_ticket)
         self.socket.settimeout(WAIT_S)
 
     def send(self, request: pb.SessionRequest) -> None:
         """Send a request. Raises NotConnected."""
         now = monotonic()
         try:
-            if now - self._sent_at > IDLE_S:
+            if now - self.sent_at > IDLE_S:
                 self._check_open()
-            self.socket.sendall(encode_session_frame(request))
+            self.protocol.write(request)
         except OSError as error:
             if _is_from_signal_handler(error):
                 raise
             raise NotConnected(f"the direct connection failed: {error}") from error
         self._call = request.calls[0]
-        self._sent_at = now
+        self.sent_at = now
 
     @property
     def left_s(self) -> float:
         """Seconds until the deadline of the last call."""
-        return self._sent_at + self._call.deadline_ms / 1000 - monotonic()
+        return self.sent_at + self._call.deadline_ms / 1000 - monotonic()
 
     def take_reply(self) -> pb.SessionReply | None:
         """Return a message with only the reply to the last call, or with a refusal; None if neither has arrived.
 
         Raises the errors of `take_message`. Injected faults may repeat replies.
         """
-        while (message := self.reader.take_message()) is not None:
+        while (message := self.protocol.take_message()) is not None:
             answers = message.replies[:]
             for answer in answers:
                 if answer.id == self._call.id:
@@ -289,7 +333,8 @@ class _Socket:
         """Raise OSError if the idle socket is closed, or has input, which is taken as the node's notice of closing."""
         self.socket.setblocking(False)
         try:
-            self.receive()
+            while not self.protocol.has_input:  # pings of gRPC do not count
+                self.receive()
         except (BlockingIOError, SSLWantReadError):
             self.socket.settimeout(WAIT_S)
         else:
@@ -302,7 +347,7 @@ class _Socket:
             while True:
                 self.receive()
                 reply = self.take_reply()
-                if reply is not None or monotonic() - self._sent_at > WAIT_S:
+                if reply is not None or monotonic() - self.sent_at > WAIT_S:
                     return reply
         except OSError as error:
             if _is_from_signal_handler(error):
@@ -314,11 +359,11 @@ class _Socket:
             return None
 
     def receive(self) -> None:
-        """Add received bytes to the reader. Raises OSError."""
+        """Pass received bytes to the protocol. Raises OSError."""
         data = self.socket.recv(_RECEIVE_BYTES)
         if not data:
             raise ConnectionError("the connection was closed")
-        self.reader.buffer += data
+        self.protocol.add(data)
 
     async def when_readable(self, step: Callable[[], None]) -> None:
         """Repeat a step until it no longer lacks input."""
@@ -340,4 +385,5 @@ class _Socket:
 
 def _is_from_signal_handler(error: OSError) -> bool:
     """Return whether the application has raised an error. Handlers of SIGALRM often raise TimeoutError."""
-    return any(frame.f_globals.get("__name__") not in (__name__, "ssl") for frame, _ in walk_tb(error.__traceback__))
+    modules = (str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__))
+    return any(module != "ssl" and not module.startswith(_OWN_MODULES) for module in modules)

@@ -9,5 +9,5 @@ full_port.py       warns while it refuses new connections
 errors.py          statuses, error details and deadlines
 draining.py        shutdown without failed calls
 health.py          health checks
-session_stream.py  the stream that carries the session of a Python client
+session_stream.py  the stream that carries the session of a Python client, or its direct connection
 """

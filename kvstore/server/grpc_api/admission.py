@@ -22,8 +22,10 @@ from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
 from kvstore.server.access.limits import Connection
 from kvstore.server.grpc_api.errors import Context, Handler, handle_refusals
+from kvstore.server.grpc_api.session_stream import direct_ticket_of
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.tls.origin import Origin
+from kvstore.wire.session_frames import SESSION_METHOD
 
 
 class Needs(Enum):
@@ -122,13 +124,19 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
     @asynccontextmanager
     async def _admit(self, method: str, is_session: bool, context: Context) -> AsyncIterator[None]:
         needs = METHODS.get(method)
+        is_direct = method == SESSION_METHOD and bool(direct_ticket_of(context))
         async with handle_refusals(context, is_stream=is_session):
             origin = self._tls.origin_of_call(context)
             is_node = origin.is_node and needs is Needs.NODE_OR_LOGIN
             caller = self._gate.anonymous if is_node else await self._authenticate(context, origin, needs)
             # The connection no longer counts towards the limit for those without a login.
             self._gate.connections.strangers.remove("grpc", origin.address)
-            key, channel = self._channel_of(origin.address, caller, is_session)
+            if not is_direct:
+                key, channel = self._channel_of(origin.address, caller, is_session)
+        if is_direct:  # it has the caller, the share and the place of its session
+            yield
+            return
+
         channel.calls += 1
         channel.sessions += is_session
         client_address.set(origin.address)

@@ -15,10 +15,8 @@ import pytest
 
 from kvstore.client.rpc import direct_channel, proximity
 from kvstore.client.rpc.direct_channel import SocketChannel
-from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.in_flight_limit import OPERATIONS_MAX
 from kvstore.client.sync import loop_thread
-from kvstore.client.sync.client import Client
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown, PreconditionFailed
 from kvstore.local.process import wait_until
 from kvstore.testing import LocalCluster
@@ -283,6 +281,7 @@ def ran_in_fresh_interpreter(request):
         return False
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     command = [sys.executable, "-m", "pytest", "-q", f"{__file__}::{request.node.originalname}"]
+    command += ["--grpc-alone"] * request.config.getoption("--grpc-alone")
     subprocess.run(command, env=environment | {"IN_FRESH_INTERPRETER": "1"}, check=True)
     return True
 
@@ -361,10 +360,12 @@ def test_a_child_can_use_a_session_that_another_thread_used_during_the_fork(requ
     assert os.waitpid(child, 0)[1] == 0 and db.get("child") == b"1"
 
 
-def test_without_a_framed_connection_calls_use_the_loop(cluster, monkeypatch):
-    monkeypatch.delattr(SocketChannel, "exchange")
-    with Client(cluster.url, link=GrpcTransport, timeout=30) as db:
+def test_behind_a_simulated_network_calls_use_the_loop(cluster, monkeypatch):
+    monkeypatch.setattr(SocketChannel, "on_missed", lambda channel: endpoints.append(channel.endpoint))
+    endpoints = []
+    with cluster.client(near=1, timeout=30) as db:
         assert [db.increment("grpc") for _ in range(10)] == list(range(1, 11))
+    assert set(endpoints) == {None}
 
 
 def test_the_deadline_holds_at_a_paused_node(cluster, default_client):

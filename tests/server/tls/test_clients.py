@@ -58,13 +58,14 @@ async def test_sessions_move_to_the_framed_endpoint(library, authority, address)
         assert [node["warnings"] for node in (await db.status()).nodes] == [[], []]
 
 
-async def test_calling_threads_use_tls(authority, address, monkeypatch):
+@pytest.mark.parametrize("transport", ["auto", "grpc"])
+async def test_calling_threads_use_tls(authority, address, monkeypatch, transport):
     def calls():
-        with kvstore.connect(authority.url(address), timeout=30) as db:
-            until_direct(lambda: db.get("direct"))
-            db.put("direct", value := os.urandom(200_000))
+        with kvstore.connect(authority.url(address), timeout=30, transport=transport) as db:
+            until_direct(lambda: db.get(transport))
+            db.put(transport, value := os.urandom(200_000))
             monkeypatch.setattr("kvstore.client.rpc.direct_channel.WAIT_S", 1e-6)  # the loop reads most of the reply
-            assert db.get("direct") == value
+            assert db.get(transport) == value
 
     monkeypatch.setattr("kvstore.client.rpc.direct_channel.IDLE_S", 0)
     await asyncio.to_thread(calls)
