@@ -9,9 +9,12 @@ import pytest
 
 from kvstore.client.records import Sibling
 from kvstore.client.results import ConsumerGroup, Event, EventKind
+from kvstore.client.sync.group_watch import GroupWatch
 from kvstore.core.ids import PartitionId, TimelineId
 from kvstore.data_model.change_feed import Cursor
+from kvstore.testing import SimCluster
 from tests.support.cli.fake_client import CommandLine, FakeClient, version
+from tests.support.cli.real_client import command_line_on
 
 
 def cursor(number: int) -> Cursor:
@@ -117,3 +120,26 @@ def test_notices_are_printed_but_neither_run_the_command_nor_count(kvstore: Comm
     run = kvstore("watch", "--count", "1", "--exec", 'test "$KVSTORE_EVENT" = put', "-o", "jsonl")
     assert run.code == 0
     assert [json.loads(line)["event"] for line in run.text.splitlines()] == ["lagging", "compacted", "put"]
+
+
+def test_a_group_gets_an_event_again_that_an_interrupt_has_dropped(monkeypatch) -> None:
+    receive = GroupWatch.__next__
+
+    def interrupted_at_the_second(self):
+        if (event := receive(self)).key == b"b":
+            raise KeyboardInterrupt
+        return event
+
+    with SimCluster(1, partitions=1) as cluster:
+        db = cluster.client()
+        with db.watch(group="mailer"):
+            pass
+        for key in "abc":
+            db.put(key, b"")
+
+        with monkeypatch.context() as patch:
+            patch.setattr(GroupWatch, "__next__", interrupted_at_the_second)
+            run = command_line_on(db)("watch", "--group", "mailer", "-o", "json")
+        assert run.code == 0 and [row["key"] for row in json.loads(run.text)] == ["a"]
+        with db.watch(group="mailer") as events:
+            assert next(events).key == b"b"
