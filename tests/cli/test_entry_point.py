@@ -72,6 +72,7 @@ USAGE = [
     (["local", "latency", "80"], "'80' is not a delay"),
     (["local", "loss", "n1", "10%"], "before any nodes"),
     (["local", "reorder", "10%"], "reorder takes no percentage"),
+    (["node", "salvage", "./n1"], "node salvage needs DIR... and then NEW_DIR"),
     (["get"], "error: get needs KEY...\n  get KEY... [--raw | --meta]"),
     (
         ["put", "a"],

@@ -39,6 +39,7 @@ def salvage(sources: Sequence[str], target: str) -> ReportResult:
     lines += advice_for(saved, target)
     if len(found) == 1 and found[0].is_data_directory:
         lines += ["", f"Restore into a new database. {target} also opens as a data directory, but only for an export."]
+        lines.append("For an embedded database, add `-c ./NEW_FOLDER` to the restore, and then open that folder.")
 
     document = {
         "dir": sources[0],

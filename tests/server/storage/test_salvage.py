@@ -58,7 +58,7 @@ def test_the_printed_command_restores_all_kinds_of_values(folder):
 
 
 def test_the_restore_creates_the_new_database(folder):
-    salvage(folder)
+    assert "add `-c ./NEW_FOLDER` to the restore" in salvage(folder).text
     new = folder.with_name("new")
     assert main(["-c", str(new), "cluster", "restore", str(folder.with_name("keys"))]) == 0
     with kvstore.open(new) as db:
