@@ -1,10 +1,12 @@
 """Idle workers cost few requests, and still wake for each job."""
 
 import asyncio
+from math import inf, nextafter
+from types import SimpleNamespace
 
 import pytest
 
-from kvstore.client.recipes.due_watch import KNOWN_JOBS
+from kvstore.client.recipes.due_watch import KNOWN_JOBS, DueWatch
 from kvstore.testing import SimCluster
 from kvstore.testing.sim_transport import SimSession
 
@@ -95,4 +97,19 @@ def test_a_worker_wakes_for_a_job_behind_those_that_it_remembers(cluster):
         assert (await worker).value == b"last"
         assert cluster.now - began == pytest.approx(6, abs=0.2)
 
+    cluster.run(scenario())
+
+
+def test_a_wait_that_is_only_a_rounding_error_lets_virtual_time_pass(cluster):
+    async def scenario():
+        now = loop.elapsed()
+        due_watch = DueWatch(SimpleNamespace(runtime=SimpleNamespace(clock=loop.elapsed, cluster_map=None)))
+        await due_watch._read_event(no_events(), nextafter(now, inf))
+        assert loop.elapsed() > now
+
+    async def no_events():
+        yield await asyncio.Future()
+
+    loop = cluster._loop
+    loop.origin = 100_000  # as under `kv_sim`, whose clock begins at `time.monotonic`
     cluster.run(scenario())
