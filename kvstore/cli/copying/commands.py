@@ -21,6 +21,7 @@ from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult
 from kvstore.cli.verbs.keyspaces import CONFLICTS, MODES
 from kvstore.core.errors import KvError, UnknownKeyspace
+from kvstore.core.limits import REPLICAS_DEFAULT
 
 if TYPE_CHECKING:
     from kvstore.cli.copying.copier import Copier
@@ -102,6 +103,9 @@ def _create_target(context: Context, there: Connection, parsed: Parsed, source: 
     try:
         present = there.client.keyspace(name).info()
     except UnknownKeyspace:
+        if len(context.client.nodes()) == 1:  # nobody has chosen the single replica of an embedded database
+            holders = [node for node in there.client.nodes() if node.may_hold_replicas]
+            chosen["replicas"] = min(REPLICAS_DEFAULT, len(holders))
         there.client._run(create_like, name, source, chosen, context.settings.timeout or TIMEOUT_S)  # noqa: SLF001
         changes = changed_settings(source, there.client.keyspace(name).info())
         context.note(f"created {name} with the settings of {source.name}{f', but {changes}' if changes else ''}")

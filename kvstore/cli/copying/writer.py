@@ -8,9 +8,11 @@ from kvstore.cli.file_formats.pairs import Pair
 from kvstore.cli.verbs.conflicts import merger_named
 from kvstore.cli.verbs.data import UNRESOLVED
 from kvstore.cli.verbs.import_keys import is_same_expiry, put_pairs
-from kvstore.client.options import LAST_WRITER_WINS
+from kvstore.client.aio.view import view_of
+from kvstore.client.options import LAST_WRITER_WINS, expires_ms_of
 from kvstore.client.records import Record
 from kvstore.client.sync.space import Space
+from kvstore.core.format_levels import Feature
 from kvstore.core.text_format import quoted
 from kvstore.crdt import state as crdt
 from kvstore.crdt.updates import Type
@@ -61,12 +63,19 @@ class CopyWriter:
         self.written += len(changed) - len(gone)
 
     def _put(self, pairs: list[Pair], contexts: dict[bytes, Record[bytes]]) -> None:
-        if self._info.ttl_ms:  # a plain put would give a permanent key the default ttl
-            with self._target.batch() as batch:
-                for pair in (each for each in pairs if each.expires is None):
-                    batch._inner._put_permanent(pair.key, pair.value, contexts.get(pair.key))  # noqa: SLF001
-            pairs = [each for each in pairs if each.expires is not None]
-        put_pairs(self._target, pairs, contexts)
+        """Write the time of each expiry. A ttl would depend on this machine's clock, or be the keyspace's default."""
+        level = view_of(self._target._inner).runtime.cluster_map.level  # noqa: SLF001
+        takes_times = Feature.KEPT_EXPIRY.is_at(level)
+
+        plain = []
+        with self._target.batch() as batch:
+            for pair in pairs:
+                if takes_times if pair.expires else self._info.ttl_ms:
+                    expires_ms = expires_ms_of(pair.expires)
+                    batch._inner._put_until(pair.key, pair.value, expires_ms, contexts.get(pair.key))  # noqa: SLF001
+                else:
+                    plain.append(pair)
+        put_pairs(self._target, plain, contexts)
 
     def _delete(self, keys: list[bytes]) -> None:
         with self._target.batch() as batch:

@@ -16,7 +16,7 @@ from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
 from kvstore.core.errors import FeedCompacted, KvError, WrongType
 from kvstore.data_model.change_feed import Cursor
-from kvstore.testing import SimCluster
+from kvstore.testing import LocalCluster, SimCluster
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.real_client import command_line_on
 
@@ -272,3 +272,51 @@ def test_a_permanent_key_does_not_get_the_default_ttl(db, mode):
     assert "wrote 2" in copy(db, source, target, "--yes").text
     assert target["kept"] == b"1" and target.read("kept").expires is None and target.read("brief").expires
     assert "wrote 0" in copy(db, source, target, "--yes").text
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_an_expiry_does_not_depend_on_the_clock_of_the_command(mode):
+    with SimCluster(1) as cluster:  # its date is long before that of this process
+        db = cluster.client()
+        source = create(db)
+        target = create(db, mode)
+        source.put("session", b"1", ttl=3600)
+        assert copy(db, source, target).code == 0
+        cluster.sleep(1)
+        assert target.read("session").expires == source.read("session").expires
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_the_copy_of_a_single_node_gets_the_usual_replicas(mode, tmp_path):
+    with kvstore.open(tmp_path) as db:
+        db.create_keyspace("notes", mode=mode)
+
+    with SimCluster(3) as cluster:
+        there = cluster.client()
+        line = CommandLine()
+        line.connect = lambda settings: (
+            connect(settings) if settings.cluster == str(tmp_path) else command_line_on(there).connect(settings)
+        )
+        done = line("-c", str(tmp_path), "keyspace", "copy", "notes", "notes", "--to", "kv://simulated")
+        assert done.code == 0, done.err
+        usual = there.create_keyspace("usual", mode=mode)
+        copied = there.describe_keyspace("notes")
+        assert (copied.replicas, copied.read_quorum, copied.write_quorum) == (3, usual.read_quorum, usual.write_quorum)
+
+
+@pytest.mark.cluster
+def test_a_source_with_offline_leaders_is_not_replaced(tmp_path):
+    with LocalCluster(1) as cluster:
+        db = cluster.client(timeout=30)
+        db.create_keyspace("notes", mode="multileader")
+        command = ["keyspace", "copy", "notes", "notes2", "--replace", "--yes"]
+        with kvstore.open(tmp_path, join=cluster.url, keyspace="notes", name="tablet") as tablet:
+            tablet.sync(timeout="1m")
+            with tablet.offline():
+                tablet.put("lunch", b"pizza")
+                assert "(tablet) cannot continue in a copy" in command_line_on(db)(*command).err
+            tablet.sync(timeout="1m")
+
+        db.forget_leader("tablet")
+        assert command_line_on(db)(*command).code == 0
+        assert db.keyspace("notes").get("lunch") == b"pizza"

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import InvalidRequest, KeyspaceExists, Unavailable, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.staged_names import final_name, intents_name, is_hidden, is_intents
-from kvstore.core.text_format import quoted
+from kvstore.core.text_format import format_names, quoted
 from kvstore.node.metadata.commands.keyspaces import DropKeyspace, replace_keyspace, without_keyspace
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import KeyspaceSwitch, SwitchKeyspacesRequest
@@ -39,7 +39,20 @@ def plan_switches(state: Metadata, request: SwitchKeyspacesRequest) -> SwitchKey
                 f"nothing was replaced: {quoted(copy.name)} keeps its name while it has offline leaders, or is being "
                 "split, restored or dropped"
             )
+    for switch in request.switches:
+        if copy_in(state.keyspaces, switch) and (source := state.keyspaces.get(switch.name)):
+            _check_no_offline_leaders(source)
     return SwitchKeyspaces(request.switches, has_copies=bool(copies))
+
+
+def _check_no_offline_leaders(source: Keyspace) -> None:
+    """They may have writes that the copy lacks, and no fence stops them from taking more."""
+    if source.offline_leaders:
+        names = format_names(leader.name for leader in source.offline_leaders)
+        raise InvalidRequest(
+            f"the offline leaders of {quoted(source.name)} ({names}) cannot continue in a copy: synchronize them, "
+            "remove each with `kvstore cluster forget NAME`, and let them join from empty folders afterwards"
+        )
 
 
 def with_switches(state: Metadata, command: SwitchKeyspaces) -> Metadata:
