@@ -24,7 +24,7 @@ class Retention(NamedTuple):
 class CutCause(StrEnum):
     """Why a feed has lost changes early, with the remedy."""
 
-    SIZE = "a partition has reached its size limit: raise it with `kvstore keyspace alter --feed-bytes-max`"
+    SIZE = "a partition has reached its size limit: raise it with `kvstore keyspace alter NAME --feed-bytes-max BYTES`"
     FULL_DISK = "the disk was full: free some space, or lower the retention"
     NO_SOURCE = "no other replica has sent its older changes: let the consumers catch up before more replicas move"
 
