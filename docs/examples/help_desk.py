@@ -144,7 +144,7 @@ def send_mails(send: Callable[[str, Mail], None], should_stop: Callable[[], bool
     """Send each mail at least once. A mail service can recognize a repeated one by its name."""
     while not should_stop():
         try:
-            with outbox.watch(group="mailer", snapshot=True, progress=1) as events:
+            with outbox.watch(group="help-desk", snapshot=True, progress=1) as events:
                 for event in events:
                     if event.value is not None:
                         send(event.key.decode(), event.value)
