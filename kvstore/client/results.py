@@ -275,14 +275,14 @@ class ConsumerGroup:
     reach_s: float | None = None
     """The age of the oldest write that the feed keeps."""
     lag_ratio: float | None = None
-    """The lag divided by the reach. At 1, the next cut of the feed costs the group events."""
+    """The lag divided by the reach, or by what a retention lets that grow to. At 1, the next cut loses events."""
     has_gap: bool = False
     """Whether the feed no longer reaches back to the group's position."""
     error: str = ""
 
     @property
     def state(self) -> str:
-        """`running`, `stopped`, `at risk` (behind by a minute and half of the reach), `lost events` or `unknown`."""
+        """`running`, `stopped`, `at risk` (behind by a minute, with a ratio over 0.5), `lost events` or `unknown`."""
         if self.lag_s is None or self.lag_ratio is None:
             return "unknown"
         if self.has_gap:

@@ -888,11 +888,13 @@ class Feed(_message.Message):
     def __init__(self, after: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., is_key: _Optional[bool] = ..., wait_ms: _Optional[int] = ..., expirations: _Optional[bool] = ..., node: _Optional[str] = ..., peek: _Optional[bool] = ...) -> None: ...
 
 class FeedReply(_message.Message):
-    __slots__ = ("feed", "position", "behind_ms")
+    __slots__ = ("feed", "position", "behind_ms", "kept_bytes")
     FEED_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     BEHIND_MS_FIELD_NUMBER: _ClassVar[int]
+    KEPT_BYTES_FIELD_NUMBER: _ClassVar[int]
     feed: bytes
     position: bytes
     behind_ms: int
-    def __init__(self, feed: _Optional[bytes] = ..., position: _Optional[bytes] = ..., behind_ms: _Optional[int] = ...) -> None: ...
+    kept_bytes: int
+    def __init__(self, feed: _Optional[bytes] = ..., position: _Optional[bytes] = ..., behind_ms: _Optional[int] = ..., kept_bytes: _Optional[int] = ...) -> None: ...

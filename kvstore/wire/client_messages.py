@@ -294,6 +294,7 @@ def put_reply(to: pb.Reply, number: int, answer: Answer) -> None:
         to.feed.feed = answer.feed
         to.feed.position = answer.position
         to.feed.behind_ms = answer.behind_ms
+        to.feed.kept_bytes = answer.kept_bytes
     elif isinstance(answer, Failure):
         to.failure.CopyFrom(encode_failure(answer))
         return  # a failure has no receipt
@@ -328,7 +329,7 @@ def decode_answer(reply: pb.Reply) -> Answer:
             return OutcomeFound(reply.outcome, decode_receipt(reply.receipt))
         case "feed":
             feed = reply.feed
-            return FeedFound(feed.feed, feed.position, feed.behind_ms, decode_receipt(reply.receipt))
+            return FeedFound(feed.feed, feed.position, feed.behind_ms, decode_receipt(reply.receipt), feed.kept_bytes)
         case "failure":
             return decode_failure(reply.failure)
     raise MalformedFrame(f"reply {reply.id} has no response")

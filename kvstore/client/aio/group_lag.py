@@ -3,7 +3,8 @@
 Groups store only positions (`group_leases.py`). So for each partition this peeks into the feed twice: the first watched
 change after the group's position gives its *lag*, and the first change of all gives the *reach* of the feed. The feed
 loses its oldest changes first, so the lag grows to the reach before the group loses anything. Both are times at which
-the log got a change, because its values can be much older.
+the log got a change, because its values can be much older. A feed with a retention may still grow, so its lag is
+compared with the reach that it is going to have.
 """
 
 from asyncio import gather
@@ -20,6 +21,7 @@ from kvstore.client.aio.group_subscription import Subscription
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.deadlines import clocks
 from kvstore.client.options import Options
+from kvstore.client.records import KeyspaceInfo
 from kvstore.client.results import ConsumerGroup
 from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.client.rpc.long_polls import LongPolls
@@ -28,6 +30,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, KvError
+from kvstore.core.feed_retention import FEED_BYTES_DEFAULT
 from kvstore.core.ids import PartitionId
 from kvstore.data_model.change_feed import FEED_START, Positions, Source
 from kvstore.data_model.watch_groups import WATCH_GROUPS, parse_state_key
@@ -115,27 +118,34 @@ async def _backlog(
     if lease.timeline in (0, route.timeline):  # a recovery ends all positions
         polls = LongPolls(runtime, route, [partition_id], keys.key_or_prefix, is_key=keys.is_key, outage_s=0)
         positions = polls.positions_to_request({(partition_id, node): at for node, at in lease.positions})
-        lags = await _first_ages(polls, positions, silent, skips_gaps=False)
+        lags = _ages_of(await _first_changes(polls, positions, silent, skips_gaps=False))
     polls = LongPolls(runtime, route, [partition_id], b"", is_key=False, outage_s=0)
-    reaches = await _first_ages(polls, dict.fromkeys(polls.sources, FEED_START), silent, skips_gaps=True)
+    oldest = await _first_changes(polls, dict.fromkeys(polls.sources, FEED_START), silent, skips_gaps=True)
 
     # In leaderless mode each replica has a feed, and any of them can deliver the changes.
-    reach_s = max([0.0, *reaches.values(), *lags.values()])
+    reach_s = max([0.0, *_ages_of(oldest).values(), *lags.values()])
     if not lags:
         return Backlog(reach_s, reach_s, 1.0, has_gap=True)
     lag_s = min(lags.values())
-    return Backlog(lag_s, reach_s, lag_s / reach_s if lag_s else 0.0)
+    kept_bytes = max((each.kept_bytes for each in oldest.values()), default=0)
+    return Backlog(lag_s, reach_s, lag_s / _final_reach_s(route.info, reach_s, kept_bytes) if lag_s else 0.0)
 
 
-async def _first_ages(
+def _final_reach_s(info: KeyspaceInfo, reach_s: float, kept_bytes: int) -> float:
+    """Return the reach at which a feed is cut: its retention, unless it gets too large before at the present rate."""
+    full_at_s = reach_s * (info.feed_bytes_max or FEED_BYTES_DEFAULT) / max(1, kept_bytes)
+    return max(reach_s, min(info.feed_retention_ms / 1_000, full_at_s))
+
+
+async def _first_changes(
     polls: LongPolls, positions: Positions, silent: set[str], *, skips_gaps: bool
-) -> dict[Source, float]:
-    """Return the age of the first change after each position. Sources that have lost it are left out.
+) -> dict[Source, FeedPage]:
+    """Return the page with the first change after each position. Sources that have lost it are left out.
 
     `silent` collects the leaderless replicas that have not answered, so that only the first group waits for them.
     """
     positions = {source: at for source, at in positions.items() if source[1] not in silent} or positions
-    ages: dict[Source, float] = {}
+    pages: dict[Source, FeedPage] = {}
     failure = None
     for _ in range(PAGES_MAX):
         responses = await polls.fetch(positions, peek=True)
@@ -143,16 +153,20 @@ async def _first_ages(
         positions = {}
         for source, response in responses.items():
             if isinstance(response, FeedPage):
-                ages[source] = _age_s(response)
+                pages[source] = response
                 if response.behind_s and not response.feed:
                     positions[source] = response.position
             elif not isinstance(response, FeedCompacted):
                 failure = response
             elif skips_gaps and "oldest" in response.facts:  # a node before 0.8 does not skip it by itself
                 positions[source] = response.facts["oldest"]
-    if failure is not None and not ages:
+    if failure is not None and not pages:
         raise failure
-    return ages
+    return pages
+
+
+def _ages_of(pages: dict[Source, FeedPage]) -> dict[Source, float]:
+    return {source: _age_s(page) for source, page in pages.items()}
 
 
 def _age_s(page: FeedPage) -> float:

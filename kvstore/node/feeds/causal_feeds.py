@@ -69,6 +69,10 @@ class CausalFeed(ABC, Generic[P]):
         """The timestamp of the last write."""
         return self.partition.state.timestamp
 
+    @property
+    def kept_bytes(self) -> int:
+        return self.partition.kept_feed.inherited.header.size_bytes + self._log_bytes
+
     def receipt(self) -> Receipt:
         """Return the receipt for answers of this feed."""
         place = self._partition_place
@@ -200,6 +204,11 @@ class CausalFeed(ABC, Generic[P]):
     @abstractmethod
     def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
         """Yield the changes after the result of `offset_in_log`."""
+
+    @property
+    @abstractmethod
+    def _log_bytes(self) -> int:
+        """The size of the kept log."""
 
     @property
     @abstractmethod

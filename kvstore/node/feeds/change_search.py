@@ -172,10 +172,13 @@ class ChangeSearch:
 
         reached_ms = wall_of(Timestamp(last.timestamp if is_lagging else feed.timestamp))
         behind_ms = min(max(1, wall_of(Timestamp(feed.timestamp)) - reached_ms), BEHIND_MS_MAX)
-        receipt = feed.receipt()
-        if found.only_first:  # the client dates the change by these two, also where `behind_ms` is at a limit
-            receipt = replace(receipt, stamp=timestamp_at(Millis(reached_ms + behind_ms)))
-        return FeedFound(changes, self._cursor(last.position, key_filter), behind_ms, receipt)
+        upto = self._cursor(last.position, key_filter)
+        if not found.only_first:
+            return FeedFound(changes, upto, behind_ms, feed.receipt())
+
+        # The client dates the change by these two, also where `behind_ms` is at a limit.
+        receipt = replace(feed.receipt(), stamp=timestamp_at(Millis(reached_ms + behind_ms)))
+        return FeedFound(changes, upto, behind_ms, receipt, feed.kept_bytes)
 
     def _cursor(self, position: bytes, key_filter: KeyFilter) -> bytes:
         """Return a position as the client of a request gets it."""

@@ -70,6 +70,11 @@ class Feed(Protocol):
         """The timestamp of the last write."""
         ...
 
+    @property
+    def kept_bytes(self) -> int:
+        """The size that counts towards `feed_bytes_max`."""
+        ...
+
     def offset_in_log(self, position: Context) -> LogOffset | None:
         """Return where a position continues; None if the log does not reach back to it."""
         ...

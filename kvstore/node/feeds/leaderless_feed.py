@@ -114,6 +114,10 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
             delivered = 0
 
     @property
+    def _log_bytes(self) -> int:
+        return self.partition.log.size_bytes
+
+    @property
     def _log_start(self) -> int:
         return self.partition.log.begins
 

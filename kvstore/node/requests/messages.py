@@ -622,6 +622,8 @@ class FeedFound(msgspec.Struct, frozen=True, gc=False):
     behind_ms: int
     """Age difference between the partition's last write and the end of this feed; 0 if no changes follow."""
     receipt: Receipt
+    kept_bytes: int = 0
+    """After a peek: the size of the feed that counts towards `feed_bytes_max`."""
 
 
 class ComparedPeer(msgspec.Struct, frozen=True, gc=False):

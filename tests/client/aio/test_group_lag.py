@@ -143,3 +143,17 @@ def test_only_the_first_group_waits_for_a_silent_replica():
         began = cluster.now
         assert [group.error for group in db.cluster.consumer_groups()] == [""] * 12
         assert cluster.now - began < 4
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_young_feed_is_measured_by_its_retention_unless_it_fills_sooner(mode):
+    with SimCluster(1, mode=mode, partitions=1, feed_retention=10_000, settings=SHORT_LOGS) as cluster:
+        db = cluster.client()
+        consume(db)
+        for number in range(100):
+            db.put(f"mail:{number}", b"." * 1_000)
+        cluster.sleep(100)
+        assert (only_group(db).state, only_group(db).lag_ratio) == ("stopped", approx(0.01, abs=0.002))
+
+        db.alter_keyspace("default", feed_bytes_max=140_000)
+        assert (only_group(db).state, only_group(db).lag_ratio) == ("at risk", approx(0.8, abs=0.18))
