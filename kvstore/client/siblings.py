@@ -107,11 +107,6 @@ def _context_of_record(route: Route, known: Versions, receipt: Receipt | None) -
     return known.context if has_all_renewals or info.merges else context_for_reader(known)
 
 
-def context_to_replace(known: Versions) -> bytes:
-    """Return the encoded context for a write that has just read these versions."""
-    return encode_context(context_for_reader(known))
-
-
 def written_version(route: Route, key: bytes, timestamp: int, context: bytes) -> CausalVersion:
     """Return the version of a write to a stored key."""
     return CausalVersion(

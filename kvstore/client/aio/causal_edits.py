@@ -13,7 +13,6 @@ from kvstore.client.aio.crdt_edits import increment_counter, send_expiry
 from kvstore.client.aio.expiry_decision import decide
 from kvstore.client.aio.older_expiry import rewrite_with_expiry
 from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.crdt_rows import context_to_delete
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, WriteColumns
 from kvstore.client.rpc.routing import Route
 from kvstore.clocks.causality import PartlyExpiring
@@ -76,7 +75,7 @@ async def _change_expiry(
         return result
 
     if all(each.value is None for each in edited):
-        await _send(view, route, BulkWrite(Kind.DELETE, key, context=context_to_delete(route, known)), deadline)
+        await _send(view, route, BulkWrite(Kind.DELETE, key, context=view.context_to_remove(route, known)), deadline)
     elif route.info.merges:
         change = Expire(edit.ttl_ms, edit.expires)
         if not await send_expiry(view, route, key, change, deadline, known.context):

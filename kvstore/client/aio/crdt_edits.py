@@ -79,7 +79,8 @@ async def read_before_addition(view: KeyspaceView[Any], route: Route, key: bytes
     if options.session is not None and options.read is None and route.info.mode == "leaderless":
         write_quorum = options.write_mode(route.info).quorum or route.info.write_quorum
         options = options.changed(read=min(route.info.read_quorum, write_quorum))
-    known, _ = await view.with_options(options).read_siblings(key, deadline)
+    _, known, _ = await view.read_before_write(key, deadline, options)
+    assert isinstance(known, Versions), "a keyspace without a leader has no other rows"
     return known
 
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kvstore.client.aio.view import KeyspaceView, view_of
-from kvstore.client.options import Options
+from kvstore.client.options import Options, ReadMode
 from kvstore.client.records import Record
 from kvstore.client.rpc.read_requests import PageRow, ScanPageCall
 from kvstore.client.rpc.routing import Route
@@ -76,7 +76,8 @@ async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int)
     page = pb.Page(start=what.start, end=what.end, limit=1, keys_only=True, level=pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
     tracker = SessionTracker()
     partition_ids = route.partition_ids_in(what.start, what.end)
-    calls = [ScanPageCall(route, partition_id, view.deadline(None), page, tracker) for partition_id in partition_ids]
+    mode = ReadMode(session=tracker)
+    calls = [ScanPageCall(route, partition_id, view.deadline(None), page, mode) for partition_id in partition_ids]
     answers = [call.create_future(view.runtime.loop) for call in calls]
     for call in calls:
         view.runtime.dispatcher.enqueue(call)

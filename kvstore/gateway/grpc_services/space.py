@@ -10,6 +10,7 @@ from kvstore.client.options import Options, ReadMode, WriteMode
 from kvstore.client.records import KeyspaceInfo, Receipt, Record
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns
 from kvstore.client.rpc.read_requests import find_result
+from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, history_pages
 from kvstore.clocks.causality import Versions
 from kvstore.core.ids import OperationId, TimelineId
@@ -29,7 +30,7 @@ class _RequestedModes(Options):
     writes: WriteMode = _DEFAULT_WRITES
 
     def read_mode(self, keyspace: KeyspaceInfo, timeline: TimelineId) -> ReadMode:
-        return self.reads
+        return self.reads._replace(precedes_write=True) if self.precedes_write else self.reads
 
     def write_mode(self, keyspace: KeyspaceInfo) -> WriteMode:
         return self.writes
@@ -72,9 +73,12 @@ class CallSpace(AsyncSpace[bytes]):
         bulk = Bulk(self._runtime, route, deadline)
         return await bulk.write(WriteColumns.of(writes), self._modes.writes, atomic=atomic)
 
-    async def read_versions(self, key: bytes) -> tuple[Versions, Receipt]:
+    async def read_before_write(self, key: bytes) -> tuple[Route, Versions, Receipt]:
         """Read the siblings of a key, including its tombstones."""
-        return await self._view.read_siblings(self._view.stored_key(key), self._view.deadline(None))
+        view = self._view
+        route, known, receipt = await view.read_before_write(view.stored_key(key), view.deadline(None), view.options)
+        assert isinstance(known, Versions), "a keyspace without a leader has no other rows"
+        return route, known, receipt
 
     async def result_of(self, operation: OperationId, key: bytes, timeout_s: float) -> StoredResult | None:
         """Return the result with which a replica has executed a write; None if none has."""

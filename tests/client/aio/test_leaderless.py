@@ -565,3 +565,28 @@ def test_an_unreachable_quorum_gives_an_unknown_outcome() -> None:
         assert unreachable.value.definite
 
     play(scenario)
+
+
+async def delete_in_batch(db: AsyncClient) -> None:
+    async with db.batch() as batch:
+        batch.delete("a")
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda db: db.delete("a"),
+        lambda db: db.put("a", b"1", replace=True),
+        lambda db: db.put_many({"a": b"1"}, replace=True),
+        lambda db: db.delete_range("a"),
+        delete_in_batch,
+    ],
+)
+def test_a_failed_read_before_a_write_says_that_nothing_was_written(call) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
+        for node in cluster.nodes.values():
+            node.always = lambda call: QuorumNotMet(needed=2, got=1, replicas="n1")
+        with pytest.raises(QuorumUnreachable, match="nothing was done"):
+            await call(db.with_options(timeout=1))
+
+    play(scenario)
