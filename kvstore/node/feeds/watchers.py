@@ -163,7 +163,7 @@ class Feeds:
         with before_any_change:
             changes = search.peek(position, key_filter) if request.peek else search.find(now, position, key_filter)
         self.examined += changes.examined
-        found = self._answer_with(watched, changes, key_filter)
+        found = self._answer_with(watched, changes, key_filter, requests=1)
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
             out.reply(request_id, found)
             return
@@ -305,16 +305,19 @@ class Feeds:
                 return
 
             for key_filter, found in watched.changes_by_filter(since).items():
-                answer = self._answer_with(watched, found, key_filter)
-                for request_id in list(watched.waiting[key_filter]):
+                request_ids = list(watched.waiting[key_filter])
+                answer = self._answer_with(watched, found, key_filter, requests=len(request_ids))
+                for request_id in request_ids:
                     self._remove_waiting(request_id)
                     out.reply(request_id, answer)
         except KvError as error:
             watched.search.examined_keys.spans.clear()  # a recovery may replace the log
             self._fail(out, watched, error)
 
-    def _answer_with(self, watched: WatchedPartition, found: FoundChanges, key_filter: KeyFilter) -> FeedFound:
-        self.changes_sent += sum([len(rows) for _, rows in found.batches])
+    def _answer_with(
+        self, watched: WatchedPartition, found: FoundChanges, key_filter: KeyFilter, *, requests: int
+    ) -> FeedFound:
+        self.changes_sent += requests * sum([len(rows) for _, rows in found.batches])
         return watched.search.answer(found, key_filter)
 
     def _empty_answer(self, watched: WatchedPartition, behind_ms: int = 0) -> FeedFound:

@@ -72,6 +72,15 @@ def test_equal_polls_share_one_search(watched, monkeypatch):
     assert other not in answers
 
 
+def test_a_change_counts_for_each_request_that_gets_it(watched):
+    poll(watched)
+    poll(watched)
+    watched.put(b"k1", b"")
+    poll(watched)
+    watched.cluster.run(10)
+    assert watched.cluster.nodes[watched.leader].feeds.changes_sent == 3
+
+
 def test_a_poll_gets_the_changes_that_an_equal_one_has_just_got(watched, monkeypatch):
     monkeypatch.setattr(watchers.Feeds, "on_heartbeat", lambda *_: None)
     first = poll(watched)

@@ -74,6 +74,22 @@ async def test_a_revoked_right_ends_watches_and_polls_and_leaves_the_others(clus
     assert b"kept:key" in (await session.answers(1))[0].feed.feed
 
 
+async def test_each_user_of_equal_polls_needs_the_right(cluster):
+    right, partition_id = may("r", prefix=b"equal:"), cluster.partition_id_of(b"equal:key", "leader")
+    revoked, allowed, other = [await add_user(cluster, *each) for each in (right, right, may("r", prefix=b"other:"))]
+    after = (await allowed.call(partition_id, feed=pb.Feed(prefix=b"equal:"))).feed.position
+    feed = pb.Feed(after=after, prefix=b"equal:", wait_ms=WAIT_MS)
+    first, second, third = sessions = [await user.session() for user in (revoked, allowed, other)]
+    for session in sessions:
+        await session.send(calls=[pb.Call(id=1, group=partition_id, deadline_ms=WAIT_MS, feed=feed)])
+    assert is_denied((await third.answers(1))[0])
+
+    await change(cluster, AlterRole(revoked.name, revoke=right))
+    await cluster.root.keyspace("leader").put("equal:key", b"")
+    assert is_denied((await first.answers(1))[0])
+    assert b"equal:key" in (await second.answers(1))[0].feed.feed
+
+
 async def test_a_right_on_a_whole_keyspace_is_not_remembered(cluster):
     user, partition_id = await add_user(cluster, *may("rw")), cluster.partition_id_of(b"k", "leader")
     assert not is_denied(await user.call(partition_id, read=pb.Read(keys=[b"k"])))
