@@ -30,6 +30,7 @@ class _Description:
 
     def __init__(self, value: object, *, is_variable: bool = False) -> None:
         self.value = value
+        self.length = len(value) if type(value) in (list, deque) else 0  # type: ignore[arg-type]
         self.shared: dict[int, Any] = {}
         """The objects of libraries, such as clients, loggers and locks, by their ids. Their contents do not count."""
         self.has_finalizer = False
@@ -174,8 +175,11 @@ class Run:
 
     def continues(self, first: "Run") -> bool:
         """Like `begins_where_it_ended`, but the earlier attempt may have gone on to change the same objects."""
-        changed_by_first = first.before.differences(first.after) & first.after.variables
-        changed_since = self.before.differences(first.left_behind) - changed_by_first
+        # A list that the function extends, such as a log, is none of its inputs.
+        before, after = first.before.values, first.after.values
+        variables = first.before.variables & first.after.variables
+        logs = {name for name in variables if after[name].length > before[name].length}
+        changed_since = self.before.differences(first.left_behind) - logs
         return all(
             self.before.has_same_object(first.after, name) and name not in changed_since
             for name in self.before.differences(first.after)
@@ -185,10 +189,12 @@ class Run:
         """Return whether this is provably the same call, and its run has left everything as the first one did."""
         # What grows with each run, such as a list of log lines, is neither an input nor a result of the function.
         changed_by_both = self.before.differences(self.after) & first.before.differences(first.after)
-        growing = changed_by_both & self.before.differences(first.before) & self.before.variables
+        other_starts = self.before.differences(first.before)
+        other_ends = self.after.differences(first.after)
+        growing = changed_by_both & other_starts & other_ends & self.before.variables
 
-        other_inputs = self.before.differences(first.before) & self.before.differences(first.after)
-        return (other_inputs | self.after.differences(first.after)) <= growing
+        other_inputs = other_starts & self.before.differences(first.after)
+        return (other_inputs | other_ends) <= growing
 
 
 class SavedResult(Generic[T]):

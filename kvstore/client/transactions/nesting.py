@@ -16,6 +16,7 @@ from kvstore.client.ignored_options import warn_once
 from kvstore.client.transactions.call_state import Run, SavedResult
 from kvstore.client.transactions.callers import current_caller, line_of, open_scopes
 from kvstore.core.errors import InvalidRequest
+from kvstore.data_model.refusals import conflict_error
 
 if TYPE_CHECKING:
     from kvstore.client.aio.view import KeyspaceView
@@ -118,6 +119,8 @@ class _InnerCommit:
     run: Run
     result: SavedResult[Any]
     writes: "set[tuple[RoutedKey, object]]"
+    reads: "dict[RoutedKey, int]"
+    """The timestamp that each key had."""
     enclosing_runs: list[Run | None]
 
 
@@ -137,7 +140,7 @@ class FunctionCall(Generic[T]):
     them: otherwise the credit of a transfer would be repeated, but not its debit.
     """
     needs_present_results = False
-    """Whether it may write a key that one of its inner calls has written."""
+    """Whether it may write a key of which the result of an inner call has an old value."""
     _attempt: "Attempt"
     _scope: Scope
 
@@ -155,6 +158,8 @@ class FunctionCall(Generic[T]):
         self._commits: list[_InnerCommit] = []
         self._unrepeated: list[_InnerCommit] = []
         """The commits of its earlier attempts that no call of the present one has repeated yet."""
+        self._reused: list[_InnerCommit] = []
+        """The others."""
         self._own_conflicts: set[tuple[RoutedKey, object]] = set()
         """The `inner_writes` on which its failed attempts depended."""
 
@@ -179,10 +184,21 @@ class FunctionCall(Generic[T]):
 
     def _reuse(self, commit: _InnerCommit, outer: "FunctionCall[Any]") -> None:
         # The commits of the calls inside it are repeated with it.
-        others = (each for each in outer._unrepeated if commit.run not in (each.run, *each.enclosing_runs))  # noqa: SLF001
-        outer._unrepeated = list(others)  # noqa: SLF001
+        reused = [each for each in outer._unrepeated if commit.run in (each.run, *each.enclosing_runs)]  # noqa: SLF001
+        outer._unrepeated = [each for each in outer._unrepeated if each not in reused]  # noqa: SLF001
+        outer._reused += reused  # noqa: SLF001
         outer.is_in_loop = True
         self._first = commit
+
+    def check_skipped_calls(self) -> None:
+        """Raise TransactionConflict if the attempt would overwrite a key that may have changed since a skipped call."""
+        own = self._attempt.read_write_set
+        for commit in () if self.needs_present_results else self._reused:
+            changed = [key for key, timestamp in commit.reads.items() if own.checks.get(key) != timestamp]
+            for route, key in (*changed, *(written for written, _ in commit.writes)):
+                if (route, key) in own.writes:
+                    self.needs_present_results = True
+                    raise self._attempt.fail(conflict_error(key))
 
     def has_committed_before(self, *, only_in_loop: bool = False) -> bool:
         """Return whether an earlier commit of the same call takes the place of this one."""
@@ -225,6 +241,7 @@ class FunctionCall(Generic[T]):
         if not self._own_conflicts:
             self._commits.clear()
         self._unrepeated = list(self._commits)
+        self._reused = []
         for commit in self._commits:
             commit.run.end_attempt()
 
@@ -238,8 +255,9 @@ class FunctionCall(Generic[T]):
         if keys and self._attempt.end_state == "was committed":
             self._run.end()
             writes = {(key, self.code) for key in keys}
+            reads = self._attempt.read_write_set.checks
             enclosing_runs = [outer._run for outer in self._enclosing]  # noqa: SLF001
-            commit = _InnerCommit(self._space, self._run, SavedResult(self.result), writes, enclosing_runs)
+            commit = _InnerCommit(self._space, self._run, SavedResult(self.result), writes, reads, enclosing_runs)
 
         for outer in self._enclosing:
             if commit is not None and (commit is not self._first or commit not in outer._commits):  # noqa: SLF001

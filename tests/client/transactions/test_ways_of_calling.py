@@ -375,6 +375,44 @@ def test_an_inner_function_that_has_taken_the_last_item_does_not_answer_sold_out
     assert order_with(db, take) is True
 
 
+@pytest.mark.parametrize(("created", "is_written_at_once"), [("owner", True), ("balance", False)])
+def test_the_result_of_a_skipped_call_undoes_no_later_write(db, created, is_written_at_once):
+    others_deposits = [25]
+
+    @db.transactional
+    def open_account(tx):
+        if tx.get(created) is None:
+            tx.put(created, 0)
+        return tx.get("balance") or 0
+
+    def deposit(tx):
+        is_customer = tx.get(created) is not None
+        tx.put("seen", tx.get("balance"))
+        balance = open_account()
+        if others_deposits:
+            db.increment("balance", others_deposits.pop())
+        if is_customer or is_written_at_once:
+            tx.put("balance", balance + 10)
+
+    db.run_transaction(deposit)
+    assert db.get("balance") == 35
+
+
+def test_a_call_stays_skipped_if_its_caller_writes_a_key_that_it_has_only_read(db):
+    db.put_many({"a": 1, "cart": 0})
+    take = db.transactional(lambda tx: tx.get("cart") < 5 and tx.get("a") > 0 and tx.increment("a", -1) >= 0)
+    db.run_transaction(lambda tx: [tx.get("a"), tx.put("cart", tx.get("cart") + take())])
+    assert db.get_many(["a", "cart"]) == {"a": 0, "cart": 1}
+
+
+def test_a_call_is_not_skipped_if_the_retry_has_refilled_its_variable(db):
+    pending = []
+    flush = db.transactional(lambda tx: [tx.put(pending.pop(), 1), tx.increment("a")])
+
+    with pytest.raises(InvalidRequest, match="earlier inner calls stay committed"):
+        db.run_transaction(lambda tx: [pending.append(f"row{tx.get('a')}"), flush(), tx.put("order", 1)])
+
+
 def test_the_side_effects_of_inner_calls_are_those_of_their_commits(db):
     numbers = {}
 
