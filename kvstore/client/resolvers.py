@@ -6,7 +6,7 @@ from enum import IntEnum
 from functools import partial
 from inspect import Signature, isbuiltin, signature
 from types import FunctionType
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.transactions.callers import current_caller, line_of
@@ -16,6 +16,8 @@ Resolver = Callable[[bytes, list[Any]], Any]
 """Function that resolves siblings: gets the key and its concurrent values, oldest first, and returns one value."""
 ValuesResolver = Callable[[list[Any]], Any]
 """The same without the key."""
+_SINGULAR_ENDINGS: Final = ("ss", "us", "alias", "bytes")
+"""A parameter such as `address`, `status` or `id_bytes` is one thing, so it may be the key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +173,7 @@ def _with_optional_second(function: Callable[..., Any], parameters: Signature) -
         f"{line_of(current_caller())}: the resolver ({first.name}, {second.name}=…) is tried with the values "
         "alone, and then with the key too: declare it as (key, values), or as (values, *, option)"
     )
-    is_plural = first.name.endswith(("s", "list")) and not first.name.endswith(("ss", "us"))  # not `address`, `status`
+    is_plural = first.name.endswith(("s", "list")) and not first.name.endswith(_SINGULAR_ENDINGS)
     return _EitherForm(function, is_plural)
 
 

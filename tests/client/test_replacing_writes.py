@@ -109,6 +109,7 @@ def test_a_resolver_with_an_optional_parameter_gets_what_it_expects(db, resolver
         (lambda name, counts=None: {"key": name, "all": counts}, {"key": b"a", "all": [1, 2]}),
         (lambda status, counts=(): len(counts) if b"a" in status else -1, 2),
         (lambda name, counts=(): type(counts), list),
+        (lambda id_bytes, counts=None: {"all": counts}, {"all": [1, 2]}),
         (lambda counts, order=None: order[0] if order else counts[:1], [1]),
         (lambda seen, option=None: "a" in seen, False),
     ],
