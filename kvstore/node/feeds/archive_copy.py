@@ -78,6 +78,8 @@ class ArchiveCopies:
         """The new replicas that have their archives, by the number of the running move."""
         self._arrivals: set[int] = set()
         """The running moves to this node for which this process has begun to copy."""
+        self._throttled_until = 0.0
+        """When the pages that it has fetched during moves will be within `raft.move_bytes_per_s`."""
 
     def on_heartbeat(self, out: StepOutput) -> None:
         self._follow_retentions()
@@ -141,7 +143,7 @@ class ArchiveCopies:
         has_asked_all = not peers or (copy.has_complete_peer and not up)
         if has_asked_all or now - copy.progressed_at > SILENCE_MS_MAX or not self._has_room(out, group, partition):
             self._end(partition)
-        elif sum(now < each.resend_at for each in self._copies.values()) >= REQUESTS_MAX:
+        elif now < self._throttled_until or sum(now < each.resend_at for each in self._copies.values()) >= REQUESTS_MAX:
             copy.progressed_at = now  # waiting for its turn is no failure
         elif up:
             # A peer that does not answer is passed over after a while.
@@ -195,6 +197,9 @@ class ArchiveCopies:
             return  # the answer to an earlier request
         if page.owner != group.archive.oldest_owner(partition):
             return
+
+        if self._arrivals:
+            self._throttled_until = self._replicas.factory.copy_throttle.charge(out.now.monotonic, len(page.writes))
 
         copy.resend_at = 0
         if page.after < page.before:

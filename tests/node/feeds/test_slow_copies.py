@@ -54,6 +54,19 @@ def test_the_only_old_replica_stays_until_the_new_one_has_its_feed(mode, retenti
             assert [next(received) for _ in keys] == keys
 
 
+def test_a_new_replica_fetches_the_feed_no_faster_than_moves_may(monkeypatch):
+    monkeypatch.setattr(inherited_feed, "GROUP_BYTES_MAX", 1_000)
+    with SimCluster(2, partitions=1, replicas=1, settings={"raft": {"move_bytes_per_s": 200_000}}) as cluster:
+        db = cluster.client(timeout=60)
+        with db.watch():
+            for _ in range(60):
+                db.put("mail", bytes(100_000))
+
+        began = cluster.now
+        move_all_groups(db, set(cluster.nodes) - set(db.partitions()[0].replicas))
+        assert 25 < cluster.now - began < 50
+
+
 def move_all_groups(db, nodes):
     for group in {partition.group for partition in db.partitions()}:
         db.cluster.move(group, nodes)
