@@ -196,12 +196,20 @@ class QuorumUnreachable(Unavailable, definite=True, retryable=True, exit_code=5)
 
 
 class QuorumNotMet(Unavailable, definite=False, retryable=True, exit_code=5):
-    """Fewer replicas answered than the request needs. The write may have happened."""
+    """Fewer replicas answered than the request needs. The write may have happened.
+
+    If the read before a write has failed, nothing was written, and `maybe_applied` is false.
+    """
+
+    def __init__(self, message: str = "", **facts: Any) -> None:
+        super().__init__(message, **facts)
+        if facts.get("unsent"):
+            vars(self)["definite"] = True
 
     @classmethod
     def default_message(cls, facts: dict[str, Any]) -> str:
-        replicas = _format_replicas(facts)
-        return f"{facts.get('needed')} replicas were needed, {replicas} available; a write may have happened"
+        effect = "nothing was written" if facts.get("unsent") else "a write may have happened"
+        return f"{facts.get('needed')} replicas were needed, {_format_replicas(facts)} available; {effect}"
 
 
 def _format_replicas(facts: dict[str, Any]) -> str:

@@ -586,7 +586,8 @@ def test_a_failed_read_before_a_write_says_that_nothing_was_written(call) -> Non
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         for node in cluster.nodes.values():
             node.always = lambda call: QuorumNotMet(needed=2, got=1, replicas="n1")
-        with pytest.raises(QuorumUnreachable, match="nothing was done"):
+        with pytest.raises(QuorumNotMet, match="nothing was written") as caught:
             await call(db.with_options(timeout=1))
+        assert not caught.value.maybe_applied
 
     play(scenario)
