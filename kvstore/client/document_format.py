@@ -121,20 +121,19 @@ def _elements(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
-def field_at(info: Type, path: str, *, is_stored: bool = False) -> Field | None:
-    """Return the field at a path such as `user.email`, if any. `is_stored`: the path has the stored names."""
+def field_at(info: Type, path: str) -> Field | None:
+    """Return the field at a path such as `user.email`; None if the type has no such field."""
     info = with_model_fields(info)
     match info:
         case AnyType() | DictType(value_type=AnyType()):
             return Field(path)
         case Metadata(type=inner) | CollectionType(item_type=inner):
-            return field_at(inner, path, is_stored=is_stored)
+            return field_at(inner, path)
         case UnionType(types=types):
-            return next(filter(None, (field_at(each, path, is_stored=is_stored) for each in types)), None)
+            return next(filter(None, (field_at(each, path) for each in types)), None)
 
     first, dot, rest = path.partition(".")
-    declared = getattr(info, "fields", ())
-    fields = {each.encode_name if is_stored else each.name: (each.encode_name, each.type) for each in declared}
+    fields = {each.name: (each.encode_name, each.type) for each in getattr(info, "fields", ())}
     if isinstance(info, DictType):
         fields[first] = (first, info.value_type)
     if first not in fields or not isinstance(info, OBJECT_TYPES) or getattr(info, "array_like", False):
@@ -143,7 +142,7 @@ def field_at(info: Type, path: str, *, is_stored: bool = False) -> Field | None:
     name, inner = fields[first]
     if not dot:
         return Field(str(name), type=inner, owner=getattr(info, "cls", None), name=first)
-    below = field_at(inner, rest, is_stored=is_stored)
+    below = field_at(inner, rest)
     return replace(below, path=f"{name}.{below.path}") if below else None
 
 

@@ -12,9 +12,9 @@ from decimal import Decimal, InvalidOperation
 from functools import lru_cache
 from typing import Any, Final
 
-from msgspec.inspect import CollectionType, DecimalType, Metadata, Type, UnionType, type_info
+from msgspec.inspect import CollectionType, DecimalType, Metadata, Type, UnionType
 
-from kvstore.client.document_format import Field, as_json, field_at, indexed_form
+from kvstore.client.document_format import Field, as_json, indexed_form
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.pydantic_models import STORED_FORM, declared_fields, is_model, json_text_of, json_value_of
 from kvstore.core.errors import CodecError, InvalidRequest
@@ -45,19 +45,6 @@ def stored_forms(kind: Any, field: Field, value: Any) -> list[Any]:
     if any(isinstance(form, (*_COLLECTIONS, dict)) for form in forms):
         raise InvalidRequest("find compares single values, not lists or objects: pass one element of a list")
     return forms
-
-
-def equal_forms(kind: Any, path: str, form: Any) -> list[Any]:
-    """Return the stored forms that have the same value as this one in the field with this stored path."""
-    if not (isinstance(form, str) and _has_decimals_at(kind, path)):
-        return [form]
-    return [form, *map(str, _equal_values(_as_decimal(form)))]
-
-
-@lru_cache(maxsize=1024)
-def _has_decimals_at(kind: Any, path: str) -> bool:
-    field = field_at(type_info(kind), path, is_stored=True)
-    return field is not None and _holds_decimals(field.type)
 
 
 def _holds_decimals(info: Type | None) -> bool:

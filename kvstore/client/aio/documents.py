@@ -23,7 +23,7 @@ from kvstore.client.aio.document_search import STEP_KEYS, Tx, Wanted, search
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, attempt_of
 from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.document_format import CATALOG, DOCUMENTS, Field, Index, stored_terms, terms_of
-from kvstore.client.field_forms import equal_forms, stored_forms
+from kvstore.client.field_forms import stored_forms
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key, encode_key_part
 from kvstore.client.options import ConsistencyLevel, TransactionLevel, TransactionStrategy, Ttl, check_limit
@@ -170,9 +170,8 @@ class AsyncDocuments(Generic[V]):
             documents = space.space(DOCUMENTS, codec=codecs.raw)
             keys = [key async for key in documents.scan(keys_only=True, consistency="linearizable")]
             for at in range(0, len(keys), STEP_KEYS):
-                some = keys[at : at + STEP_KEYS]
                 with as_plain_call():
-                    await gather(*(space.run_transaction(_backfill, self._kind, index, key) for key in some))
+                    await gather(*(space.run_transaction(_backfill, index, key) for key in keys[at : at + STEP_KEYS]))
             await self._change_catalog(lambda catalog: setattr(_current(catalog, index), "ready", True))
 
     async def drop_index(self, field: str) -> None:
@@ -271,7 +270,7 @@ class AsyncDocuments(Generic[V]):
             await tx.put(DOCUMENTS + key, data, ttl=ttl)
 
         for index in catalog.values():
-            await _add_entries(tx, self._kind, index, key, old)
+            await _add_entries(tx, index, key)
         return old is not None
 
     async def _change_catalog(self, change: Callable[[dict[str, Index]], T]) -> T:
@@ -321,14 +320,12 @@ def _current(catalog: dict[str, Index], index: Index) -> Index:
     return catalog[index.field]
 
 
-async def _backfill(tx: Tx, kind: Any, index: Index, key: bytes) -> None:
-    index = _current(await _catalog(tx), index)
-    accepted = await tx.get_for_update(DOCUMENTS + key) if index.ready else None
-    await _add_entries(tx, kind, index, key, accepted)
+async def _backfill(tx: Tx, index: Index, key: bytes) -> None:
+    await _add_entries(tx, _current(await _catalog(tx), index), key)
 
 
-async def _add_entries(tx: Tx, kind: Any, index: Index, key: bytes, old: bytes | None) -> None:
-    """Write the entries of one document to an index, which has accepted it as `old`. Raises DuplicateValue."""
+async def _add_entries(tx: Tx, index: Index, key: bytes) -> None:
+    """Write the entries of one document to an index. Raises DuplicateValue."""
     row = await tx.read_stored(DOCUMENTS + key, for_update=True)
     if row is None:
         return
@@ -339,25 +336,15 @@ async def _add_entries(tx: Tx, kind: Any, index: Index, key: bytes, old: bytes |
             f"the index of {index.field!r} skips objects and inner lists: index a path such as {index.field}.NAME"
         )
 
-    if index.unique:
-        # Releases before 0.9 have accepted equal decimals, and such documents can still be changed.
-        accepted = form.stored_values(old, index.field, index.default)
-        equal = [other for each in values if each not in accepted for other in equal_forms(kind, index.field, each)]
-        for term in filter(index.is_unique, dict.fromkeys(terms_of([*values, *equal]))):
-            await _check_unique(tx, index, key, term)
-
     expires = row.expires + EXPIRY_MARGIN_MS if row.expires else 0
     for term in terms_of(values):
+        # An entry outlives its document, so only the document that it names shows whether the term is taken.
+        holder = await tx.get_for_update(index.entry(term), key) if index.is_unique(term) else key
+        other = None if holder == key else await tx.get_for_update(DOCUMENTS + holder)
+        if term in stored_terms(other, index.field, index.default):
+            raise DuplicateValue(f"{key!r} has the {index.field!r} of {holder!r}, which must be unique", key=holder)
+
         await _put(tx, index.entry(term, key), key, expires)
-
-
-async def _check_unique(tx: Tx, index: Index, key: bytes, term: bytes) -> None:
-    """Raise DuplicateValue if another document has this term."""
-    # An entry outlives its document, so only the document that it names shows whether the term is taken.
-    holder = await tx.get_for_update(index.entry(term), key)
-    other = None if holder == key else await tx.get_for_update(DOCUMENTS + holder)
-    if term in stored_terms(other, index.field, index.default):
-        raise DuplicateValue(f"{key!r} has the {index.field!r} of {holder!r}, which must be unique", key=holder)
 
 
 async def _put(tx: Tx, key: bytes, value: bytes, expires: int) -> None:

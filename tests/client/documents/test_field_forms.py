@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from kvstore import codecs
-from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest
+from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.testing import SimCluster
 
 pydantic = pytest.importorskip("pydantic")
@@ -182,30 +182,10 @@ def test_only_a_field_of_decimals_ignores_trailing_zeros(db, kind):
     assert list(releases.find(number=Decimal("3.10"))) == [b"b"]
 
 
-@pytest.mark.parametrize(
-    "kind",
-    [
-        msgspec.defstruct("Item", [("net_price", Decimal)], rename="camel"),
-        pydantic.create_model("Item", net_price=(Decimal | None, None)),
-    ],
-)
-def test_a_unique_index_compares_decimals_by_value(db, kind):
-    prefix = f"unique{next(NUMBERS)}/"
-    items = db.documents(prefix, kind)
-    items.create_index("net_price", unique=True)
-    items.put("a", kind(net_price=Decimal("1.5")))
-    items.put("a", kind(net_price=Decimal("1.50")))
-    for price in ("1.5", "1.500"):
-        with pytest.raises(DuplicateValue):
-            items.put("b", kind(net_price=Decimal(price)))
-
-    untyped = db.documents(prefix, dict)  # it compares texts, as older clients do
-    untyped.put("b", dict.fromkeys(untyped.get("a"), "1.5"))
-    assert items.update("b", lambda item: item).net_price == Decimal("1.5")
-    items.create_index("net_price", unique=True, rebuild=True)
-    items.drop_index("net_price")
-    with pytest.raises(DuplicateValue):
-        items.create_index("net_price", unique=True)
+def test_a_unique_index_of_decimals_takes_as_many_values_as_any_other(db):
+    kind = msgspec.defstruct("Tariff", [("prices", list[Decimal])])
+    tariff = kind([Decimal(number) for number in range(1_100)])
+    assert indexed(db, kind, "prices", unique=True, a=tariff).get("a") == tariff
 
 
 def test_the_advice_for_a_subclass_works():
