@@ -8,7 +8,7 @@ Begin at `stored_forms`.
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from decimal import Decimal, InvalidOperation
+from decimal import MAX_PREC, Context, Decimal, InvalidOperation
 from functools import lru_cache
 from typing import Any, Final
 
@@ -71,7 +71,8 @@ def _equal_values(value: Any) -> list[Any]:
     if not isinstance(value, Decimal) or not value.is_finite() or abs(value.adjusted()) > _DIGITS_MAX:
         return [value]
     rounded = (Decimal(f"{value:.{places}f}") for places in range(DECIMAL_PLACES_MAX + 1))
-    return [each for each in (value, value.normalize(), *rounded) if each == value]
+    shortest = value.normalize(Context(prec=MAX_PREC, traps=[]))  # the program's own context may trap a rounding
+    return [each for each in (value, shortest, *rounded) if each == value]
 
 
 class _Holder:

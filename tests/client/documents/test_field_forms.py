@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, datetime, timedelta, timezone
-from decimal import Decimal
+from decimal import Decimal, Inexact, localcontext
 from enum import Enum
 from itertools import count
 from typing import Annotated
@@ -186,6 +186,13 @@ def test_a_unique_index_of_decimals_takes_as_many_values_as_any_other(db):
     kind = msgspec.defstruct("Tariff", [("prices", list[Decimal])])
     tariff = kind([Decimal(number) for number in range(1_100)])
     assert indexed(db, kind, "prices", unique=True, a=tariff).get("a") == tariff
+
+
+def test_a_search_for_a_decimal_triggers_no_trap_of_the_program(db):
+    kind = msgspec.defstruct("Item", [("price", Decimal)])
+    items = indexed(db, kind, "price", a=kind(Decimal("12345.67")))
+    with localcontext(prec=4, traps=[Inexact]):
+        assert list(items.find(price=Decimal("12345.670"))) == [b"a"]
 
 
 def test_the_advice_for_a_subclass_works():
