@@ -5,9 +5,7 @@ from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.documents import (
-    AsyncDocuments,
-)
+from kvstore.client.aio.documents import AsyncDocuments
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl
