@@ -85,6 +85,11 @@ def list_of_values(values: Iterable[V]) -> list[V]:
     return list(values)
 
 
+def _time_of(tx: AsyncTransaction[bytes]) -> int:
+    """Return the time of the snapshot. It is later than `started` if the client has met a node with a faster clock."""
+    return attempt_of(tx).as_of
+
+
 class JobStore:
     """The keys below the name of a queue, and the settings that the queue shares with its jobs.
 
@@ -123,7 +128,15 @@ class JobStore:
         await self.check_mode()
         async with self.transaction() as tx:
             await tx.get(DUE)  # any read begins the snapshot
-            return tx.started
+            return _time_of(tx)
+
+    def round_trip_s(self) -> float:
+        """Return the shortest round trip to a leader of the queue in seconds; 0 if it is not known."""
+        view = self.location.view
+        route = view.known_route()
+        leader = route and self.runtime.cluster_map.leader_of(route.partition_id_of(view.stored_key(DUE)))
+        measured = (each.round_trip_s for each in self.runtime.pool.connections if leader and each.node == leader)
+        return min((each for each in measured if each < inf), default=0.0)
 
     def new_id(self) -> str:
         """Return a unique id. Those of one client increase, which orders the jobs that it adds at the same time."""
@@ -169,9 +182,10 @@ class JobStore:
 
             await tx.delete(entry.key)
             if entry.attempts < self.attempts:
-                taken = Entry(tx.started + self.visibility, entry.id, entry.attempts + 1, is_running=True)
+                now = _time_of(tx)
+                taken = Entry(now + self.visibility, entry.id, entry.attempts + 1, is_running=True)
                 await tx.put(taken.key, data, ttl=await self.ttl())
-                return Claim(taken, data, taken_at=tx.started, former_due=entry.due)
+                return Claim(taken, data, taken_at=now, former_due=entry.due)
 
             # The worker of its last attempt has died.
             await tx.put(DEAD + entry.id, data, ttl=await self.ttl())

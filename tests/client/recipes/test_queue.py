@@ -313,3 +313,17 @@ def test_the_workers_of_a_full_queue_scan_few_keys_and_do_not_read_the_time(clus
     cluster.run(scenario(jobs))
     assert sum(limits) / (8 * jobs) < 13
     assert len(time_reads) <= 8
+
+
+def test_a_job_stays_hidden_from_a_worker_that_has_met_a_fast_clock(cluster):
+    db = cluster.client()
+    leaders = {each.leader for each in db.partitions()}
+    others = (db.keyspace(db.create_keyspace(f"k{number}", partitions=1, replicas=1).name) for number in range(9))
+    other = next(each for each in others if each.put("a", b"") and each.partitions()[0].leader not in leaders)
+    queue = db.queue("q", visibility=5)
+    queue.put(b"")
+
+    cluster.shift_clock(other.partitions()[0].leader, 8)
+    other.put("a", b"")
+    assert queue.take(timeout=0).attempt == 1
+    assert queue.take(timeout=0) is None
