@@ -196,6 +196,26 @@ def test_a_worker_that_is_cut_off_delays_a_job_by_one_lease_at_most(cluster):
     run(cluster, scenario)
 
 
+def test_a_job_does_not_wait_for_a_distant_worker_while_a_near_one_is_idle(cluster):
+    (leader,) = {each.leader for each in cluster.client().partitions()}
+    follower = min(set(cluster.nodes) - {leader})
+    cluster.set_distance(cluster.zone_of(leader), cluster.zone_of(follower), round_trip_ms=60)
+
+    async def scenario(pool):
+        pool.add(1, near=leader)
+        pool.add(3, near=follower)
+        await asyncio.sleep(2)
+        await pool.trickle()
+        pool.add(3, near=leader)
+        await pool.trickle()
+        assert len(pool.in_line) >= 3
+        for _ in range(4):
+            assert await pool.wait_for_start(1, FOR_EVER_S) < 0.15
+            await asyncio.sleep(1)
+
+    run(cluster, scenario)
+
+
 def test_the_first_in_line_leaves_if_its_watch_is_cut_off(cluster):
     async def scenario(pool):
         pool.add(3)
