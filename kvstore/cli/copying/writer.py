@@ -1,5 +1,6 @@
 """The writes of `keyspace copy`: gives keys of the target their state in the source. Each call can be repeated."""
 
+from dataclasses import replace
 from datetime import datetime
 from itertools import zip_longest
 
@@ -9,6 +10,7 @@ from kvstore.cli.verbs.conflicts import merger_named
 from kvstore.cli.verbs.data import UNRESOLVED
 from kvstore.cli.verbs.import_keys import is_same_expiry, put_pairs
 from kvstore.client.aio.view import view_of
+from kvstore.client.backup.calls import run_all
 from kvstore.client.options import LAST_WRITER_WINS, expires_ms_of
 from kvstore.client.records import Record
 from kvstore.client.sync.space import Space
@@ -64,8 +66,7 @@ class CopyWriter:
 
     def _put(self, pairs: list[Pair], contexts: dict[bytes, Record[bytes]]) -> None:
         """Write the time of each expiry. A ttl would depend on this machine's clock, or be the keyspace's default."""
-        level = view_of(self._target._inner).runtime.cluster_map.level  # noqa: SLF001
-        takes_times = Feature.KEPT_EXPIRY.is_at(level)
+        takes_times = self._has(Feature.KEPT_EXPIRY)
 
         plain = []
         with self._target.batch() as batch:
@@ -76,6 +77,9 @@ class CopyWriter:
                 else:
                     plain.append(pair)
         put_pairs(self._target, plain, contexts)
+
+    def _has(self, feature: Feature) -> bool:
+        return feature.is_at(view_of(self._target._inner).runtime.cluster_map.level)  # noqa: SLF001
 
     def _delete(self, keys: list[bytes]) -> None:
         with self._target.batch() as batch:
@@ -115,16 +119,23 @@ class CopyWriter:
         """Update each present CRDT to its new value, or else delete it and put. A put alone would merge the two."""
         replaced = [pair for pair in pairs if not self._update_crdt(pair, targets[pair.key].content)]
         self._delete([pair.key for pair in replaced if targets[pair.key].exists])
+
+        # The put of a CRDT takes only a ttl, which would depend on this machine's clock. So its expiry follows.
+        if self._has(Feature.CRDT_EDITS):
+            replaced = [replace(pair, expires=None) for pair in replaced]
         put_pairs(self._target, replaced, {})
 
-        replaced_keys = {pair.key for pair in replaced}
-        for pair in pairs:
-            if pair.key in replaced_keys or is_same_expiry(pair.expires, targets[pair.key].expires):
-                continue
-            if pair.expires is None:
-                self._target.persist(pair.key)
-            else:
-                self._target.expire(pair.key, at=pair.expires)
+        present = {key: each.expires for key, each in targets.items()} | {pair.key: pair.expires for pair in replaced}
+        if differing := [pair for pair in pairs if not is_same_expiry(pair.expires, present[pair.key])]:
+            calls = run_all(self._set_expiry, differing, len(differing))  # concurrent calls share their requests
+            self._target._thread.run(calls)  # noqa: SLF001
+
+    async def _set_expiry(self, pair: Pair) -> None:
+        target = self._target._inner  # noqa: SLF001
+        if pair.expires is None:
+            await target.persist(pair.key)
+        else:
+            await target.expire(pair.key, at=pair.expires)
 
     def _update_crdt(self, pair: Pair, present: bytes | None) -> bool:
         """Send the difference of a counter, set or register. Return False if that is not possible.

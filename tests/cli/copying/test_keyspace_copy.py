@@ -286,6 +286,23 @@ def test_an_expiry_does_not_depend_on_the_clock_of_the_command(mode):
         assert target.read("session").expires == source.read("session").expires
 
 
+@pytest.mark.parametrize("modes", [("leader", "leaderless"), ("leaderless", "multileader")])
+def test_the_expiry_of_a_crdt_does_not_depend_on_the_clock_of_the_command(modes):
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        source, target = (create(db, mode, **({} if mode == "leader" else {"conflicts": "crdt"})) for mode in modes)
+        for ttl in (3600, 7200):
+            source.counter("hits").add(1)
+            source.map("cart").counter("tea").add(1)
+            for key in ("hits", "cart"):
+                source.expire(key, ttl)
+
+            assert copy(db, source, target, "--yes").code == 0
+            cluster.sleep(1)
+            assert dict(target.scan()) == dict(source.scan())
+            assert all(target.read(key).expires == source.read(key).expires for key in ("hits", "cart"))
+
+
 @pytest.mark.parametrize("mode", MODES)
 def test_the_copy_of_a_single_node_gets_the_usual_replicas(mode, tmp_path):
     with kvstore.open(tmp_path) as db:
