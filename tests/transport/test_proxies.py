@@ -60,7 +60,7 @@ async def test_the_error_names_a_proxy_if_nginx_has_its_default_limit(tmp_path):
 @needs_nginx
 async def test_calling_threads_make_their_calls_through_nginx(tmp_path):
     def calls(address):
-        with Client(f"kv://{address}", timeout=60) as db:
+        with Client(f"kv://{address}", timeout=60, transport="grpc") as db:
             until_direct(lambda: db.get("key"))
             for number in range(100):  # more than the windows of nginx
                 db.put("key", value := bytes([number]) * 10_000)

@@ -62,14 +62,21 @@ async def test_it_counts_as_one_connection_with_its_session_and_loses_its_rights
             await to_thread(db.get, "key")
 
 
-async def test_the_default_transport_uses_it_behind_a_proxy_and_renews_its_window(cluster, monkeypatch):
+async def test_it_passes_a_proxy_and_renews_its_window(cluster, monkeypatch):
     monkeypatch.setattr(http2, "WINDOW_BYTES", 100_000)
-    async with swallowing(cluster.members[0].client) as (proxy, _), client_of(proxy, "auto") as db:
+    async with swallowing(cluster.members[0].client) as (proxy, _), client_of(proxy) as db:
         await to_thread(db.put, "key", value := bytes(range(256)) * 1_000)
         await to_thread(until_direct, lambda: db.get("small"))
         assert await to_thread(db.get, "key") == value
         await to_thread(until_direct, lambda: db.get("small"))
         assert opened(cluster) == 1 and not cluster.listeners["n1"].framed.connections
+
+
+async def test_the_default_transport_takes_only_one_place_at_a_proxy(cluster):
+    async with swallowing(cluster.members[0].client) as (proxy, _), client_of(proxy, "auto") as db:
+        for _ in range(2 * direct_channel.OPEN_AFTER_CALLS):
+            await to_thread(db.get, "key")
+        assert connection_of(db).direct_channel.endpoint is None and opened(cluster) == 0
 
 
 async def test_a_ticket_admits_one_at_a_time_and_none_after_the_end_of_its_session(cluster):
