@@ -6,7 +6,9 @@ import pytest
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc import connection_pool, framed_transport
+from kvstore.server.runtime import NodeRuntime
 from kvstore.transport import python_channel
+from kvstore.wire.rings import RingFeed
 from tests.support.client.listeners import swallowing
 from tests.support.server.real_nodes import TIMEOUT_S, running_cluster, until
 
@@ -36,7 +38,7 @@ def port_of(address):
     return int(address.rpartition(":")[2])
 
 
-async def test_it_dials_one_node_for_a_get_and_the_leader_for_the_next(tmp_path, dialled):
+async def test_it_dials_one_endpoint_and_the_leader_and_later_the_other_endpoints(tmp_path, dialled, monkeypatch):
     async with running_cluster(tmp_path, 3) as cluster:
         addresses = [member.client for member in cluster.members]
         async with client_of(*addresses) as db:
@@ -45,13 +47,42 @@ async def test_it_dials_one_node_for_a_get_and_the_leader_for_the_next(tmp_path,
         for first in range(3):
             dialled.clear()
             async with client_of(*addresses[first:], *addresses[:first]) as db:
-                await db.connect()
-                assert await db.get("key") == b"1"
-                assert dialled == [port_of(addresses[first])]
-
                 served_by = (await db.read("key")).receipt.node
                 leader = db._runtime.cluster_map.nodes[served_by].client_address
             assert dialled == list(dict.fromkeys([port_of(addresses[first]), port_of(leader)]))
+
+        dialled.clear()
+        monkeypatch.setattr(connection_pool, "_has_head_start", lambda seed, _: connection_pool._is_dialling(seed))
+        monkeypatch.setattr(connection_pool, "HEAD_START_S", 0)
+        async with client_of(*addresses) as db:
+            await db.connect()
+            await until(lambda: set(dialled) == set(map(port_of, addresses)), "the client depends on one node")
+
+
+async def test_a_first_endpoint_that_is_cut_off_hides_no_change(tmp_path, dialled, monkeypatch):
+    async with running_cluster(tmp_path, 3) as cluster:
+        addresses = [member.client for member in cluster.members]
+        async with client_of(*addresses[1:]) as admin:
+            await admin.create_keyspace("carts", partitions=1)
+            cut_off = cluster.runtimes["n1"]
+            await until(lambda: any(each.name == "carts" for each in cut_off.node.ring.keyspaces), "the node lags")
+            outdated = cut_off.client_ring
+            await admin.drop_keyspace("carts")
+            await admin.create_keyspace("carts", partitions=1)
+            await admin.keyspace("carts").put("key", b"new")
+
+        # Its sessions get the ring from before these changes, without leaders.
+        encode = RingFeed.encode
+        monkeypatch.setattr(
+            NodeRuntime, "client_ring", property(lambda self: outdated if self is cut_off else self.node.ring)
+        )
+        monkeypatch.setattr(
+            RingFeed,
+            "encode",
+            lambda self, ring, leader_of, only: encode(self, ring, (lambda _: None) if ring is outdated else leader_of),
+        )
+        async with client_of(*addresses) as db:
+            assert await db.keyspace("carts").get("key") == b"new"
 
 
 async def test_a_few_calls_move_the_session_at_once(tmp_path, dialled):
