@@ -97,11 +97,13 @@ DELETES = """
 
     folder, count = Path(sys.argv[1]) / "db", 30_000
     with kvstore.open(folder) as db:
+        # Until it leaves the history, a delete takes more room than so small a value. Later ones may wait that long.
+        db.alter_keyspace("default", history_seconds=2)
         for first in range(0, count, 1_000):
             db.put_many({f"{number}": b"v" * 20 for number in range(first, first + 1_000)})
         fill()
         with ThreadPoolExecutor(32) as pool:
-            assert all(pool.map(lambda number: db.delete(f"{number}"), range(count)))
+            assert all(pool.map(lambda number: db.delete(f"{number}", timeout=60), range(count)))
     with kvstore.open(folder) as db:
         assert db.get("0") is None
 """

@@ -38,6 +38,8 @@ from kvstore.transactions.locks import PreparedLocks
 COLLECTED_ROWS_MIN = 256
 COLLECTED_BYTES_MIN = 4 << 20
 """Outdated rows are read to remove them. One call reads this much, and more to keep up with a flush."""
+TOMBSTONES_IF_FULL = 4
+"""One call removes no more on a full disk. Each may lie in another page, whose copy must fit into the reserve."""
 IDLE_MS = 10_000
 """After this time without entries, a leader proposes one if its timestamp would let rows be removed."""
 
@@ -111,8 +113,9 @@ class Reclaimer:
 
         last = b""
         bytes_left = self._collected_bytes_max
+        tombstones = 0
         for row, record in islice(self._engine.scan(start, min(end, horizon)), rows_max):
-            if bytes_left <= 0:
+            if bytes_left <= 0 or (tombstones >= TOMBSTONES_IF_FULL and self._engine.is_full()):
                 break
             last = row
             bytes_left -= len(record)
@@ -137,6 +140,7 @@ class Reclaimer:
                 if flushing is not None and flushing[TIMESTAMP] == timestamp:
                     continue  # its tombstone is being flushed: once on disk, this row leads to it
                 self._collect_tombstone(batch, version.key, timestamp)
+                tombstones += 1
             batch.delete(row)
 
         self.collected_bytes += self._collected_bytes_max - bytes_left

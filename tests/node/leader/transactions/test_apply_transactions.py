@@ -215,6 +215,35 @@ def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     assert replica.state.rows.row_timestamp(key) == 0, "it is no longer needed"
 
 
+def test_a_disk_that_stays_full_loses_the_records_of_deletes_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They would fill its reserve, and then no further delete would ever be accepted."""
+    replica, keys = Replica((16, 60)), [b"%d" % number for number in range(2_000)]
+
+    def flush_and_reclaim():
+        replica.flush()
+        for _ in range(10):
+            replica.state.reclaim(batch := DiskBatch(), everything=True)
+            replica.engine.commit(batch)
+
+    puts = [Command(number, Kind.PUT, key, b"x") for number, key in enumerate(keys, 1)]
+    deletes = [Command(number, Kind.DELETE, key) for number, key in enumerate(keys, len(keys) + 1)]
+    replica.apply(entry(1, batch_of(1, 0, puts), wall=1_000))
+    replica.flush()
+    replica.apply(entry(2, batch_of(1, 0, deletes), wall=2_000))
+    flush_and_reclaim()
+    assert all(map(replica.state.rows.row_timestamp, keys))
+
+    replica.apply(entry(3, batch_of(2, 0, [Command(1, Kind.PUT, b"later", b"")]), wall=200_000))
+    with monkeypatch.context() as full:
+        full.setattr(type(replica.engine), "is_full", lambda _: True)
+        flush_and_reclaim()
+    left = sum(bool(replica.state.rows.row_timestamp(key)) for key in keys)
+    assert len(keys) - 100 < left < len(keys), "the pages of only a few fit into the reserve"
+
+    flush_and_reclaim()
+    assert not any(map(replica.state.rows.row_timestamp, keys))
+
+
 @pytest.mark.detects("a-prepared-branch-keeps-its-primary")
 def test_a_retry_that_names_the_child_of_a_split_primary_is_refused():
     """The partition aborts the branch as soon as it finds the former primary gone, so the child must not commit it."""
