@@ -1,6 +1,6 @@
 """The asyncio client of each store, for watches, locks, queues and pages. Each has a connection of its own."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final
@@ -8,7 +8,7 @@ from typing import Any, Final
 import grpc
 
 from bench.stores import etcd_messages
-from bench.stores.worker_clients import CALL_TIMEOUT_S
+from bench.stores.worker_clients import CALL_TIMEOUT_S, EtcdClient
 from kvstore.client import Client
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.recipes.queue import AsyncQueue
@@ -81,7 +81,7 @@ class EtcdTasks:
 
     def get_with_new_client(self, key: bytes) -> None:
         with grpc.insecure_channel(self._leader, OWN_CONNECTION) as channel:
-            channel.unary_unary(etcd_messages.RANGE_PATH)(etcd_messages.range_request(key))
+            EtcdClient(channel).get(key)
 
     async def put(self, key: bytes, value: bytes) -> None:
         await self._call(etcd_messages.PUT_PATH, etcd_messages.put_request(key, value))
@@ -149,7 +149,7 @@ class ValkeyTasks:
         await self._durably(("XACK", self._queue, GROUP, job_id))
 
 
-TASK_CLIENTS: Final = {
+TASK_CLIENTS: Final[dict[str, Callable[[Sequence[str]], Any]]] = {
     "bench.stores.kvstore_load": KvstoreTasks,
     "bench.stores.etcd_load": EtcdTasks,
     "bench.stores.valkey_load": ValkeyTasks,
