@@ -68,8 +68,9 @@ def test_with_todays_library(version, suite, tree):
     with (tree / "tests" / "conftest.py").open("a") as conftest:
         conftest.write(f"import moved_internals\nmoved_internals.install({str(ROOT)!r}, {VERSIONS[version]!r})\n")
 
-    if suite == "manual":
-        # The output of an example includes its log. An entry in differences.toml would hide the rest of its page.
+    if suite == "manual" and version in ("0.6", "0.7"):
+        # The output of an example includes its log, to which 0.8 has added a warning. An entry in differences.toml
+        # would hide the rest of its page.
         (tree / "sitecustomize.py").write_text(WITHOUT_NEW_WARNINGS)
 
     explained = [test for each in DIFFERENCES.values() if version in each["versions"] for test in each["tests"]]
