@@ -103,7 +103,7 @@ def _create_target(context: Context, there: Connection, parsed: Parsed, source: 
     try:
         present = there.client.keyspace(name).info()
     except UnknownKeyspace:
-        if len(context.client.nodes()) == 1:  # nobody has chosen the single replica of an embedded database
+        if len(context.client.nodes()) == 1:  # a single node forces one replica, which the copy should not inherit
             holders = [node for node in there.client.nodes() if node.may_hold_replicas]
             chosen["replicas"] = min(REPLICAS_DEFAULT, len(holders))
         there.client._run(create_like, name, source, chosen, context.settings.timeout or TIMEOUT_S)  # noqa: SLF001

@@ -71,7 +71,8 @@ class CopyWriter:
         plain = []
         with self._target.batch() as batch:
             for pair in pairs:
-                if takes_times if pair.expires else self._info.ttl_ms:
+                needs_exact_expiry = takes_times if pair.expires else bool(self._info.ttl_ms)
+                if needs_exact_expiry:
                     expires_ms = expires_ms_of(pair.expires)
                     batch._inner._put_until(pair.key, pair.value, expires_ms, contexts.get(pair.key))  # noqa: SLF001
                 else:

@@ -249,7 +249,7 @@ def test_histories_of_elle_cli(history):
         assert_same_verdict(history)
         return
 
-    # The source calls a counter valid that nobody has read. Our checkers never pass a history that proves nothing.
+    # The source calls a counter without reads valid. Our checkers never pass a history that proves nothing.
     assert history.is_valid and "read" not in history.path.read_text()
     assert last_line(run("--model", history.model, str(history.path))) == "unknown"
 

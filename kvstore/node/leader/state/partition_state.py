@@ -210,7 +210,8 @@ class PartitionState:
         """
         if self.seal is not None:
             return False
-        if everything:  # that removal passes each row once, and leaves the tombstones that are not outdated yet
+        if everything:
+            # Removing everything passes each row once, and leaves young tombstones. This pass returns to them later.
             self.reclaimer.collect(batch)
         self.reclaimer.collect(batch, everything=everything)
         if self.reclaimer.may_remove_expired():
