@@ -3,7 +3,7 @@
 from chaos.mutations.patching import Rule, replace_with
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.sync import loop_thread
-from kvstore.client.transactions import attempt, call_state, lock_turn
+from kvstore.client.transactions import attempt, call_state, lock_turn, nesting
 
 RULES = (
     Rule(
@@ -30,6 +30,11 @@ RULES = (
         "skipped-call-needs-proof",
         "An inner call is skipped only if the same call has committed before.",
         replace_with(call_state.Run, "continues", lambda self, first: True),
+    ),
+    Rule(
+        "skipped-call-undoes-no-write",
+        "A function does not overwrite a key that has changed since the commit of a skipped inner call.",
+        replace_with(nesting.FunctionCall, "check_skipped_calls", lambda self: None),
     ),
     Rule(
         "waiting-requests-are-repeated",

@@ -6,7 +6,7 @@ application, unless a value is too large: `==` or `pickle` may load a lazy objec
 
 import sys
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from contextlib import suppress
 from copy import copy, deepcopy
 from dataclasses import is_dataclass
@@ -18,6 +18,7 @@ T = TypeVar("T")
 VALUES_MAX: Final = 10_000
 """How many values a description may have. A larger value is compared with `==`, which bounds the cost."""
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+_CONTAINERS: Final = frozenset({list, deque, dict, defaultdict, Counter})
 _LIBRARIES: Final = sys.stdlib_module_names | {"kvstore"}
 
 
@@ -28,9 +29,12 @@ class _TooLarge(Exception):
 class _Description:
     """The contents of a value at one time."""
 
-    def __init__(self, value: object, *, is_variable: bool = False) -> None:
+    def __init__(self, value: object, *, is_variable: bool = False, logs: Set[int] = frozenset()) -> None:
         self.value = value
-        self.length = len(value) if type(value) in (list, deque) else 0  # type: ignore[arg-type]
+        self._logs = logs
+        """The ids of the containers whose contents do not count."""
+        self.lengths: dict[int, tuple[object, int]] = {}
+        """Each list and dict with its length, by its id. The reference keeps another object from getting that id."""
         self.shared: dict[int, Any] = {}
         """The objects of libraries, such as clients, loggers and locks, by their ids. Their contents do not count."""
         self.has_finalizer = False
@@ -58,6 +62,10 @@ class _Description:
             return kind, value
         if id(value) in self._depths:  # it contains itself
             return self._depths[id(value)]
+        if id(value) in self._logs:
+            return id(value)
+        if kind in _CONTAINERS:
+            self.lengths[id(value)] = value, len(value)
 
         parts = _parts_of(value)
         if parts is None:
@@ -106,7 +114,7 @@ def _parts_of(value: Any) -> Any:
     if is_of_library or issubclass(kind, type | ModuleType):
         return None
     with suppress(TypeError):  # an extension may keep its contents to itself
-        attributes = object.__getstate__(value)
+        attributes = copy(object.__getstate__(value))  # so that a new attribute does not make them a log
         scalar = [base.__getnewargs__(value) for base in (str, int, float) if issubclass(kind, base)]
         return attributes and (attributes, *scalar)
     return None
@@ -127,7 +135,7 @@ def _names_in(code: CodeType) -> set[str]:
 class CallState:
     """A function, its arguments, and the variables around it that it uses, at one time."""
 
-    def __init__(self, work: Any, arguments: tuple[Any, ...]) -> None:
+    def __init__(self, work: Any, arguments: tuple[Any, ...], logs: Set[int] = frozenset()) -> None:
         keywords: dict[str, Any] = {}
         while isinstance(work, partial | MethodType):
             if isinstance(work, partial):
@@ -143,8 +151,9 @@ class CallState:
 
         given = [*enumerate((work, *arguments)), *((f"{name}=", value) for name, value in keywords.items())]
         self.values: dict[object, _Description] = {name: _Description(value) for name, value in given}
-        self.values |= {name: _Description(value, is_variable=True) for name, value in variables.items()}
+        self.values |= {name: _Description(value, is_variable=True, logs=logs) for name, value in variables.items()}
         self.variables = set(variables)
+        self.lengths = {key: length for name in variables for key, (_, length) in self.values[name].lengths.items()}
 
     def differences(self, other: "CallState") -> set[object]:
         """Return the names of the arguments and variables whose contents differ."""
@@ -153,7 +162,10 @@ class CallState:
         return (self.values.keys() | other.values.keys()) - equal
 
     def has_same_object(self, other: "CallState", name: object) -> bool:
-        return name in self.values and name in other.values and self.values[name].value is other.values[name].value
+        if name not in self.values or name not in other.values:
+            return False
+        value = self.values[name].value
+        return value is other.values[name].value or type(value) is FunctionType  # each attempt may define it anew
 
 
 class Run:
@@ -162,12 +174,15 @@ class Run:
     def __init__(self, work: Callable[..., Any], arguments: tuple[Any, ...]) -> None:
         self._call = work, arguments
         self.before = self.after = self.left_behind = CallState(work, arguments)
+        self.logs: set[int] = set()
+        """The ids of the lists and dicts in its variables that it has extended. They are results, and no inputs."""
 
     def end(self) -> None:
         self.after = CallState(*self._call)
+        self.logs = {key for key, length in self.before.lengths.items() if self.after.lengths.get(key, 0) > length}
 
     def end_attempt(self) -> None:
-        self.left_behind = CallState(*self._call)
+        self.left_behind = CallState(*self._call, self.logs)
 
     def begins_where_it_ended(self, first: "Run") -> bool:
         """Return whether this is the same call, and still has the changes that the first run has made."""
@@ -175,15 +190,12 @@ class Run:
 
     def continues(self, first: "Run") -> bool:
         """Like `begins_where_it_ended`, but the earlier attempt may have gone on to change the same objects."""
-        # A list that the function extends, such as a log, is none of its inputs.
-        before, after = first.before.values, first.after.values
-        variables = first.before.variables & first.after.variables
-        logs = {name for name in variables if after[name].length > before[name].length}
-        changed_since = self.before.differences(first.left_behind) - logs
-        return all(
-            self.before.has_same_object(first.after, name) and name not in changed_since
-            for name in self.before.differences(first.after)
-        )
+        changed = self.before.differences(first.after)
+        if not all(self.before.has_same_object(first.after, name) for name in changed):
+            return False
+
+        inputs = CallState(*self._call, first.logs) if first.logs else self.before
+        return changed.isdisjoint(inputs.differences(first.left_behind))
 
     def repeats(self, first: "Run") -> bool:
         """Return whether this is provably the same call, and its run has left everything as the first one did."""

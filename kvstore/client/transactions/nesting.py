@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kvstore.client.aio.view import KeyspaceView
     from kvstore.client.rpc.routing import Route
     from kvstore.client.transactions.attempt import Attempt
-    from kvstore.client.transactions.read_write_set import RoutedKey
+    from kvstore.client.transactions.read_write_set import KeyState, RoutedKey
 
 T = TypeVar("T")
 POLL_S: Final = 0.01
@@ -119,8 +119,8 @@ class _InnerCommit:
     run: Run
     result: SavedResult[Any]
     writes: "set[tuple[RoutedKey, object]]"
-    reads: "dict[RoutedKey, int]"
-    """The timestamp that each key had."""
+    states: "dict[RoutedKey, KeyState | None]"
+    """The keys that it has used, as its commit has left them."""
     enclosing_runs: list[Run | None]
 
 
@@ -130,8 +130,9 @@ class FunctionCall(Generic[T]):
     Once an inner commit has made it conflict, its later attempts must not repeat that. So the same inner calls are
     skipped, and return their first results. A second run could answer "sold out" because of the first one.
 
-    But a function that also writes one of their keys would lose updates with a stale result. So its inner
-    functions run again. Only if they want to write once more, that commit is left out in favour of the first result.
+    But a function would lose updates with such a result if it writes one of their keys that has changed since. So
+    then its inner functions run again. Only if they want to write once more, that commit is left out in favour of the
+    first result.
     """
 
     result: T
@@ -192,13 +193,14 @@ class FunctionCall(Generic[T]):
 
     def check_skipped_calls(self) -> None:
         """Raise TransactionConflict if the attempt would overwrite a key that may have changed since a skipped call."""
-        own = self._attempt.read_write_set
+        attempt = self._attempt
         for commit in () if self.needs_present_results else self._reused:
-            changed = [key for key, timestamp in commit.reads.items() if own.checks.get(key) != timestamp]
-            for route, key in (*changed, *(written for written, _ in commit.writes)):
-                if (route, key) in own.writes:
+            for key, state in commit.states.items():
+                is_unchanged = state is not None and state == attempt.state_read(key)
+                if key in attempt.read_write_set.writes and not is_unchanged:
                     self.needs_present_results = True
-                    raise self._attempt.fail(conflict_error(key))
+                    _, name = key
+                    raise attempt.fail(conflict_error(name))
 
     def has_committed_before(self, *, only_in_loop: bool = False) -> bool:
         """Return whether an earlier commit of the same call takes the place of this one."""
@@ -233,10 +235,10 @@ class FunctionCall(Generic[T]):
         if causes := {(key, code) for key, code in inner_writes if self._attempt.depends_on(key)}:
             self._own_conflicts |= causes
 
-            # An attempt that has failed before its commit has not shown all its writes.
-            has_shown_writes = self._attempt.end_state == "was not committed"
-            writes_same_key = any(key in self._attempt.read_write_set.writes for key, _ in inner_writes)
-            self.needs_present_results |= writes_same_key or not has_shown_writes
+            # Skipping would fail `check_skipped_calls` for a key that is written without a read. It is needless for a
+            # key that was missing: a function that creates a key seldom writes it again.
+            same_keys = [key for key, _ in inner_writes if key in self._attempt.read_write_set.writes]
+            self.needs_present_results |= not all(map(self._attempt.state_read, same_keys))
 
         if not self._own_conflicts:
             self._commits.clear()
@@ -255,9 +257,10 @@ class FunctionCall(Generic[T]):
         if keys and self._attempt.end_state == "was committed":
             self._run.end()
             writes = {(key, self.code) for key in keys}
-            reads = self._attempt.read_write_set.checks
+            states = {key: self._attempt.state_read(key) for key in self._attempt.read_write_set.checks}
+            states |= {key: self._attempt.state_written(key) for key in keys}
             enclosing_runs = [outer._run for outer in self._enclosing]  # noqa: SLF001
-            commit = _InnerCommit(self._space, self._run, SavedResult(self.result), writes, reads, enclosing_runs)
+            commit = _InnerCommit(self._space, self._run, SavedResult(self.result), writes, states, enclosing_runs)
 
         for outer in self._enclosing:
             if commit is not None and (commit is not self._first or commit not in outer._commits):  # noqa: SLF001

@@ -36,6 +36,8 @@ from kvstore.v1 import kv_pb2 as pb
 KeyRow = tuple[bytes, StoredValue]
 RoutedKey = tuple[Route, bytes]
 """A key, and its keyspace."""
+KeyState = int | list[bytes]
+"""The timestamp of a key with a leader, or the values of any other. That of a missing key is 0 or empty."""
 _NONE = int(Condition.NONE)
 _TIMESTAMP = int(Condition.TIMESTAMP)
 _ABSENT = int(Condition.ABSENT)

@@ -17,6 +17,14 @@ from kvstore.errors import InvalidRequest, TransactionConflict, TransactionError
 from kvstore.testing import SimCluster
 
 each_strategy = pytest.mark.parametrize("strategy", ["optimistic", "pessimistic"])
+each_mode = pytest.mark.parametrize(
+    ("settings", "level"),
+    [
+        ({}, "serializable"),
+        ({"mode": "leaderless", "transactions": True}, "serializable"),
+        ({"mode": "multileader", "partitions": 1}, "causal"),
+    ],
+)
 
 
 @pytest.fixture
@@ -262,14 +270,7 @@ def test_an_inner_function_that_fails_a_snapshot_read_commits_only_once():
 
 
 @pytest.mark.detects("nested-function-commits-once")
-@pytest.mark.parametrize(
-    ("settings", "level"),
-    [
-        ({}, "serializable"),
-        ({"mode": "leaderless", "transactions": True}, "serializable"),
-        ({"mode": "multileader", "partitions": 1}, "causal"),
-    ],
-)
+@each_mode
 def test_inner_functions_that_make_their_caller_conflict_commit_once(settings, level):
     with SimCluster(1, **settings) as cluster:
         db = cluster.client().space(codec=codecs.json)
@@ -375,6 +376,62 @@ def test_an_inner_function_that_has_taken_the_last_item_does_not_answer_sold_out
     assert order_with(db, take) is True
 
 
+@each_mode
+@pytest.mark.parametrize("reads_first", [True, False])
+def test_inner_calls_run_once_if_their_caller_writes_a_key_that_only_they_have_changed(settings, level, reads_first):
+    with SimCluster(1, **settings) as cluster:
+        db = cluster.client().space(codec=codecs.json)
+        db.put_many({"stock": 1, "cart": 0, "order": 0})
+        runs = []
+
+        @db.transactional(level=level)
+        def move(tx, key, amount):
+            runs.append(key)
+            tx.put(key, left := tx.get(key) + amount)
+            tx.put("moved", key)
+            return left
+
+        @db.transactional(level=level)
+        def order(tx):
+            tx.get("stock" if reads_first else "order")
+            results = [move("cart", 1), move("stock", -1)]
+            tx.put("stock", tx.get("stock") + 10)
+            return results
+
+        assert order() == [1, 0] and runs == ["cart", "stock"]
+        assert db.get_many(["stock", "cart"]) == {"stock": 10, "cart": 1}
+
+
+@pytest.mark.detects("skipped-call-undoes-no-write")
+@each_mode
+@pytest.mark.parametrize("written", ["balance", "status"])
+def test_a_skipped_call_runs_again_if_another_client_has_changed_the_key_of_its_caller(settings, level, written):
+    with SimCluster(1, **settings) as cluster:
+        db = cluster.client().space(codec=codecs.json)
+        db.put_many({"balance": "closed" if written == "balance" else 0, "status": "closed"})
+        is_first_attempt = True
+
+        @db.transactional(level=level)
+        def reopen(tx):
+            if tx.get(written) == "closed":
+                tx.put(written, 0)
+            return tx.get("balance")
+
+        @db.transactional(level=level)
+        def deposit(tx):
+            nonlocal is_first_attempt
+            tx.get_many(["balance", "status"])
+            balance = reopen()
+            if is_first_attempt:
+                with as_plain_call():  # like another process
+                    db.run_transaction(lambda other: other.put("balance", other.get("balance") + 25), level=level)
+                is_first_attempt = False
+            tx.put("balance", balance + 10)
+
+        deposit()
+        assert db.get("balance") == 35
+
+
 @pytest.mark.parametrize(("created", "is_written_at_once"), [("owner", True), ("balance", False)])
 def test_the_result_of_a_skipped_call_undoes_no_later_write(db, created, is_written_at_once):
     others_deposits = [25]
@@ -428,6 +485,28 @@ def test_the_side_effects_of_inner_calls_are_those_of_their_commits(db):
     service = Service()
     order_with(db, lambda: [service.count("b"), service.count(key="a")])
     assert service.calls == db.get("audit") == 2 and numbers == db.get_many(["a", "b"]) == {"a": 1, "b": 1}
+
+
+@pytest.mark.parametrize("changes_an_input", [False, True])
+def test_a_dict_in_which_both_functions_collect_results_is_no_input(db, changes_an_input):
+    class Request:
+        def __init__(self):
+            self.results = {}
+
+    def number(tx):
+        request.has_number = True
+        request.results.setdefault("number", tx.increment("a"))
+
+    def order(tx):
+        request.results["before"] = tx.get("a")
+        request.customer = request.results["before"] if changes_an_input else "Ada"
+        db.run_transaction(number)
+        tx.put("order", 1)
+
+    request = Request()
+    with pytest.raises(InvalidRequest) if changes_an_input else nullcontext():
+        db.run_transaction(order)
+    assert request.results["number"] == db.get("a") == 1
 
 
 def test_the_calls_inside_a_skipped_function_lend_their_results_to_no_other(db):

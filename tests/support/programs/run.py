@@ -19,7 +19,7 @@ from tests.support.programs.calls import (
     use_container,
     within,
 )
-from tests.support.programs.grammar import KEYS, STATES, Call, Event, containers_in, parts_of
+from tests.support.programs.grammar import KEYS, STATES, Call, Event, containers_in
 from tests.support.programs.testbed import open_testbed
 
 
@@ -220,22 +220,20 @@ class _Run:
                 raise Abort
             if transaction.ending != "return":
                 await done(getattr(tx, transaction.ending)())
-            return {part.number: self.observed.results.get(part.number) for part in parts_of(transaction)}
 
         if transaction.client == "doomed":
             db = self._space_of(self._testbed.doomed_client(transaction.cancel_ms))
         else:
             db = self._spaces[transaction.client]
 
-        # The results of a function are those that it returns: the commit of its last run may have been left out.
         options = {"strategy": transaction.strategy, "level": transaction.level}
         try:
             match transaction.form:
                 case "transaction":
                     await within(db.transaction(**options), body)
                 case "run_transaction":
-                    self.observed.results |= await done(db.run_transaction(self._function(body), **options))
+                    await done(db.run_transaction(self._function(body), **options))
                 case "transactional":
-                    self.observed.results |= await done(db.transactional(**options)(self._function(body))())
+                    await done(db.transactional(**options)(self._function(body))())
         except (Abort, KvError) as error:
             return type(error).__name__
