@@ -239,7 +239,7 @@ def roll(cluster, command):
 
 def has_migrated(db: kvstore.Client) -> bool:
     known = [report["format_level"] for report in db.status().nodes]
-    return all((each["level"], each["single_groups"], each["hand_over"]) == (7, 0, "") for each in known)
+    return all((each["level"], each["single_groups"], each["hand_over"]) == (8, 0, "") for each in known)
 
 
 def levels(db: kvstore.Client) -> list[int]:
