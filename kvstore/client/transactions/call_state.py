@@ -31,6 +31,7 @@ class _Description:
 
     def __init__(self, value: object, *, is_variable: bool = False, logs: Set[int] = frozenset()) -> None:
         self.value = value
+        self.objects = _objects_of(value, set())
         self._logs = logs
         """The ids of the containers whose contents do not count."""
         self.lengths: dict[int, tuple[object, int]] = {}
@@ -128,6 +129,18 @@ def _closure_of(function: FunctionType) -> dict[str, Any]:
     return variables
 
 
+def _objects_of(value: object, visited: set[object]) -> list[object]:
+    """Return the value itself, or the code and variables of a function, which each attempt may define anew."""
+    if type(value) is not FunctionType:
+        return [value]
+    if value in visited:  # a recursive function is a variable of its own closure
+        return []
+
+    visited.add(value)
+    variables = (*_closure_of(value).values(), *(value.__defaults__ or ()))
+    return [value.__code__, *(each for variable in variables for each in _objects_of(variable, visited))]
+
+
 def _names_in(code: CodeType) -> set[str]:
     return set(code.co_names).union(*(_names_in(each) for each in code.co_consts if isinstance(each, CodeType)))
 
@@ -164,8 +177,8 @@ class CallState:
     def has_same_object(self, other: "CallState", name: object) -> bool:
         if name not in self.values or name not in other.values:
             return False
-        value = self.values[name].value
-        return value is other.values[name].value or type(value) is FunctionType  # each attempt may define it anew
+        one, another = self.values[name], other.values[name]
+        return one.value is another.value or list(map(id, one.objects)) == list(map(id, another.objects))
 
 
 class Run:
@@ -184,17 +197,20 @@ class Run:
     def end_attempt(self) -> None:
         self.left_behind = CallState(*self._call, self.logs)
 
-    def begins_where_it_ended(self, first: "Run") -> bool:
-        """Return whether this is the same call, and still has the changes that the first run has made."""
-        return not self.before.differences(first.after)
+    def equals(self, first: "Run") -> bool:
+        """Return whether this is the same call, and nothing has changed its state."""
+        # Of several runs that change it, the state is that after the last one, but the first is the one to repeat.
+        return not (self.before.differences(first.after) or self.before.differences(first.before))
 
     def continues(self, first: "Run") -> bool:
-        """Like `begins_where_it_ended`, but the earlier attempt may have gone on to change the same objects."""
+        """Return whether this is the same call, with the changes that the first run or its attempt has left."""
         changed = self.before.differences(first.after)
         if not all(self.before.has_same_object(first.after, name) for name in changed):
             return False
 
-        inputs = CallState(*self._call, first.logs) if first.logs else self.before
+        # A log that was emptied for this attempt would lack the results.
+        logs = {key for key in first.logs if self.before.lengths.get(key, 0) >= first.after.lengths[key]}
+        inputs = CallState(*self._call, logs) if logs else self.before
         return changed.isdisjoint(inputs.differences(first.left_behind))
 
     def repeats(self, first: "Run") -> bool:

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from kvstore.client.transactions.read_write_set import KeyState, RoutedKey
 
 T = TypeVar("T")
+States = dict["RoutedKey", "KeyState | None"]
+"""The state of each key; None if nothing can confirm it."""
 POLL_S: Final = 0.01
 SIDE_WRITES_MAX: Final = 1000
 _REMEDY: Final = "use the enclosing transaction, as in tx.put(…) or function(tx, …), or make this call after it"
@@ -119,9 +121,16 @@ class _InnerCommit:
     run: Run
     result: SavedResult[Any]
     writes: "set[tuple[RoutedKey, object]]"
-    states: "dict[RoutedKey, KeyState | None]"
-    """The keys that it has used, as its commit has left them."""
+    states_read: States
+    states_written: States
     enclosing_runs: list[Run | None]
+
+
+def _states_after(commits: list[_InnerCommit]) -> States:
+    """Return the states that the keys of these commits have, unless something else has written them."""
+    first_reads = {key: state for commit in reversed(commits) for key, state in commit.states_read.items()}
+    last_writes = {key: state for commit in commits for key, state in commit.states_written.items()}
+    return first_reads | last_writes
 
 
 class FunctionCall(Generic[T]):
@@ -142,6 +151,7 @@ class FunctionCall(Generic[T]):
     """
     needs_present_results = False
     """Whether it may write a key of which the result of an inner call has an old value."""
+    _has_inner_calls = False
     _attempt: "Attempt"
     _scope: Scope
 
@@ -175,7 +185,7 @@ class FunctionCall(Generic[T]):
             return False
 
         outers = [outer for outer in reversed(self._enclosing) if not outer.needs_present_results]
-        for is_same in (self._run.begins_where_it_ended, self._run.continues):
+        for is_same in (self._run.equals, self._run.continues):
             for outer in outers:
                 for commit in outer._unrepeated:  # noqa: SLF001
                     if commit.space == self._space and is_same(commit.run) and commit.result.is_available:
@@ -194,13 +204,13 @@ class FunctionCall(Generic[T]):
     def check_skipped_calls(self) -> None:
         """Raise TransactionConflict if the attempt would overwrite a key that may have changed since a skipped call."""
         attempt = self._attempt
-        for commit in () if self.needs_present_results else self._reused:
-            for key, state in commit.states.items():
-                is_unchanged = state is not None and state == attempt.state_read(key)
-                if key in attempt.read_write_set.writes and not is_unchanged:
-                    self.needs_present_results = True
-                    _, name = key
-                    raise attempt.fail(conflict_error(name))
+        skipped = [] if self.needs_present_results else [each for each in self._commits if each in self._reused]
+        for key, state in _states_after(skipped).items():
+            is_unchanged = state is not None and state == attempt.state_read(key)
+            if key in attempt.read_write_set.writes and not is_unchanged:
+                self.needs_present_results = True
+                _, name = key
+                raise attempt.fail(conflict_error(name))
 
     def has_committed_before(self, *, only_in_loop: bool = False) -> bool:
         """Return whether an earlier commit of the same call takes the place of this one."""
@@ -235,10 +245,12 @@ class FunctionCall(Generic[T]):
         if causes := {(key, code) for key, code in inner_writes if self._attempt.depends_on(key)}:
             self._own_conflicts |= causes
 
-            # Skipping would fail `check_skipped_calls` for a key that is written without a read. It is needless for a
-            # key that was missing: a function that creates a key seldom writes it again.
+            # Skipping would fail `check_skipped_calls` if one of the two states is unknown. It is needless for a key
+            # that was missing: a function that creates a key seldom writes it again.
+            states = _states_after(self._commits)
             same_keys = [key for key, _ in inner_writes if key in self._attempt.read_write_set.writes]
-            self.needs_present_results |= not all(map(self._attempt.state_read, same_keys))
+            may_skip = all(states.get(key) is not None and self._attempt.state_read(key) for key in same_keys)
+            self.needs_present_results |= not may_skip
 
         if not self._own_conflicts:
             self._commits.clear()
@@ -255,17 +267,27 @@ class FunctionCall(Generic[T]):
         commit = self._first
         keys = self._attempt.read_write_set.writes if commit is None else ()
         if keys and self._attempt.end_state == "was committed":
-            self._run.end()
-            writes = {(key, self.code) for key in keys}
-            states = {key: self._attempt.state_read(key) for key in self._attempt.read_write_set.checks}
-            states |= {key: self._attempt.state_written(key) for key in keys}
-            enclosing_runs = [outer._run for outer in self._enclosing]  # noqa: SLF001
-            commit = _InnerCommit(self._space, self._run, SavedResult(self.result), writes, states, enclosing_runs)
+            commit = self._describe_commit(self._run)
 
         for outer in self._enclosing:
+            outer._has_inner_calls = True  # noqa: SLF001
             if commit is not None and (commit is not self._first or commit not in outer._commits):  # noqa: SLF001
                 outer._commits.append(commit)  # noqa: SLF001
         return self.result if self._first is None else cast("T", self._first.result.get())
+
+    def _describe_commit(self, run: Run) -> _InnerCommit:
+        run.end()
+        attempt = self._attempt
+        used = attempt.read_write_set
+        read = {key: attempt.state_read(key) for key in used.checks}
+
+        # The result may also be stale because of a key that the checks do not name.
+        knows_all_reads = attempt.is_serializable and not used.ranges and not self._has_inner_calls
+        written = {key: attempt.state_written(key) if knows_all_reads else None for key in used.writes}
+
+        writes = {(key, self.code) for key in used.writes}
+        enclosing_runs = [outer._run for outer in self._enclosing]  # noqa: SLF001
+        return _InnerCommit(self._space, run, SavedResult(self.result), writes, read, written, enclosing_runs)
 
 
 @contextmanager

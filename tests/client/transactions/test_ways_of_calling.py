@@ -381,7 +381,7 @@ def test_an_inner_function_that_has_taken_the_last_item_does_not_answer_sold_out
 def test_inner_calls_run_once_if_their_caller_writes_a_key_that_only_they_have_changed(settings, level, reads_first):
     with SimCluster(1, **settings) as cluster:
         db = cluster.client().space(codec=codecs.json)
-        db.put_many({"stock": 1, "cart": 0, "order": 0})
+        db.put_many({"stock": 2, "cart": 0, "order": 0})
         runs = []
 
         @db.transactional(level=level)
@@ -391,14 +391,14 @@ def test_inner_calls_run_once_if_their_caller_writes_a_key_that_only_they_have_c
             tx.put("moved", key)
             return left
 
-        @db.transactional(level=level)
+        @db.transactional(level=level, retries=1)
         def order(tx):
             tx.get("stock" if reads_first else "order")
-            results = [move("cart", 1), move("stock", -1)]
+            results = [move("cart", 1), move("stock", -1), move("stock", -1)]
             tx.put("stock", tx.get("stock") + 10)
             return results
 
-        assert order() == [1, 0] and runs == ["cart", "stock"]
+        assert order() == [1, 1, 0] and runs == ["cart", "stock", "stock"]
         assert db.get_many(["stock", "cart"]) == {"stock": 10, "cart": 1}
 
 
@@ -430,6 +430,56 @@ def test_a_skipped_call_runs_again_if_another_client_has_changed_the_key_of_its_
 
         deposit()
         assert db.get("balance") == 35
+
+
+@pytest.mark.parametrize("way", ["scan", "inner function", "snapshot"])
+def test_a_call_whose_reads_are_not_all_known_runs_again_if_its_caller_writes_the_same_key(db, way):
+    db.put_many({"state": "closed", "total": 0})
+    others_additions = [25]
+
+    @db.transactional(level="snapshot" if way == "snapshot" else "serializable")
+    def open_cart(tx):
+        if tx.get("state") == "closed":
+            tx.put("state", "open")
+        if way == "inner function":
+            return db.run_transaction(lambda inner: inner.get("total"))
+        return dict(tx.scan("total"))[b"total"] if way == "scan" else tx.get("total")
+
+    def add(tx):
+        tx.get("state")
+        total = open_cart()
+        if others_additions:
+            db.increment("total", others_additions.pop())
+        tx.put("state", "filled")
+        tx.put("total", total + 10)
+
+    db.run_transaction(add)
+    assert db.get("total") == 35
+
+
+def test_a_callback_whose_variable_has_another_value_makes_another_call(db):
+    db.put("owner", "Bob")
+    get_or_create = db.transactional(lambda tx, key_of: tx.get(key_of()) or tx.update(key_of(), lambda _: "new"))
+
+    def order(tx):
+        name = "guest"
+
+        def key_of():
+            return name
+
+        guest = tx.get(name) or get_or_create(key_of)
+        name = "owner"
+        tx.put("order", [guest, get_or_create(key_of)])
+
+    db.run_transaction(order)
+    assert db.get("order") == ["new", "Bob"]
+
+
+def test_an_inner_function_refills_a_dict_that_the_retry_has_emptied(db):
+    cache = {}
+    load = db.transactional(lambda tx: cache.update(user=tx.get("user") or tx.update("user", lambda _: "Ada")))
+    db.run_transaction(lambda tx: [cache.clear(), tx.get("user"), load(), tx.put("order", cache["user"])])
+    assert db.get("order") == "Ada"
 
 
 @pytest.mark.parametrize(("created", "is_written_at_once"), [("owner", True), ("balance", False)])
