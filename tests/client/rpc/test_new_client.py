@@ -30,8 +30,8 @@ def dialled(monkeypatch, patient_clients):
     return ports
 
 
-def client_of(*addresses):
-    return AsyncClient(f"kv://{','.join(addresses)}", timeout=TIMEOUT_S)
+def client_of(*addresses, **options):
+    return AsyncClient(f"kv://{','.join(addresses)}", timeout=TIMEOUT_S, **options)
 
 
 def port_of(address):
@@ -86,7 +86,7 @@ async def test_a_first_endpoint_that_is_cut_off_hides_no_change(tmp_path, dialle
 
 
 async def test_a_few_calls_move_the_session_at_once(tmp_path, dialled):
-    async with running_cluster(tmp_path, 1) as cluster, client_of(cluster.members[0].client) as db:
+    async with running_cluster(tmp_path, 1) as cluster, client_of(cluster.members[0].client, transport="auto") as db:
         for _ in range(framed_transport.MOVE_AFTER_REQUESTS):
             await db.get("key")
         await until(lambda: cluster.listeners["n1"].framed.port in dialled, "the session did not move")
