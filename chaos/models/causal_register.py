@@ -24,7 +24,7 @@ the network repeats a request. `chaos/runner/retry_log.py` decides which retries
 `Execution` of a write, and excuses only what these explain.
 
 A tombstone may be collected some time after the delete (`forgets_after`): reads no longer return it, and what it
-replaced must stay away all the same. An expired value is returned as a tombstone, and is replaced by the next write,
+replaced must stay away all the same. An expired value is returned as a tombstone. The next write may replace it,
 whatever that write's context; it is collected like a tombstone.
 """
 
