@@ -12,11 +12,11 @@ VALUES = {b"key:%05d" % number: b"%d" % number for number in range(10_000)}
 
 async def kill_during_copy(cluster):
     async with cluster.async_client(timeout=60) as db:
-        await db.put_many(VALUES)
         splitting = asyncio.ensure_future(db.alter_keyspace("default", partitions=4))
         async for plan in db.cluster.progress():
             if plan.split and plan.split.rows_copied:
                 break
+            assert not splitting.done(), "no plan has shown the copy"
         splitting.cancel()
         cluster.kill(1)
 
@@ -26,6 +26,10 @@ async def kill_during_copy(cluster):
 def test_a_copy_continues_after_a_kill_a_verification_and_a_compaction(mode):
     settings = {"storage": {"flush_slice_rows": 5, "flush_interval_ms": 50}}
     with LocalCluster(1, mode=mode, settings=settings) as cluster:
+        cluster.client(timeout=60).put_many(VALUES)
+        cluster.stop(1)  # flushes the rows: the progress counts only those that are on disk
+        cluster.start(1)
+
         cluster.run(kill_during_copy(cluster))
         report = verify_directory(cluster.processes.data_path(1))
         assert report.findings == [] and report.rows["splits"] == 1
