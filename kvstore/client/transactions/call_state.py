@@ -31,7 +31,7 @@ class _Description:
 
     def __init__(self, value: object, *, is_variable: bool = False, logs: Set[int] = frozenset()) -> None:
         self.value = value
-        self.objects = _objects_of(value, set())
+        self.objects = _objects_of(value)
         self._logs = logs
         """The ids of the containers whose contents do not count."""
         self.lengths: dict[int, tuple[object, int]] = {}
@@ -129,16 +129,19 @@ def _closure_of(function: FunctionType) -> dict[str, Any]:
     return variables
 
 
-def _objects_of(value: object, visited: set[object]) -> list[object]:
+def _objects_of(value: object) -> list[object]:
     """Return the value itself, or the code and variables of a function, which each attempt may define anew."""
-    if type(value) is not FunctionType:
-        return [value]
-    if value in visited:  # a recursive function is a variable of its own closure
-        return []
-
-    visited.add(value)
-    variables = (*_closure_of(value).values(), *(value.__defaults__ or ()))
-    return [value.__code__, *(each for variable in variables for each in _objects_of(variable, visited))]
+    objects: list[object] = []
+    visited: set[FunctionType] = set()  # a recursive function is a variable of its own closure
+    pending = [value]
+    while pending:
+        each = pending.pop()
+        if type(each) is not FunctionType:
+            objects.append(each)
+        elif each not in visited:
+            visited.add(each)
+            pending += each.__code__, *_closure_of(each).values(), *(each.__defaults__ or ())
+    return objects
 
 
 def _names_in(code: CodeType) -> set[str]:
