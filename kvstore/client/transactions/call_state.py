@@ -6,7 +6,7 @@ application, unless a value is too large: `==` or `pickle` may load a lazy objec
 
 import sys
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
 from copy import copy, deepcopy
 from dataclasses import is_dataclass
@@ -160,9 +160,12 @@ class CallState:
                 work, arguments = work.__func__, (work.__self__, *arguments)
 
         variables: dict[str, Any] = {}
+        self.global_scalars: set[object] = set()
         if isinstance(work, FunctionType):  # each attempt may define it anew
-            used = _names_in(work.__code__) & work.__globals__.keys()
-            variables = {name: work.__globals__[name] for name in used} | _closure_of(work)
+            closure = _closure_of(work)
+            used = (_names_in(work.__code__) & work.__globals__.keys()) - closure.keys()
+            variables = {name: work.__globals__[name] for name in used} | closure
+            self.global_scalars = {name for name in used if type(variables[name]) in _SCALARS}
             work = work.__code__, work.__defaults__, work.__kwdefaults__
 
         given = [*enumerate((work, *arguments)), *((f"{name}=", value) for name, value in keywords.items())]
@@ -181,7 +184,14 @@ class CallState:
         if name not in self.values or name not in other.values:
             return False
         one, another = self.values[name], other.values[name]
-        return one.value is another.value or list(map(id, one.objects)) == list(map(id, another.objects))
+        if one.value is another.value:
+            return True
+        if type(one.value) is not FunctionType or len(one.objects) != len(another.objects):
+            return False
+
+        # An attempt that defines a callback may also build some of its variables anew.
+        pairs = zip(one.objects, another.objects, strict=True)
+        return all(own is its or _Description(own).equals(_Description(its)) for own, its in pairs)
 
 
 class Run:
@@ -192,6 +202,14 @@ class Run:
         self.before = self.after = self.left_behind = CallState(work, arguments)
         self.logs: set[int] = set()
         """The ids of the lists and dicts in its variables that it has extended. They are results, and no inputs."""
+        self._changes: set[object] = set()
+        """The names of the arguments and variables that it has changed."""
+        self._changed_by_earlier: set[object] = set()
+        """The names of those that are as an earlier run has changed them."""
+        self._assigned_by_earlier: set[object] = set()
+        """Of these, the variables to which that run has assigned another object."""
+        self._reset: set[object] = set()
+        """The names of those that are as an earlier run has found them, although it has changed them."""
 
     def end(self) -> None:
         self.after = CallState(*self._call)
@@ -199,22 +217,40 @@ class Run:
 
     def end_attempt(self) -> None:
         self.left_behind = CallState(*self._call, self.logs)
+        self._changes = self.before.differences(self.after)
+
+    def find_changes_of(self, earlier_runs: Iterable["Run"]) -> None:
+        """Note which parts of its initial state the inner calls of earlier attempts have left."""
+        for run in earlier_runs:
+            if changes := run._changes:  # noqa: SLF001
+                kept = changes - self.before.differences(run.after)
+                self._changed_by_earlier |= kept
+                self._assigned_by_earlier |= {name for name in kept if not run.before.has_same_object(run.after, name)}
+                self._reset |= changes - self.before.differences(run.before)
 
     def equals(self, first: "Run") -> bool:
         """Return whether this is the same call, and nothing has changed its state."""
-        # Of several runs that change it, the state is that after the last one, but the first is the one to repeat.
         return not (self.before.differences(first.after) or self.before.differences(first.before))
+
+    def follows(self, first: "Run") -> bool:
+        """Return whether this is the same call, with only the changes that inner calls have left."""
+        return self._changes_since(first) <= self._changed_by_earlier and self.continues(first)
 
     def continues(self, first: "Run") -> bool:
         """Return whether this is the same call, with the changes that the first run or its attempt has left."""
-        changed = self.before.differences(first.after)
-        if not all(self.before.has_same_object(first.after, name) for name in changed):
+        changed = self._changes_since(first)
+        if not all(self.before.has_same_object(first.after, name) for name in changed - self._assigned_by_earlier):
             return False
 
         # A log that was emptied for this attempt would lack the results.
         logs = {key for key in first.logs if self.before.lengths.get(key, 0) >= first.after.lengths[key]}
         inputs = CallState(*self._call, logs) if logs else self.before
         return changed.isdisjoint(inputs.differences(first.left_behind))
+
+    def _changes_since(self, first: "Run") -> set[object]:
+        # A global number or string may only count calls. But one that was reset would lack what a run has assigned.
+        no_inputs = self.before.global_scalars - self._reset
+        return self.before.differences(first.after) - no_inputs
 
     def repeats(self, first: "Run") -> bool:
         """Return whether this is provably the same call, and its run has left everything as the first one did."""

@@ -181,16 +181,23 @@ class FunctionCall(Generic[T]):
 
     def is_skipped(self) -> bool:
         """Return whether an earlier commit of the same call takes the place of its run."""
-        if self._run is None:
+        run = self._run
+        if run is None:
             return False
 
         outers = [outer for outer in reversed(self._enclosing) if not outer.needs_present_results]
-        for is_same in (self._run.equals, self._run.continues):
-            for outer in outers:
-                for commit in outer._unrepeated:  # noqa: SLF001
-                    if commit.space == self._space and is_same(commit.run) and commit.result.is_available:
-                        self._reuse(commit, outer)
-                        return True
+        commits = [(each, outer) for outer in outers for each in outer._unrepeated]  # noqa: SLF001
+        if not commits:
+            return False
+        run.find_changes_of(commit.run for outer in outers for commit in outer._commits)  # noqa: SLF001
+
+        # Of several runs that change the state, the last one has left it, but the first is the one to repeat.
+        is_unchanged = any(commit.space == self._space and run.equals(commit.run) for commit, _ in commits)
+        is_same = run.follows if is_unchanged else run.continues
+        for commit, outer in commits:
+            if commit.space == self._space and is_same(commit.run) and commit.result.is_available:
+                self._reuse(commit, outer)
+                return True
         return False
 
     def _reuse(self, commit: _InnerCommit, outer: "FunctionCall[Any]") -> None:

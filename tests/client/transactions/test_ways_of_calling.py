@@ -475,6 +475,126 @@ def test_a_callback_whose_variable_has_another_value_makes_another_call(db):
     assert db.get("order") == ["new", "Bob"]
 
 
+def test_a_callback_whose_variable_is_equal_in_each_attempt_makes_the_same_call(db):
+    db.put_many({"a": 1, "b": 1})
+    log = []
+
+    @db.transactional
+    def take(tx, key, note):
+        note(key)
+        return tx.get(key) > 0 and tx.increment(key, -1) >= 0
+
+    def take_both():
+        label = ["order", 7]
+
+        def note(key):
+            log.append((*label, key))
+
+        return [take("a", note), take("b", note)]
+
+    assert order_with(db, take_both) == [True, True] and len(log) == 2
+
+
+@pytest.mark.parametrize(
+    ("way", "last_value"), [("global key", "a"), ("global count", 3), ("global flag", True), ("nonlocal count", 3)]
+)
+def test_inner_calls_that_assign_a_variable_run_once_and_keep_their_results(db, monkeypatch, way, last_value):
+    monkeypatch.setitem(globals(), "noted", 0)
+    runs = 0
+
+    @db.transactional
+    def number(tx, key):
+        global noted
+        nonlocal runs
+        if way == "nonlocal count":
+            runs += 1
+        else:
+            noted = noted + 1 if way == "global count" else key if way == "global key" else True
+        return tx.increment(key)
+
+    assert order_with(db, lambda: [number("b"), number("b"), number("a")]) == [1, 2, 1]
+    assert db.get_many(["a", "b"]) == {"a": 1, "b": 2} and (noted or runs) == last_value
+
+
+def test_inner_calls_keep_their_order_if_a_later_one_sets_a_global(db, monkeypatch):
+    monkeypatch.setitem(globals(), "noted", False)
+
+    @db.transactional
+    def ticket(tx):
+        global noted
+        noted = (number := tx.increment("a")) >= 2
+        return number
+
+    assert order_with(db, lambda: [ticket(), ticket(), ticket()]) == [1, 2, 3]
+
+
+def test_inner_calls_commit_once_if_their_callback_counts_only_a_later_one(db):
+    warnings = 0
+
+    def warn(key):
+        nonlocal warnings
+        warnings += key == "a"
+
+    number = db.transactional(lambda tx, key, callback: callback(key) or tx.increment(key))
+    assert order_with(db, lambda: [number("b", warn), number("a", warn)]) == [1, 1]
+    assert db.get("b") == warnings == 1
+
+
+def test_an_inner_function_assigns_a_global_again_that_its_caller_has_reset(db, monkeypatch):
+    monkeypatch.setitem(globals(), "noted", None)
+
+    @db.transactional
+    def log_in(tx):
+        global noted
+        noted = "Ada"
+        tx.increment("a")
+
+    def author():
+        global noted
+        log_in()
+        log_in()
+        user, noted = noted, None
+        return user
+
+    assert order_with(db, author) == "Ada" and db.get("a") == 2
+
+
+def test_a_global_in_which_the_caller_counts_its_calls_is_no_input(db, monkeypatch):
+    monkeypatch.setitem(globals(), "noted", 0)
+    number = db.transactional(lambda tx, key: logging.debug("call %d", noted) or tx.increment(key))
+
+    def counted(key):
+        global noted
+        noted += 1
+        return number(key)
+
+    assert order_with(db, lambda: [counted("a"), counted("a")]) == [1, 2] and db.get("a") == 2
+
+
+@pytest.mark.parametrize(("others_delivery", "result", "stock"), [(0, 1, 10), (5, 5, 15)])
+def test_a_caller_at_level_snapshot_skips_a_call_only_while_its_key_is_unchanged(db, others_delivery, result, stock):
+    db.put("stock", 1)
+    deliveries = [others_delivery] if others_delivery else []
+
+    @db.transactional
+    def open_stock(tx):
+        found = tx.get("stock")
+        if found == 1:
+            tx.put("stock", 0)
+        return found
+
+    @db.transactional(level="snapshot")
+    def order(tx):
+        tx.get("stock")
+        found = open_stock()
+        if deliveries:
+            db.increment("stock", deliveries.pop())
+        tx.put("stock", tx.get("stock") + 10)
+        return found
+
+    assert (order(), db.get("stock")) == (result, stock)
+
+
 def test_an_inner_function_refills_a_dict_that_the_retry_has_emptied(db):
     cache = {}
     load = db.transactional(lambda tx: cache.update(user=tx.get("user") or tx.update("user", lambda _: "Ada")))
