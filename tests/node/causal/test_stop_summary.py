@@ -3,10 +3,12 @@
 import pytest
 
 from kvstore.clocks.encoding import decode
+from kvstore.data_model.commands import Command, CommandBatch, Kind, encode
+from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Stopping
-from kvstore.node.requests.messages import CreateKeyspaceRequest, DropKeyspaceRequest, RepairRequest
+from kvstore.node.requests.messages import CreateKeyspaceRequest, DropKeyspaceRequest, RepairRequest, WriteRequest
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch
@@ -94,6 +96,29 @@ def test_a_stop_in_the_middle_of_a_flush(is_outdated):
     assert cluster.partition().tree.is_complete != is_outdated
     cluster.run(100)
     assert cluster.has_right_tree()
+
+
+@pytest.mark.detects("saved-tree-follows-from-disk")
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_a_stop_after_an_expired_value_was_freed(is_flushed):
+    cluster = Restarts()
+    put = Command(1, Kind.PUT.value, b"short", b"value", ttl_ms=100)
+    cluster.answer(cluster.peer, WriteRequest(cluster.partition_id(), encode(CommandBatch(78, 0, False, [put]))))
+    cluster.crash(cluster.partition().voters[2])
+    while cluster.partition().state.known(b"short").values:
+        cluster.run(100)
+    if is_flushed:
+        cluster.run(1_000)
+
+    cluster.begin_stop()
+    cluster.start_again()
+    assert cluster.partition().tree.is_complete or not is_flushed
+    cluster.run(100)
+
+    state, restored = cluster.partition().state, cluster.partition().tree
+    counted = StateTree(state, restored.tree.bits)
+    counted.count(1_000)
+    assert restored.save() == counted.save()
 
 
 @pytest.mark.parametrize("cause", ["crash", "damage"])

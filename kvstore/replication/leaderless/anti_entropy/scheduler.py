@@ -167,6 +167,8 @@ class ExchangeScheduler:
         self._requested: list[RequestedExchange] = []
         self._active: _ActiveExchange | None = None
         self._served: _ServedExchange | None = None
+        self._has_refused_another = False
+        """Whether a peer was told to wait for the served one."""
         self._repaired: dict[NodeId, Repaired] = {}
         """The latest response to a Repair of each peer: a duplicate request gets it again and is not counted as
         false repair.
@@ -299,18 +301,31 @@ class ExchangeScheduler:
             self._repaired[sender] = response
 
         # Equal trees end the exchange at once, so they neither need a free replica nor make this one busy.
-        if isinstance(response, TreesCompared) and not response.equal and self._is_busy_for(now, sender):
+        if isinstance(response, TreesCompared) and not response.equal and not self._admit(now, sender):
             response = TreesCompared(response.id, response.bits, busy=True, recovering=response.recovering)
         elif not (isinstance(response, TreesCompared) and response.equal):
             until = Millis(now.monotonic + self._settings.timeout_ms + self._settings.settle_ms)
             self._served = _ServedExchange(sender, until)
         out.send.append((sender, response))
 
-    def _is_busy_for(self, now: Instant, sender: NodeId) -> bool:
+    def _admit(self, now: Instant, sender: NodeId) -> bool:
+        """Return whether a peer may begin an exchange now."""
         served = self._served
-        return self._active is not None or (
-            served is not None and served.peer != sender and now.monotonic < served.until
-        )
+        if served is None or now.monotonic >= served.until:
+            self._has_refused_another = False
+            return self._active is None
+        if served.peer != sender:
+            self._has_refused_another = True
+            return False
+
+        # Its last exchange has ended. Those that wait come first, or a peer that compares often would starve them.
+        if self._is_awaited():
+            self._served = None
+            return False
+        return self._active is None
+
+    def _is_awaited(self) -> bool:
+        return self._has_refused_another or bool(self._requested)
 
     # ── active side ───────────────────────────────────────────────────────────────────────────────────────────────────
 

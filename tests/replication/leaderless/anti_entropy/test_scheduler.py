@@ -66,6 +66,18 @@ def test_without_loss_nothing_is_repaired_twice() -> None:
         assert sum(each.counts.false_repairs for each in cluster.exchangers.values()) == 0
 
 
+@pytest.mark.detects("exchanges-take-turns")
+@pytest.mark.parametrize(("asker", "peer"), [(N1, N3), (N2, N3), (N3, N2)])
+def test_a_peer_that_compares_often_does_not_keep_a_replica_from_others(asker, peer) -> None:
+    cluster = filled(10, count=3, interval_ms=1_000)
+    cluster.maps[N3].tree.change(1, 0, 1)  # as under constant writes, its root never equals another
+    cluster.run(10_000)
+
+    cluster.execute_effects(asker, cluster.exchangers[asker].request_exchanges(cluster.instant, 7, peers=[peer]))
+    cluster.run(10_000)
+    assert [outcome.failed for _, outcome in cluster.outcomes if outcome.ticket == 7] == [""]
+
+
 def test_a_wiped_replica_detects_when_it_is_complete() -> None:
     cluster = filled(300, count=3, interval_ms=10_000_000)
     cluster.fill([N1], {b"young": versions_of(2, 1, timestamp_ms=START + 10_000)})
