@@ -125,6 +125,8 @@ class _ServedExchange(NamedTuple):
 
     peer: NodeId
     until: Millis
+    has_begun: bool = True
+    """False while this replica keeps itself free for a peer that it has refused before."""
 
 
 class ExchangeScheduler:
@@ -167,8 +169,8 @@ class ExchangeScheduler:
         self._requested: list[RequestedExchange] = []
         self._active: _ActiveExchange | None = None
         self._served: _ServedExchange | None = None
-        self._has_refused_another = False
-        """Whether a peer was told to wait for the served one."""
+        self._waiting: NodeId | None = None
+        """The first peer that was refused because of the served one."""
         self._repaired: dict[NodeId, Repaired] = {}
         """The latest response to a Repair of each peer: a duplicate request gets it again and is not counted as
         false repair.
@@ -312,20 +314,28 @@ class ExchangeScheduler:
         """Return whether a peer may begin an exchange now."""
         served = self._served
         if served is None or now.monotonic >= served.until:
-            self._has_refused_another = False
+            self._waiting = None
             return self._active is None
         if served.peer != sender:
-            self._has_refused_another = True
+            self._waiting = self._waiting or sender
             return False
 
         # Its last exchange has ended. Those that wait come first, or a peer that compares often would starve them.
-        if self._is_awaited():
-            self._served = None
+        if served.has_begun and self._is_awaited():
+            self._pass_turn(now)
             return False
         return self._active is None
 
     def _is_awaited(self) -> bool:
-        return self._has_refused_another or bool(self._requested)
+        return self._waiting is not None or bool(self._requested)
+
+    def _pass_turn(self, now: Instant) -> None:
+        """Free this replica for its own requests, or else keep it for the waiting peer until that one has retried."""
+        self._served = None
+        if self._waiting is not None and not self._requested:
+            until = Millis(now.monotonic + 2 * self._settings.busy_ms)
+            self._served = _ServedExchange(self._waiting, until, has_begun=False)
+            self._waiting = None
 
     # ── active side ───────────────────────────────────────────────────────────────────────────────────────────────────
 

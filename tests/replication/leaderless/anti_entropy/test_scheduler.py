@@ -68,13 +68,14 @@ def test_without_loss_nothing_is_repaired_twice() -> None:
 
 @pytest.mark.detects("exchanges-take-turns")
 @pytest.mark.parametrize(("asker", "peer"), [(N1, N3), (N2, N3), (N3, N2)])
-def test_a_peer_that_compares_often_does_not_keep_a_replica_from_others(asker, peer) -> None:
+@pytest.mark.parametrize("differing", [N2, N3])
+def test_a_peer_that_compares_often_does_not_keep_a_replica_from_others(asker, peer, differing) -> None:
     cluster = filled(10, count=3, interval_ms=1_000)
-    cluster.maps[N3].tree.change(1, 0, 1)  # as under constant writes, its root never equals another
+    cluster.maps[differing].tree.change(1, 0, 1)  # as under constant writes, its root never equals another
     cluster.run(10_000)
 
     cluster.execute_effects(asker, cluster.exchangers[asker].request_exchanges(cluster.instant, 7, peers=[peer]))
-    cluster.run(10_000)
+    cluster.run(30_000)
     assert [outcome.failed for _, outcome in cluster.outcomes if outcome.ticket == 7] == [""]
 
 
