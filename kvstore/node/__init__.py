@@ -30,6 +30,7 @@ calls them in order. A component gets the others that it uses in its constructor
     cold_data/    requests and messages that wait for rows from the disk
     backup/       pages of backups and restores
     status/       the status report, health and readiness
+    old_data/     what only earlier releases have written
 
 Start with `effects.py`, then read `node.py`, and follow a request from `requests/request_router.py` into its partition.
 """

@@ -141,11 +141,13 @@ def test_the_client_loads_nothing_of_the_node() -> None:
     subprocess.run([sys.executable, "-c", f"import sys, {names}; assert 'kvstore.node' not in sys.modules"], check=True)
 
 
-def test_only_the_code_that_opens_replicas_knows_format_level_1():
-    level1 = ("kvstore.node.leader.level1",)
-    others = {here: path for here, path in modules(ROOT) if here.startswith("kvstore.") and not is_in(here, level1)}
-    importers = {here for here, path in others.items() if any(is_in(there, level1) for there in imports_of(path))}
+def test_only_a_few_hooks_know_the_readers_of_old_data():
+    old_data = ("kvstore.node.old_data",)
+    others = {here: path for here, path in modules(ROOT) if here.startswith("kvstore.") and not is_in(here, old_data)}
+    importers = {here for here, path in others.items() if any(is_in(there, old_data) for there in imports_of(path))}
     assert importers == {
+        "kvstore.node.metadata.hand_over",
+        "kvstore.node.metadata.state_machine",
         "kvstore.node.replicas.replica_factory",
         "kvstore.node.replicas.replica_lifecycle",
         "kvstore.node.storage.stored_keys",

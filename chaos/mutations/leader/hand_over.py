@@ -13,14 +13,14 @@ from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_changes import SharedPartitionChanges
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.level1.group import SinglePartitionGroup
-from kvstore.node.leader.level1.sealed_rows import Level1SealedRows
 from kvstore.node.leader.serving import partition
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
 from kvstore.node.leader.state import partition_flusher
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.old_data.level1.group import SinglePartitionGroup
+from kvstore.node.old_data.level1.sealed_rows import Level1SealedRows
 from kvstore.node.step_output import StepOutput
 from kvstore.partitioning.hand_over import MetadataView
 from kvstore.storage.engine import DiskBatch

@@ -5,7 +5,6 @@
     group/          the Raft group that carries partitions: proposes entries, confirms reads, sends snapshots
     state/          the state machine, which applies committed entries; it knows none of the folders above
     rows/           the versions of a partition's keys, in memory and on disk; it knows no other folder
-    level1/         groups of format level 1; only the code that opens and closes replicas imports it
 
 To follow a write, read `serving/partition.py`, `group/proposals.py`, `state/shared_entry.py`, `state/write_batches.py`
 and `rows/flush.py`.

@@ -6,9 +6,8 @@ The keys of its rows contain a storage id, and a snapshot is installed under a n
     row m(storage id)           := record(term, index, msgpack Metadata)
     row v(storage id, keyspace) := record(msgpack Keyspace)
 
-At format level 1 the first row has everything. From level 2 on each keyspace has a row, and a flush writes only those
-that have changed. A partition is flushed in several slices, each a commit of the engine. This flush has only one, so
-the rows on disk are always those of one index.
+A flush writes only the keyspaces that have changed. A partition is flushed in several slices, each a commit of the
+engine. This flush has only one, so the rows on disk are always those of one index.
 """
 
 from collections.abc import Mapping
@@ -24,6 +23,7 @@ from kvstore.core.ids import NodeId, RaftGroupId
 from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition, has_commands
 from kvstore.node.metadata.commands.apply import apply_command, decode_command
 from kvstore.node.metadata.state import Metadata
+from kvstore.node.old_data.metadata_row import is_in_one_row
 from kvstore.partitioning.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.partitioning.keyspaces import Keyspace, Partition
 from kvstore.storage.checksummed import verified_body, with_checksum
@@ -75,7 +75,7 @@ class MetadataState:
             _level, encoded = format_levels.split_level_prefix(body[_POSITION.size :])
             self.now = _STATES.decode(encoded)
 
-        if self.now.level > format_levels.FIRST_LEVEL:
+        if not is_in_one_row(self.now):
             groups = {group.id: group.replicas for group in self.now.groups}
             rows = (
                 verified_body(row, "metadata of a keyspace") for _, row in engine.scan(*table_range(VALUE, storage_id))
@@ -136,7 +136,7 @@ class MetadataState:
         self._flushing_end = self.applied
         self._flushing = self.now
         self.has_slices = False
-        if self.now.level == format_levels.FIRST_LEVEL:
+        if is_in_one_row(self.now):
             rows = 0
             body = _ENCODER.encode(self.now)
         else:

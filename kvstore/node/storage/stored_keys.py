@@ -17,7 +17,6 @@ from kvstore.data_model.log_entries import Entry
 from kvstore.node.causal.state import CausalState
 from kvstore.node.leader.group.contradicted_writes import all_keys
 from kvstore.node.leader.group.sealed_rows import SealedRows
-from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.rows.row_format import read_current
 from kvstore.node.leader.state.partition_state import PartitionState
@@ -26,6 +25,7 @@ from kvstore.node.leaderless.state import LeaderlessState
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.node.multileader.state import MultileaderState, open_log
+from kvstore.node.old_data.level1.state import SinglePartitionState
 from kvstore.node.storage.state_store import StateStore
 from kvstore.partitioning.hand_over import partition_settings
 from kvstore.partitioning.keyspace_table import Place

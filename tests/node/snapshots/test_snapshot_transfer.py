@@ -10,9 +10,9 @@ from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import Index, NodeId, RaftGroupId, Term
 from kvstore.data_model.commands import Command, CommandBatch, EntryPayload, Kind, encode
 from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition
-from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.history import HistoryLimits
+from kvstore.node.old_data.level1.state import SinglePartitionState
 from kvstore.node.snapshots.chunks import Chunk, decode_chunk
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage import state_store

@@ -5,10 +5,10 @@ import pytest
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.data_model.commands import decode_payload
 from kvstore.data_model.log_entries import Entry, GroupEntry, PartitionSettings, Subentry, encode_entry
-from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.old_data.level1.state import SinglePartitionState
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine

@@ -168,7 +168,7 @@ class PartitionGroup(RaftGroup):
     def discard_outdated_archive(self, batch: DiskBatch) -> None:
         """A hook before writes are archived: discard an archive that ends before the log begins.
 
-        Only `level1/group.py` needs this hook and the next one, because its cuts ignore the archive.
+        Only `old_data/level1/group.py` needs this hook and the next one, because its cuts ignore the archive.
         """
 
     def check_archive(self, position: int) -> None:

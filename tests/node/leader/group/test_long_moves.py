@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.data_model.commands import decode_results
 from kvstore.node.leader.group import rolling_sender
-from kvstore.node.metadata.hand_over import HandOverCoordinator
+from kvstore.node.old_data.level1.migration import Level1Migration
 from kvstore.node.requests.messages import FeedRequest
 from kvstore.node.snapshots import rolling as rolling_snapshot
 from kvstore.storage.keys import VALUE
@@ -102,7 +102,7 @@ def test_a_move_outlasts_readers_and_the_log_while_clients_write_faster_than_the
 
 @pytest.mark.parametrize("single_groups", [False, True])
 def test_a_snapshot_continues_after_restarts_of_its_receiver(single_groups, monkeypatch):
-    monkeypatch.setattr(HandOverCoordinator, "_next_migration", lambda *_: None)  # its bytes would count, too
+    monkeypatch.setattr(Level1Migration, "next_command", lambda *_: None)  # its bytes would count, too
     cluster, new = slow_move(single_groups=single_groups)
     _, cursor = changes(cluster, b"")
     (rolling,) = rolling_of(cluster)

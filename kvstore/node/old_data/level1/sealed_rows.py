@@ -9,19 +9,31 @@ metadata on disk is older opens the replica again.
 
 from collections.abc import Callable
 
-from kvstore.core.ids import RaftGroupId
+from kvstore.core.ids import PartitionId, RaftGroupId, ReplicaSetId, level1_group, level1_partition
 from kvstore.data_model.log_entries import AdoptPartition
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.sealed_rows import SealedRows
 from kvstore.node.leader.state.carried_partitions import rows_missing
 from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
+from kvstore.planning.ring_plan import single_partitions
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.feed_archive import FeedArchive
 from kvstore.storage.keys import hard_state_key
 from kvstore.storage.replica_metadata import NO_DATA, ReplicaMetadata, delete_metadata, load_seal, put_metadata
 from kvstore.storage.voter_status import VoterStatus
+
+
+def was_emptied(metadata: Metadata, replica_set_id: ReplicaSetId) -> bool:
+    """Return whether a group that the metadata no longer has gave its only partition to a shared group."""
+    hand_over = metadata.hand_over
+    if hand_over is not None and hand_over.source == replica_set_id == hand_over.partition:
+        return True
+    return metadata.keyspaces.shared_group_of(PartitionId(replica_set_id)) is not None
 
 
 class Level1SealedRows(SealedRows):
@@ -34,7 +46,6 @@ class Level1SealedRows(SealedRows):
         open_group: Callable[[RaftGroupId], PartitionGroup | None],
         close_group: Callable[[StepOutput, PartitionGroup], None],
     ) -> None:
-        """`close_group` closes the replica of a group with a single partition, and calls `add_emptied`."""
         super().__init__(open_group)
         self._engine = engine
         self._snapshots = snapshots
@@ -56,8 +67,14 @@ class Level1SealedRows(SealedRows):
             super().take(out, adoption)
             return
         if source is not None:
-            self._close_group(out, source)
+            self.close_emptied(out, source)
         self._put(out.batch, adoption.source, NO_DATA)
+
+    def close_emptied(self, out: StepOutput, replica: PartitionGroup) -> None:
+        """Close the replica of a group that has lost its only partition."""
+        is_complete = replica.flushed_seal(level1_partition(replica.id)) is not None
+        self._close_group(out, replica)
+        self.add_emptied(out.batch, replica.id, replica.replica_metadata, is_complete=is_complete)
 
     def add_emptied(
         self, batch: DiskBatch, group: RaftGroupId, replica_metadata: ReplicaMetadata, *, is_complete: bool
@@ -70,12 +87,24 @@ class Level1SealedRows(SealedRows):
         batch.delete(hard_state_key(group))
         self._put(batch, group, replica_metadata.storage_id if is_complete else NO_DATA)
 
-    def remove_emptied(self, batch: DiskBatch, group: RaftGroupId) -> None:
-        """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
-        storage_id = self.emptied.pop(group)
-        if storage_id:
-            self._snapshots.states.schedule_deletion(batch, storage_id)
-        delete_metadata(batch, group)
+    def remove_emptied(
+        self, batch: DiskBatch, state: MetadataState | None, archive_of: Callable[[RaftGroupId], FeedArchive]
+    ) -> None:
+        """Delete what is left of emptied groups, once the metadata on disk shows that their hand-overs have ended."""
+        if not self.emptied or state is None or state.flushed != state.applied:
+            return
+
+        metadata = state.now
+        needed = {level1_group(each.id) for _, each in single_partitions(metadata.keyspaces)}
+        needed |= {group for group in self.emptied if group >= metadata.next_group}
+        if metadata.hand_over is not None:
+            needed.add(metadata.hand_over.source)
+
+        for group in [group for group in self.emptied if group not in needed]:
+            if storage_id := self.emptied.pop(group):
+                self._snapshots.states.schedule_deletion(batch, storage_id)
+            delete_metadata(batch, group)
+            archive_of(group).discard(batch, level1_partition(group))
 
     def _put(self, batch: DiskBatch, group: RaftGroupId, storage_id: int) -> None:
         self.emptied[group] = storage_id

@@ -1,8 +1,8 @@
 """The Raft group of format level 1: it has a single partition, and both have the same id.
 
 The replica factory creates it for a partition that no shared group carries yet. Its entries and snapshots are those
-that the first release reads. Once all nodes read level 2 (`core/format_levels.py`), it closes its partition with a
-seal, and a shared group takes over the rows (`partitioning/hand_over.py`).
+that the first release reads. In a hand-over it closes its partition with a seal, and a shared group takes over the
+rows (`partitioning/hand_over.py`).
 
 Before that move, its log is copied to the feed archive for watches. It cuts its log without regard to the archive, so a
 cancelled move may leave an archive that ends before the log begins.
@@ -19,10 +19,10 @@ from kvstore.data_model.commands import EntryPayload
 from kvstore.data_model.log_entries import ControlCommand, GroupEntry, PartitionSettings, Seal, encode_entry
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
-from kvstore.node.leader.level1.state import SinglePartitionState
 from kvstore.node.leader.rows.history import HistoryLimits
 from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.old_data.level1.state import SinglePartitionState
 from kvstore.node.snapshots.chunks import Chunk
 from kvstore.node.snapshots.inherited_feed import LogSpan
 from kvstore.node.snapshots.receiver import SnapshotReceiver
