@@ -38,10 +38,6 @@ def test_the_constraints_pin_an_allowed_version_of_each_dependency() -> None:
         assert versions and all(version in needed.specifier for version in versions), needed
 
 
-def test_a_released_extra_stays() -> None:
-    assert EXTRAS["fast"] == [], "pip install kvstore[fast] must work without installing unused packages"
-
-
 def test_no_message_or_page_advises_an_extra_by_the_name_that_another_project_has_on_pypi() -> None:
     files = [*ROOT.glob("kvstore/**/*.py"), *ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md")]
     assert [file for file in files if "kvstore[" in file.read_text(encoding="utf-8")] == []

@@ -344,9 +344,10 @@ def test_a_damaged_value_is_refused_reported_and_repaired_from_a_replica(cluster
 
 
 def test_a_keyspace_with_too_many_partitions_is_refused_and_one_that_exists_is_not() -> None:
-    cluster = SteppedCluster(1, single_groups=True, limits=LimitsConfig(partitions_max=12))
+    cluster = SteppedCluster(1, limits=LimitsConfig(partitions_max=5))
     cluster.run(FOUNDED_MS)
-    small, large = Settings("small", partitions=4, replicas=1), Settings("large", partitions=2, replicas=1)
+    small = Settings("small", "leaderless", partitions=4, replicas=1)
+    large = Settings("large", "leaderless", partitions=2, replicas=1)
     assert isinstance(cluster.answer("n1", CreateKeyspaceRequest(small)), AdminResult)
     assert code(cluster.answer("n1", CreateKeyspaceRequest(large))) == "InvalidRequest"
     assert isinstance(cluster.answer("n1", CreateKeyspaceRequest(small, if_absent=True)), AdminResult)

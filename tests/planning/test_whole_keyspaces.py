@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.errors import InvalidRequest, NotYetAvailable
+from kvstore.core.errors import InvalidRequest
 from kvstore.node.metadata import plan_executor
 from kvstore.planning.cluster_plan import Leave, Rebalance, Replace, SetGrouping, SetReplicas
 from kvstore.planning.spreading import CallMix
@@ -16,7 +16,7 @@ GATHER, SPREAD = SetGrouping("orders", is_whole=True), SetGrouping("orders", is_
 
 def cluster_of(nodes, *, others=0, **options):
     """The keyspace `orders` has the id 1."""
-    cluster = ModelCluster(nodes, level=5, **options)
+    cluster = ModelCluster(nodes, **options)
     cluster.create("orders")
     for number in range(others):
         cluster.create(f"other{number}", size=100 * MB, partitions=16)
@@ -110,10 +110,8 @@ def test_gathering_chooses_nodes_with_room_and_is_refused_if_there_are_none():
     assert set(cluster.held("orders")) == {"n2", "n3", "n4"}
 
 
-def test_it_needs_leader_mode_and_format_level_five():
-    with pytest.raises(NotYetAvailable):
-        ModelCluster(level=4).act(GATHER)
-    cluster = ModelCluster(level=5)
+def test_it_needs_leader_mode():
+    cluster = ModelCluster()
     cluster.create("orders", mode="multileader")
     with pytest.raises(InvalidRequest, match="is in mode multileader"):
         cluster.act(GATHER)

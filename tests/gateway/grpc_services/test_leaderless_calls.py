@@ -162,7 +162,7 @@ async def test_a_context_of_another_timeline_is_refused(kv: Any) -> None:
 async def test_an_invalid_context_is_refused(cluster: InProcessCluster, context: bytes) -> None:
     """Sessions send contexts as they are, without the checksum of a token."""
     session = RawSession(cluster.kv())
-    await session.send(pb.SessionHello())
+    await session.send(pb.SessionHello(level=8))
     command = Command(1, Kind.PUT.value, b"42", b"x", 0, 0, context)
     call = pb.Call(id=1, group=cluster.partition_id_of(b"42", "carts"), deadline_ms=DEADLINE_MS)
     call.write.commands = encode(CommandBatch(77, 0, False, [command]))

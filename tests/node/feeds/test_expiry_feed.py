@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 
-from kvstore.core import format_levels
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable, WrongMode
 from kvstore.node.feeds import change_search
 from kvstore.node.feeds.expiry_watermark import ExpiryWatermark
 from kvstore.testing import SimCluster
+from tests.support.node.single_groups import in_single_groups
 from tests.support.seeds import heavy_after
 
 FLUSH = {"storage": {"flush_interval_ms": 300}}
@@ -124,8 +124,7 @@ def test_keyspaces_that_cannot_have_expirations_refuse(monkeypatch):
             next(db.watch(expirations=True))
         with pytest.raises(WrongMode, match="watch without expirations"):
             next(db.keyspace("carts").watch(expirations=True))
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 1)
-    with SimCluster(nodes=1, partitions=1) as cluster, pytest.raises(NotYetAvailable):
+    with in_single_groups(), SimCluster(nodes=1, partitions=1) as cluster, pytest.raises(NotYetAvailable):
         next(cluster.client().watch(expirations=True))
 
 

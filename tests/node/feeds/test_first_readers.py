@@ -103,7 +103,7 @@ def test_a_first_cursor_stays_valid(event):
 def test_a_cursor_of_format_level_1_stays_valid_after_the_migration():
     cluster = founded(single_groups=True)
     _, cursor = changes(cluster, b"")
-    cluster.raise_level()
+    cluster.begin_migration()
     cluster.run(20_000)
     for name in cluster.names:
         cluster.crash(name)

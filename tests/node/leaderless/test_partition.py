@@ -6,7 +6,6 @@ import pytest
 from kvstore.clocks.causality import EMPTY_VERSIONS
 from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.core.errors import UnknownKeyspace
-from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import Millis, NodeId, PartitionId
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Command, CommandBatch, Condition, Kind, decode_batch, decode_results, encode
@@ -387,7 +386,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     before = host.replica.state.last.index
     monkeypatch.setattr("kvstore.node.causal.collected_writes.BATCH_BYTES_MAX", 1)
     requested = [
-        ClientRequest(client, put_of(carts, client, b"k%d" % client), Millis(1 << 40), NEWEST_LEVEL)
+        ClientRequest(client, put_of(carts, client, b"k%d" % client), Millis(1 << 40))
         for client in (1_000, 1_001, 1_002)
     ]
     carts.step(N1, requested)
@@ -401,7 +400,7 @@ def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
     host = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert host is not None
     out, request = StepOutput(carts.instant()), put_of(carts, 80, b"k")
-    host.write(out, 1_000, request, decode_batch(request.commands), Millis(1 << 40), NEWEST_LEVEL)
+    host.write(out, 1_000, request, decode_batch(request.commands), Millis(1 << 40))
     assert host.has_collected_writes and not host.finish(out, may_propose=False) and host.has_collected_writes
     host.fail_open_requests(out, UnknownKeyspace("the keyspace was dropped"))
     ((request_id, answer),) = out.effects.replies

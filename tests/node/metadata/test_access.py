@@ -15,8 +15,8 @@ from tests.support.node.three_nodes import SteppedCluster
 LOCK = AccessRequest(SetRoot(PasswordHash(b"salt", b"digest", 2, 8, 1), locks=True))
 
 
-def started(**options):
-    cluster = SteppedCluster(**options)
+def started():
+    cluster = SteppedCluster()
     cluster.run(2_000)
     return cluster, next(name for name, node in cluster.nodes.items() if node.leader_of(METADATA_GROUP) != name)
 
@@ -67,8 +67,3 @@ def test_a_node_that_lost_its_disk_never_uses_the_state_from_before_the_lock(raf
     cluster.step = observed_step
     cluster.run(3_000)
     assert seen == {None, True}
-
-
-def test_level_1_has_no_users():
-    cluster, follower = started(single_groups=True)
-    assert cluster.answer(follower, LOCK).code == "NotYetAvailable"

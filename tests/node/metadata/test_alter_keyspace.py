@@ -11,7 +11,6 @@ from kvstore.core.errors import (
     HistoryGone,
     InvalidRequest,
     KvError,
-    NotYetAvailable,
     QuorumUnreachable,
     StorageFull,
     UnknownKeyspace,
@@ -20,7 +19,6 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import KeyspaceId
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
-from kvstore.node.requests.messages import CreateKeyspaceRequest
 from kvstore.partitioning.alteration import check_alteration
 from kvstore.partitioning.keyspaces import Keyspace, Settings
 from kvstore.partitioning.nodes import OfflineLeader
@@ -95,11 +93,7 @@ def test_a_partition_with_a_group_of_its_own_is_altered_by_its_log():
     cluster.run(2_000)
     keyspace = cluster.nodes["n1"].ring.keyspace("default")
     request = AlterKeyspaceRequest(keyspace.id, 0, Settings("default", history_seconds=5))
-    assert isinstance(cluster.answer("n1", request).error(), NotYetAvailable)
-    assert isinstance(cluster.answer("n1", CreateKeyspaceRequest(Settings("k", ttl_ms=5))).error(), NotYetAvailable)
-    cluster.raise_level()
-    while not hasattr(cluster.answer("n1", request), "json"):
-        cluster.run(10)
+    assert hasattr(cluster.answer("n1", request), "json")
     cluster.run(300)
     partitions = [each for node in cluster.nodes.values() for each in node.replicas.leader_partitions()]
     own = [each for each in partitions if each.raft_group.id == each.id and each.state is not None]

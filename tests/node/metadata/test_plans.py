@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.node.metadata import plan_executor
-from kvstore.node.metadata.commands.cluster import RaiseLevel
 from kvstore.node.metadata.commands.keyspaces import CreateGroups, CreateInGroups, DropKeyspace
 from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.requests.cluster_requests import NodeReport
@@ -154,8 +153,8 @@ def test_new_keyspaces_use_new_nodes_and_avoid_those_that_leave():
 
 
 def test_groups_of_level_one_move_too():
-    cluster = cluster_with(5, level=1)
-    cluster.apply(RaiseLevel(2))
+    cluster = ModelCluster(5)
+    cluster.create("leader", replicas=3, single_groups=True)
     cluster.commit(Leave("n5"))
     assert cluster.settle() == 1
     assert cluster.held("leader") == dict.fromkeys(["n1", "n2", "n3", "n4"], 6)

@@ -52,7 +52,7 @@ def backup_calls(cluster, space):
     space.put("k", b"2")
     page = {"group": partition_id, "node": "n1", "level": CLIENT_LEVEL}
     rows = call(cluster, pb.BackupPageRequest(**page)).data
-    log = pb.BackupLogRequest(group=partition_id, node="n1", after=marked.position)
+    log = pb.BackupLogRequest(group=partition_id, node="n1", after=marked.position, level=CLIENT_LEVEL)
     return [
         mark,
         log,

@@ -1,12 +1,11 @@
 """A node on an older disk forms a majority with one that was down. No acknowledged write vanishes in silence."""
 
-from dataclasses import replace
-
 import pytest
 
 from kvstore.core.errors import PreconditionFailed
 from kvstore.faults import CopyDisk, RestoreDisk
 from kvstore.testing import SimCluster
+from tests.support.node.single_groups import in_single_groups
 
 FIRST = {b"first %d" % number: b"1" for number in range(40)}
 SECOND = {b"second %d" % number: b"2" for number in range(60)}
@@ -82,13 +81,8 @@ def test_each_acknowledged_write_stays_or_is_set_aside(elections, end):
         assert not cluster.client().status().healthy
 
 
-class Level1Cluster(SimCluster):
-    def _make_node(self, config, *more):
-        return super()._make_node(replace(config, cluster=replace(config.cluster, hold_level=True)), *more)
-
-
-def test_writes_are_set_aside_at_format_level_1():
-    with Level1Cluster(partitions=2) as cluster:
+def test_writes_are_set_aside_in_groups_of_format_level_1():
+    with in_single_groups(), SimCluster(partitions=2) as cluster:
         begin_first_branch(cluster)
         put_each(cluster, FIRST)
         begin_second_branch(cluster)

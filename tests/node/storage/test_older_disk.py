@@ -16,7 +16,7 @@ N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 @pytest.mark.detects("rollback-is-noticed")
 def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
-    cluster = SteppedCluster(single_groups=True)
+    cluster = SteppedCluster()
     cluster.run(3_000)
     assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"old")), Written)
     cluster.run(5_000)  # what it has applied is in its rows

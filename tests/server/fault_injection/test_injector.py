@@ -49,7 +49,7 @@ async def hurt(cluster: InProcessCluster, name: str, **faults: Any) -> dict[str,
 
 async def conversation(cluster: InProcessCluster, name: str) -> RawSession:
     session = RawSession(cluster.kv(name))
-    await session.send(kv.SessionHello(cluster="stage"))
+    await session.send(kv.SessionHello(cluster="stage", level=8))
     return session
 
 

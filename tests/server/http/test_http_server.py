@@ -51,7 +51,7 @@ WANTED = {
     "kvstore_request_bytes_open_max",
     "kvstore_member_list_epoch",
     "kvstore_peer_up", "kvstore_peer_frames_dropped", "kvstore_peer_frames_malformed", "kvstore_peer_bytes_sent",
-    "kvstore_ready", "kvstore_clock_ahead_ms", "kvstore_ring_changes", "kvstore_sessions",
+    "kvstore_ready", "kvstore_clock_ahead_seconds", "kvstore_ring_changes", "kvstore_sessions",
     "kvstore_framed_sessions",
     "kvstore_older_disk_recovering",
     "kvstore_unacknowledged_losses",

@@ -19,7 +19,6 @@ from tests.support.certificate_files import Authority
 from tests.support.server.real_nodes import running_cluster, until
 
 FOLDER = Path(__file__).parents[3] / "docs" / "monitoring"
-RELEASED_NAME = "kvstore_clock_ahead_ms metric names should not contain abbreviated units"
 needs_promtool = pytest.mark.skipif(not shutil.which("promtool"), reason="promtool of Prometheus is not installed")
 
 
@@ -80,9 +79,9 @@ def test_keyspaces_and_partitions_are_named(scrape):
 
 
 @needs_promtool
-def test_promtool_objects_only_to_a_released_name(scrape):
+def test_promtool_accepts_the_metrics(scrape):
     checked = subprocess.run(["promtool", "check", "metrics"], input=scrape, text=True, capture_output=True)
-    assert checked.stderr.splitlines() == [RELEASED_NAME]
+    assert (checked.returncode, checked.stderr) == (0, "")
 
 
 @needs_promtool

@@ -43,7 +43,7 @@ def hello(cluster: InProcessCluster, /, **changes: Any) -> pb.SyncHello:
     ring = cluster.one.node.ring
     assert ring is not None
     output = {"cluster": "stage", "timeline": ring.timeline, "keyspace": "notes", "name": "laptop", "session": 7}
-    return pb.SyncHello(**{**output, **changes})
+    return pb.SyncHello(**{"level": 8, **output, **changes})
 
 
 async def refusal(cluster: InProcessCluster, *output: pb.SyncMessage) -> KvError:

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling
-from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.data_model.commands import Kind
 from kvstore.replication.leaderless import writes as leaderless_writes
 from kvstore.replication.leaderless.effects import WriteRequested
@@ -100,7 +99,7 @@ class Multileader:
 
     def execute(self, known, operation, command):
         replica = SimpleNamespace(settings=self.settings, vector=vector_of(operation.past), links=["peer"])
-        write = multileader_writes._resolve(replica, NEWEST_LEVEL, *_arguments(known, operation, command))
+        write = multileader_writes._resolve(replica, *_arguments(known, operation, command))
         removal = replace(write.sibling, value=None, client=0)
         removals = [Change(command.key, removal, {-actor: counter}) for actor, counter in write.removed]
         return [*removals, Change(command.key, write.sibling, write.replaces, write.renewed)]

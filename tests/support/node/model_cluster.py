@@ -6,6 +6,7 @@ Every command is checked against the rules that hold for all plans.
 from collections import Counter
 from random import Random
 
+from kvstore.core.format_levels import SERVED_LEVEL
 from kvstore.core.ids import METADATA_GROUP, ClusterId, TimelineId
 from kvstore.data_model.log_entries import Seal
 from kvstore.node.config import LimitsConfig
@@ -33,7 +34,7 @@ MB = 1 << 20
 
 
 class ModelCluster:
-    def __init__(self, nodes=3, *, zones=1, seed=0, level=2):
+    def __init__(self, nodes=3, *, zones=1, seed=0):
         self.rng, self.zones, self.now = Random(seed), zones, 0
         self.metadata, self.executor = Metadata(), PlanExecutor(0)
         self.down, self.sizes, self.load, self.hint_stores = set(), {}, {}, 0
@@ -44,7 +45,7 @@ class ModelCluster:
         """Bytes that each node received, and the changes."""
         founders = tuple(self._node(number) for number in range(1, nodes + 1)) if isinstance(nodes, int) else nodes
         self.apply(FormCluster(ClusterId("model"), TimelineId(1), tuple(founders)))
-        self.apply(RaiseLevel(level))
+        self.apply(RaiseLevel(SERVED_LEVEL))
 
     def _node(self, number, **fields):
         return NodeInfo(f"n{number}", **{"zone": f"z{(number - 1) % self.zones}"} | fields)
@@ -53,10 +54,10 @@ class ModelCluster:
     def ring(self):
         return self.metadata.ring()
 
-    def create(self, name, *, size=10 * MB, **settings):
+    def create(self, name, *, size=10 * MB, single_groups=False, **settings):
         settings = keyspace_planning.with_defaults(Settings(name, **{"replicas": 0} | settings), self.metadata.nodes)
         self.sizes[self.metadata.next_keyspace] = size
-        if settings.mode == "leader" and self.metadata.level > 1:
+        if settings.mode == "leader" and not single_groups:
             self.apply(keyspace_planning.plan_in_groups(self.metadata, settings, if_absent=False))
         else:
             self.apply(CreateKeyspace(settings, keyspace_planning.plan_own_replicas(self.metadata, settings)))

@@ -1,6 +1,7 @@
 """Whole nodes in one list, for tests of the node layer: the test drives messages and disks."""
 
 from collections import deque
+from contextlib import nullcontext
 from random import Random
 
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
@@ -21,6 +22,7 @@ from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Request, WriteRequest
 from kvstore.node.storage.older_disk import recover_if_older
 from kvstore.storage.memory_engine import MemoryEngine
+from tests.support.node.single_groups import in_single_groups
 
 WALL = 1_700_000_000_000
 
@@ -49,7 +51,7 @@ class SteppedCluster:
     """A few nodes with perfect links and disks, in lock step: `run(ms)` lets time pass."""
 
     def __init__(self, count: int = 3, *, single_groups: bool = False, **parts: object) -> None:
-        """`single_groups`: the format level is held back, so that each partition has a group of its own."""
+        """`single_groups`: each partition has a Raft group of its own, until `begin_migration`."""
         self.single_groups = single_groups
         self.now = 1_000
         self.names = [NodeId(f"n{i}") for i in range(1, count + 1)]
@@ -87,12 +89,9 @@ class SteppedCluster:
         config = config_of(name, self.count, **self.parts)
         recover_if_older(self.engines[name], self.incarnations[name])
         self.nodes[name] = Node(config, identity, self.engines[name], self.instant(), Random(f"{name}{self.boots}"))
-        self.nodes[name].liveness.holds_level |= self.single_groups
 
-    def raise_level(self) -> None:
+    def begin_migration(self) -> None:
         self.single_groups = False
-        for node in self.nodes.values():
-            node.liveness.holds_level = False
 
     def crash(self, name: NodeId) -> None:
         del self.nodes[name]
@@ -121,7 +120,9 @@ class SteppedCluster:
                 self.step(to, [event])
 
     def step(self, name: NodeId, events: list[Event]) -> None:
-        self._execute_effects(name, self.nodes[name].step(self.instant(), events))
+        with in_single_groups() if self.single_groups else nullcontext():
+            effects = self.nodes[name].step(self.instant(), events)
+        self._execute_effects(name, effects)
 
     def _execute_effects(self, name: NodeId, effects: Effects) -> None:
         if effects.failure is not None:

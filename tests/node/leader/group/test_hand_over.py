@@ -58,7 +58,7 @@ def cluster(request):
 def begin(cluster):
     """Request the hand-over, without letting any message arrive."""
     if cluster.single_groups:
-        cluster.raise_level()
+        cluster.begin_migration()
         return
     other = next(name for name in cluster.names if name != cluster.leader_of(KEY))
     cluster.request("n1", HandOverRequest(cluster.partition_id_of(KEY), other))
@@ -248,7 +248,7 @@ def test_a_raised_cluster_moves_each_keyspace_into_one_group():
     assert cluster.answer("n1", CreateKeyspaceRequest(Settings("other", partitions=2))) == AdminResult()
     for key in KEYS:
         write(cluster, cluster.put(key, key))
-    cluster.raise_level()
+    cluster.begin_migration()
     cluster.run(5_000)
     for name, node in cluster.nodes.items():
         assert [type(host) for host in node.replicas.all() if host.id] == [SharedGroup] * 3
@@ -320,7 +320,7 @@ def test_the_archive_of_a_cancelled_migration_hides_no_gap():
     key = min(KEYS, key=cluster.partition_id_of)  # of the partition that migrates first
     _, cursor = changes(cluster, b"", key)
     write(cluster, cluster.put(key, b"archived"))
-    cluster.raise_level()
+    cluster.begin_migration()
     run_until_stage(cluster, Stage.SEALING)
     assert metadata(cluster).hand_over.partition == cluster.partition_id_of(key)
     cluster.crash(
@@ -433,7 +433,7 @@ def test_an_old_keyspace_with_one_replica_migrates_to_groups_that_were_empty():
     cluster = founded(single_groups=True)
     assert cluster.answer("n1", CreateKeyspaceRequest(Settings("small", replicas=1, partitions=2))) == AdminResult()
     cluster.run(3_000)
-    cluster.raise_level()
+    cluster.begin_migration()
     first = metadata(cluster).next_group
     cluster.run(20_000)
     assert all(each.shared_group for each in metadata(cluster).keyspaces.get("small").partitions)

@@ -30,7 +30,7 @@ def rolling_of(cluster):
 def slow_move(*, single_groups=False):
     """Begin a move that takes some 5 seconds."""
     cluster = founded(6 if single_groups else 4, single_groups=single_groups, values=50, move_bytes_per_s=10_000)
-    cluster.raise_level()
+    cluster.begin_migration()
     cluster.run(500)
     assert (raft_of(cluster).group == cluster.partition_id_of(KEY)) == single_groups
     new = others(cluster)[0]
@@ -48,7 +48,7 @@ def test_a_move_sends_little_more_than_the_rows():
 
 def test_the_log_of_a_group_that_has_adopted_a_partition_is_not_sent_beside_its_snapshot():
     cluster = founded(single_groups=True, values=3)
-    cluster.raise_level()
+    cluster.begin_migration()
     cluster.run(1_000)
     (new,) = others(cluster)
     assert raft_of(cluster).group != cluster.partition_id_of(KEY) and raft_of(cluster).log_start.index == 0

@@ -51,7 +51,7 @@ def restart_all(cluster):
 @pytest.mark.parametrize("single_groups", [False, True])
 def test_a_group_moves_to_other_nodes_with_values_and_outcomes(single_groups):
     cluster = founded(6, single_groups=single_groups)
-    cluster.raise_level()
+    cluster.begin_migration()
     cluster.run(500)
     before, after, group = replicas(cluster), others(cluster), raft_of(cluster).group
     assert (group == cluster.partition_id_of(KEY)) == single_groups
@@ -209,7 +209,7 @@ def test_the_voters_of_group_0_change_and_the_other_nodes_are_learners():
 @pytest.mark.parametrize("single_groups", [False, True])
 def test_a_cursor_continues_on_new_replicas(single_groups):
     cluster = founded(6, single_groups=single_groups)
-    cluster.raise_level()
+    cluster.begin_migration()
     _, cursor = changes(cluster, b"")
     values = []
     for _ in range(2):  # the second move reads the archive that the first one has written

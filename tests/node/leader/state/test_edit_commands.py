@@ -148,4 +148,4 @@ def test_the_log_takes_only_edits_that_it_can_answer():
     take = batch_of(1, 1, b"a", edits.Take()).commands
     for atomic, commands in ((True, take), (False, take * 2), (False, [Command(1, Kind.EDIT, b"a", b"\x92\x63\x00")])):
         with pytest.raises(InvalidRequest):
-            check_edits(CommandBatch(1, 0, atomic, commands), level=2)
+            check_edits(CommandBatch(1, 0, atomic, commands))

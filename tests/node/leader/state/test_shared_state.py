@@ -469,7 +469,7 @@ def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash
     assert replica.state.partition(PartitionId(1)).rows.read(b"a") == (2 * SECOND, b"1")
 
 
-def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_entry_is_refused_by_releases_that_do_not_know_it() -> None:
     from kvstore.core.errors import VersionSkew
     from kvstore.data_model.commands import decode_payload
 
@@ -478,9 +478,8 @@ def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest
     assert decode_entry(payload) == entry
     with pytest.raises(VersionSkew):
         decode_payload(payload)
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 1)
-    with pytest.raises(VersionSkew, match="format level 2"):
-        decode_entry(payload)
+    with pytest.raises(VersionSkew, match="needs format level 99"):
+        decode_entry(format_levels.add_level_prefix(99, payload[2:]))
 
 
 @pytest.mark.parametrize("is_opened", [False, True])

@@ -56,7 +56,7 @@ class SplitModel:
 
     def __init__(self, seed=0):
         self.rng = Random(seed)
-        self.cluster = ModelCluster(5, level=3)
+        self.cluster = ModelCluster(5)
         self.cluster.create("carts", mode="leaderless", partitions=2, replicas=2)
         self.cluster.begin_split("carts")
         self.keyspace = self.cluster.ring.keyspace("carts")
