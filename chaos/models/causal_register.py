@@ -92,10 +92,6 @@ class RecordedRead:
     operation: Operation
 
     @property
-    def is_scan(self) -> bool:
-        return self.operation.kind == "scan"
-
-    @property
     def invoked_at(self) -> Instant:
         return self.operation.invoked_at
 

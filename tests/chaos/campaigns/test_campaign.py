@@ -15,6 +15,7 @@ from chaos.campaigns.campaign import FIRST_SEED, Campaign, CampaignPlan
 from chaos.campaigns.corpus import KnownSeed, add_seed, read_corpus
 from chaos.campaigns.jobs import JobResult, Live, LivenessSeed, Seed, ShrinkJob
 from chaos.campaigns.totals import CampaignTotals, add_to_file, read_totals
+from chaos.mixed_versions.revisions import LAST_RELEASE
 from chaos.simulation.run import DRAW_FUNCTIONS
 from chaos.workloads.workload import MODES
 
@@ -39,12 +40,12 @@ def test_campaigns_at_the_same_time_repeat_no_job(tmp_path: Path) -> None:
     assert len(set(new)) == len(new) == len(jobs) - 2 * len(read_corpus())
 
 
-def test_live_runs_mix_each_release_into_each_mode(tmp_path, monkeypatch):
-    monkeypatch.setattr("chaos.campaigns.campaign.available_releases", lambda: ["first", "second"])
+def test_live_runs_mix_the_last_release_into_each_mode(tmp_path, monkeypatch):
+    monkeypatch.setattr("chaos.campaigns.campaign.has_revision", lambda revision: True)
     campaign = Campaign(CampaignPlan(seconds=60, processes=1, file=tmp_path / "totals", include_seeds=False), print)
     jobs = [campaign.next_job(600) for _ in range(30)]
     assert {(job.mode, job.previous) for job in jobs} == {
-        (mode, previous) for mode in MODES for previous in ("", "first", "second")
+        (mode, previous) for mode in MODES for previous in ("", LAST_RELEASE)
     }
 
 

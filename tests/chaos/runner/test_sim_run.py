@@ -7,6 +7,7 @@ from click.testing import CliRunner
 
 from chaos import schedules
 from chaos.checkers.verdict import Answer
+from chaos.mixed_versions.revisions import LAST_RELEASE
 from chaos.runner import planned, run
 from chaos.runner.run_config import RunPlan
 from chaos.runner.sim_run import run_simulated
@@ -91,13 +92,14 @@ def test_nodes_of_an_earlier_revision_take_part(tmp_path: Path) -> None:
     schedule_file = tmp_path / "day.toml"
     schedule_file.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.5\ndo = "Crash"\nnodes = ["n1"]\n')
     result = CliRunner().invoke(
-        sim, ["--previous", "57729df9", "--nodes", "3", "--seed", "3", "--schedule", str(schedule_file)]
+        sim, ["--previous", LAST_RELEASE, "--nodes", "3", "--seed", "3", "--schedule", str(schedule_file)]
     )
     if "git does not have it" in result.output:
         pytest.skip("no git history here")
     assert result.exit_code == 0, result.output
     assert result.output.splitlines()[-1].startswith("valid: ")
-    assert "nodes started 2 times in revision 57729df9, 2 times in the current one" in " ".join(result.output.split())
+    starts = f"nodes started 2 times in revision {LAST_RELEASE}, 2 times in the current one"
+    assert starts in " ".join(result.output.split())
 
 
 def test_a_revision_that_is_not_there_is_refused() -> None:
