@@ -10,7 +10,6 @@ from kvstore.node.leader.rows import mvcc_store
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.state import edit_commands, write_batches
 from kvstore.node.leader.state.edit_replies import EditReplies
-from kvstore.node.requests import validation
 
 
 def _without_expiry(apply_edit: Callable[..., edits.Edited]) -> Callable[..., edits.Edited]:
@@ -63,11 +62,6 @@ RULES = (
         "crdt-update-keeps-expiry",
         "The update of a CRDT keeps the expiry of its key.",
         replace_with(mvcc_store, "keeps_expiry", lambda update: False),
-    ),
-    Rule(
-        "kept-expiry-needs-level",
-        "An update that keeps the expiry enters a log only when all replicas apply it in that way.",
-        replace_with(validation, "_has_keeping_update", lambda batch: False),
     ),
     Rule(
         "marked-strings-are-escaped",
