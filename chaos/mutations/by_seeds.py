@@ -72,7 +72,6 @@ def _features(seed: int, mode: str) -> set[object]:
         *config.fault_kinds,
         *(config.scenarios if "scenario" in config.fault_kinds else ()),
         ("nodes", config.cluster.nodes),
-        ("level", config.newest_level),
         ("leases", config.cluster.raft.lease_reads),
         ("partitioned", config.keyspace.partitions > 1),
         ("sessions", config.load.sessions > 0),

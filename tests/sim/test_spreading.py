@@ -67,10 +67,9 @@ def test_nothing_moves_if_it_is_switched_off_or_no_core_is_idle(auto_spread, idl
         assert (metadata.trial, metadata.next_hand_over) == (None, 1)
 
 
-@pytest.mark.parametrize("level", [1, 2])
-def test_usage_is_reported_only_if_no_node_can_be_of_an_older_version(level):
-    stepped = SteppedCluster(single_groups=level == 1)
+def test_the_other_nodes_report_their_usage_to_the_leader():
+    stepped = SteppedCluster()
     stepped.run(3_000)
     steps = [node.step(stepped.instant(), [CpuMeasured(5_000, 1.0, 3.0)]) for node in stepped.nodes.values()]
     sent = [message for effects in steps for messages in effects.send.values() for _, message in messages]
-    assert sum(isinstance(message, Forward) for message in sent) == (2 if level == 2 else 0)
+    assert sum(isinstance(message, Forward) for message in sent) == 2

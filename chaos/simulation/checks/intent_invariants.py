@@ -47,7 +47,7 @@ class IntentInvariants:
             self.owners = _owners_in(ring)
 
         for partition_id in self.owners:
-            writes = self._invariants.oracle.writes_to(partition_id)
+            writes = self._invariants.oracle.partition(partition_id).writes
             for write in writes[self._writes_seen[partition_id] :]:
                 applied_at = self._applied_at[partition_id, write.key]
                 if write.value is None:

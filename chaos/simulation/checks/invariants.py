@@ -34,14 +34,13 @@ from chaos.simulation.checks.spanning import by_partition, by_transaction
 from chaos.simulation.checks.split_invariants import check_sealed_copies
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.errors import Corruption, RequestFailed
-from kvstore.core.ids import METADATA_GROUP, Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId, level1_partition
+from kvstore.core.ids import METADATA_GROUP, Index, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import decode_results
 from kvstore.data_model.log_entries import Entry
 from kvstore.faults.units import MILLI, TRUE_RATE, Micros
 from kvstore.node.effects import Effects
 from kvstore.node.leader.rows.meta_rows import load_meta
-from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.replicas.raft_group import RaftGroup
@@ -295,9 +294,6 @@ class Invariants:
         # The oracle compares the entries that it has, and takes the others as committed from now on.
         known = oracle.length
         prepared = oracle.prepared
-        partition = machine.node.replicas.partition(level1_partition(host.id)) if machine.node is not None else None
-        if isinstance(partition, LeaderPartition) and not oracle.revision:
-            oracle.history = partition.history
         for entry in entries:
             oracle.add_entry(machine.name, entry, host.raft.term)
         self._check_configurations(host.raft, entries[len(entries) - (oracle.length - known) :], Index(applied))
@@ -378,9 +374,7 @@ class Invariants:
     def _check_state(self, machine: Machine, host: RaftGroup, check: str) -> None:
         if machine.has_bit_rot:
             return
-        if isinstance(host.state, PartitionState):
-            check_state(self.oracle.partition(level1_partition(host.id)), host.state, machine.name, check)
-        elif isinstance(host.state, SharedState):
+        if isinstance(host.state, SharedState):
             for partition, state in _partition_states(host.state):
                 check_state(self.oracle.partition(partition), state, machine.name, check)
 

@@ -30,7 +30,7 @@ def play(mode):
         if each.keyspace.replicas == 3 and each.alters_quorums == (mode == "leaderless") and not each.moves_replicas
     )
     load = replace(config.load, clients=1, lanes=1, pause_ms=50, reader_pause_ms=0, behavior=ClientBehavior())
-    config = replace(config, cluster=SimSettings(seed=mode), load=load, upgrade_ms=0, alter_pause_ms=100)
+    config = replace(config, cluster=SimSettings(seed=mode), load=load, alter_pause_ms=100)
     with forbid_nondeterminism():
         run = SimulationRun(config, faults=[])
         # The preferred leader takes over after 10 s, and its first entry is flushed 5 s later.

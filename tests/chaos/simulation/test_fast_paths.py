@@ -6,7 +6,7 @@ from kvstore.node.leader.state.shared_state import SharedState
 
 def is_mixed(run):
     config = run.config
-    is_calm_start = config.newest_level > 1 and not config.upgrade_ms and not config.faults_from_start
+    is_calm_start = not config.faults_from_start
     return is_calm_start and len(run.cluster.machines) == 3 and len(run.invariants.without_fast_paths) == 1
 
 

@@ -5,8 +5,8 @@ import pytest
 from chaos.simulation.checks.oracle import LogOracle, Violation
 from kvstore.core.ids import Index, PartitionId, Term
 from kvstore.core.write_status import Status
-from kvstore.data_model.commands import Command, CommandBatch, Condition, EntryPayload, Kind, encode
-from kvstore.data_model.log_entries import Entry
+from kvstore.data_model.commands import Command, CommandBatch, Condition, Kind, encode
+from kvstore.data_model.log_entries import Entry, GroupEntry, OpenPartitions, PartitionSettings, Subentry, encode_entry
 
 KEY = b"k"
 
@@ -25,14 +25,19 @@ class Log:
     """Feeds an oracle, entry by entry."""
 
     def __init__(self) -> None:
-        self.oracle = LogOracle(PartitionId(1))
+        self.group = LogOracle(PartitionId(100))
+        self._add(GroupEntry(99, 99, 0, [], [OpenPartitions(1, 1, PartitionSettings(1, 16, 60, 1 << 20))]))
+        self.oracle = self.group.carried[1]
         self.timestamp = 100
 
-    def take(self, *commands: Command, atomic: bool = False, client: int = 1, term: int = 1) -> list[tuple[int, int]]:
+    def _add(self, content):
+        self.group.add_entry("n1", Entry(Term(1), Index(self.group.length + 1), encode_entry(content)), 1)
+
+    def take(self, *commands: Command, atomic: bool = False, client: int = 1) -> list[tuple[int, int]]:
         batch = CommandBatch(client, 0, atomic, list(commands))
-        payload = encode(EntryPayload(self.timestamp, [encode(batch)]))
+        first = self.timestamp
         self.timestamp += len(commands)
-        self.oracle.add_entry("n1", Entry(Term(term), Index(self.oracle.length + 1), payload), term)
+        self._add(GroupEntry(first, self.timestamp, 0, [Subentry(1, first, [encode(batch)])]))
         return [self.oracle.answers[client, command.sequence] for command in commands]
 
 
@@ -42,9 +47,9 @@ def test_the_oracle_keeps_every_version() -> None:
     log.take(put(2, b"b"))
     log.take(delete(3))
     read = log.oracle.read
-    assert [read(KEY, index) for index in range(4)] == [None, (100, b"a"), (101, b"b"), None]
+    assert [read(KEY, index) for index in range(1, 5)] == [None, (100, b"a"), (101, b"b"), None]
     assert read(KEY) is None
-    assert log.oracle.rows(2) == [(KEY, 101, b"b")]
+    assert log.oracle.rows(3) == [(KEY, 101, b"b")]
 
 
 def test_conditions_are_evaluated() -> None:

@@ -40,12 +40,6 @@ def test_clocks_drift_apart_as_much_as_is_allowed_and_no_more() -> None:
     assert sum(used) > len(CONFIGS) // 5
 
 
-def test_most_runs_begin_at_the_newest_level():
-    configs = [config_of(seed, "leader") for seed in range(1_000)]
-    assert 30 < sum(config.newest_level == 1 for config in configs) < 70
-    assert 120 < sum(config.upgrade_ms > 0 for config in configs) < 190
-
-
 def test_some_runs_are_merely_slow_and_some_span_a_wide_area():
     configs = [config_of(seed, "leaderless") for seed in range(200)]
     only_slow = [config for config in configs if set(config.fault_kinds) <= set(SLOW_FAULT_KINDS)]
