@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [python, openapi, s3, redis, browser, engines, hosts, ci, mutants, released, heavy, campaign]
+        part: [python, openapi, s3, redis, browser, engines, hosts, ci, mutants, heavy, campaign]
     steps:
       - uses: actions/checkout@v5
         with:

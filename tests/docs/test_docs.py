@@ -1,10 +1,13 @@
-"""Every example of docs/ does what the page says: all of them are run, on one real cluster."""
+"""Every example of docs/ does what the page says: all of them are run, on one real cluster.
+
+The examples of the last release run on today's code, too. One that is broken on purpose must state the upgrade step.
+"""
 
 import json
 import re
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -14,19 +17,40 @@ from click.testing import CliRunner
 import bench.__main__
 import chaos.__main__
 import kvstore
+from kvstore.core.errors import ConfigError
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import registration
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cluster.examples import CodeBlock, ExampleRunner, examples_of
 from tests.support.forks.servers import forked_kvstore
+from tests.support.last_release import REMOVED, released, upgrade_steps
 
 ROOT = Path(__file__).parents[2]
 RUN_ELSEWHERE = ("examples/*", "start/tour.md", "guides/testing.md")
-FILES = [file for file in sorted(ROOT.glob("docs/*/*.md")) if not any(map(file.match, RUN_ELSEWHERE))]
-PAGES = {f"{file.parent.name}/{file.stem}": list(examples_of(file.read_text(encoding="utf-8"))) for file in FILES}
 OUR_PROGRAMS = {"chaos": chaos.__main__.main, "bench": bench.__main__.main}
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+
+
+def files_in(docs: Path) -> list[Path]:
+    return [file for file in sorted(docs.glob("*/*.md")) if not any(map(file.match, RUN_ELSEWHERE))]
+
+
+def pages_in(docs: Path) -> dict[str, list[CodeBlock]]:
+    """Return the examples that are to run, by the name of their page."""
+    pages = {f"{file.parent.name}/{file.stem}": examples_of(file.read_text("utf-8")) for file in files_in(docs)}
+    runnable = {name: [each for each in examples if not each.is_exempt] for name, examples in pages.items()}
+    return {name: examples for name, examples in runnable.items() if examples}
+
+
+def released_pages() -> list[object]:
+    try:
+        return [pytest.param(*page, id=page[0]) for page in pages_in(released("docs")).items()]
+    except pytest.skip.Exception as missing:  # it must not skip the tests of today's pages
+        return [pytest.param("", [], marks=pytest.mark.skip(reason=str(missing)))]
+
+
+PAGES = pages_in(ROOT / "docs")
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -68,26 +92,33 @@ def empty(shell: ExampleRunner) -> Iterator[ExampleRunner]:
             time.sleep(0.1)
 
 
-def run(shell: ExampleRunner, name: str, examples: list[CodeBlock]) -> None:
+def run(shell: ExampleRunner, name: str, examples: list[CodeBlock], steps: Mapping[int, str]) -> None:
+    """`steps` has the lines of the examples that must fail, each with the upgrade step that its error must state."""
     for example in examples:
-        if not example.is_exempt:
-            try:
-                shell.run(example)
-            except AssertionError as error:
+        step = steps.get(example.line)
+        try:
+            shell.run(example)
+        except (AssertionError, ConfigError) as error:
+            if step is None or step not in " ".join(str(error).split()):
                 pytest.fail(f"{name}, line {example.line}:\n{error}", pytrace=False)
+        else:
+            assert step is None, f"{name}, line {example.line} works: delete it from {REMOVED}"
 
 
-@pytest.mark.parametrize(
-    "page",
-    [name for name, examples in PAGES.items() if not all(example.is_exempt for example in examples)],
-)
+@pytest.mark.parametrize("page", PAGES)
 def test_page(empty: ExampleRunner, page: str) -> None:
-    run(empty, f"docs/{page}.md", PAGES[page])
+    run(empty, f"docs/{page}.md", PAGES[page], {})
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(("page", "examples"), released_pages())
+def test_released_page(empty: ExampleRunner, page: str, examples: list[CodeBlock]) -> None:
+    run(empty, f"docs/{page}.md of the last release", examples, upgrade_steps(f"docs/{page}.md"))
 
 
 def test_long_runs_have_the_options_that_pages_name() -> None:
     """Commands that would take minutes are not run, but their options are checked."""
-    text = "".join(page.read_text(encoding="utf-8") for page in FILES)
+    text = "".join(page.read_text(encoding="utf-8") for page in files_in(ROOT / "docs"))
     commands = re.findall(r"(python -m|^kvstore) (chaos|bench) ([a-z-][^#`\n]+)", text, re.MULTILINE)
     assert commands
     for starter, program, words in commands:

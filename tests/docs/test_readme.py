@@ -6,15 +6,16 @@ from pathlib import Path
 import pytest
 
 from tests.support.cluster.examples import ExampleRunner, examples_of
+from tests.support.last_release import todays_and_released
 
 ROOT = Path(__file__).parents[2]
-README = ROOT / "README.md"
 DEPENDENCIES = sysconfig.get_path("purelib")
 """pip need not install them again. The kvstore of the checkout is editable, so it is not in this folder."""
 COMMANDS = {"bash": "{}", "python": "python -W error - <<'END'\n{}END\n"}
 TEST_COMMAND = "cat > test_readme.py <<'END'\n{}END\npython -m pytest -q test_readme.py\n"
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+page = todays_and_released("README.md")
 
 
 def content(package: Path) -> set[Path]:
@@ -31,8 +32,8 @@ def shell(tmp_path: Path) -> ExampleRunner:
     return shell
 
 
-def test_readme_from_top_to_bottom(shell: ExampleRunner) -> None:
-    examples = [example for example in examples_of(README.read_text(encoding="utf-8")) if not example.is_exempt]
+def test_readme_from_top_to_bottom(shell: ExampleRunner, page: str) -> None:
+    examples = [example for example in examples_of(page) if not example.is_exempt]
     commands = [TEST_COMMAND if "def test_" in example.text else COMMANDS[example.language] for example in examples]
     script = "".join(command.format(example.text) for command, example in zip(commands, examples, strict=True))
     try:

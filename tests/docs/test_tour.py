@@ -19,9 +19,9 @@ import pytest
 
 from tests.support.cluster.examples import ExampleRunner, examples_of
 from tests.support.forks.servers import forked_kvstore, running_servers, socket_folder
+from tests.support.last_release import todays_and_released
 
 ROOT = Path(__file__).parents[2]
-TOUR = ROOT / "docs" / "start" / "tour.md"
 ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 VARYING = re.compile(
     r"\d[\d.,]* (m?s|acknowledged)\b|127\.0\.0\.1:\d+|\d{4}-\d\d-\d\d [\d:.]+|×\d+"
@@ -29,9 +29,9 @@ VARYING = re.compile(
 )
 """Durations, counts, ports, times, and the winners of elections."""
 STEP = re.compile(r"^\$ ([^\n]*<<END\n.*?\nEND|[^\n]*)\n(.*?)(?=^\$ |\Z)", re.MULTILINE | re.DOTALL)
-STEPS = [step for block in examples_of(TOUR.read_text(encoding="utf-8")) for step in STEP.findall(block.text)]
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+page = todays_and_released("docs/start/tour.md")
 
 
 def install_wheel(folder):
@@ -90,6 +90,10 @@ def terminal(home, environment):
     run("kvstore local down")
 
 
+def steps_of(page):
+    return [step for block in examples_of(page) for step in STEP.findall(block.text)]
+
+
 def steady(text):
     return VARYING.sub("_", " ".join(text.split()))
 
@@ -99,8 +103,8 @@ def is_shown(shown, printed):
     return re.fullmatch(".*".join(parts), steady(printed)) is not None
 
 
-def test_the_tour(terminal, forking_function):
-    for command, shown in STEPS:
+def test_the_tour(terminal, forking_function, page):
+    for command, shown in steps_of(page):
         status, printed = terminal(f"{forking_function}\n{command}")
         print(f"$ {command}\n{printed}", end="")
         expected_status = re.search(r"exit status (\d+)", command)
@@ -108,8 +112,9 @@ def test_the_tour(terminal, forking_function):
         assert is_shown(shown, printed)
 
 
-def test_the_tour_in_the_shell(terminal, home):
-    steps = [step for step in STEPS if "run.jsonl" not in step[0]]  # the live run would take another half a minute
+def test_the_tour_in_the_shell(terminal, home, page):
+    # The live run would take another half a minute.
+    steps = [step for step in steps_of(page) if "run.jsonl" not in step[0]]
     (home / "tour.txt").write_text("".join(f"{command}\n\\! echo @@\n" for command, _ in steps))
     _, transcript = terminal("kvstore shell -f tour.txt")
 

@@ -4,7 +4,7 @@
     array Vector - dtype:str data:bytes     a class that is encoded as the list of its fields
     enum Kind - PUT=1 DELETE=2
     admin StatusRequest                     an admin request, which is sent under the name of its class
-    proto Ping.channel 1                    a field of a message between nodes; `surface.py` has those of clients
+    proto Ping.channel 1                    a field of a message between nodes
 
 After a release, write its list with `python -m tests.upgrade.encoded_names > tests/upgrade/data/encoded_names.pinned`.
 """

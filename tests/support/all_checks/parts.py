@@ -19,9 +19,7 @@ OTHER_PROGRAMS = (
     "strace",
     "docker-compose",
 )
-RELEASED_SUITES = "tests/upgrade/test_released_suites.py"
 IN_OTHER_PARTS = (
-    RELEASED_SUITES,
     "tests/deploy/test_hosts.py",
     "tests/end_to_end/operations/test_backup_s3.py",
     "tests/gateway/http/test_schemathesis.py",
@@ -57,8 +55,6 @@ def all_parts(mutants_cache, campaign_minutes):
         _script("hosts", "debootstrap"),
         Part("ci", (".ci/run", "-q"), uses=OTHER_PROGRAMS),
         Part("mutants", (*mutants, f"--cache={mutants_cache}"), engines.setup),
-        Part("released/library", (*PYTEST, "-n2", RELEASED_SUITES, "-k", "todays_library")),
-        Part("released/nodes", (*PYTEST, "-n2", RELEASED_SUITES, "-k", "not todays_library")),
         *_heavy_parts(),
         Part("campaign", (*campaign, f"--minutes={campaign_minutes:g}")),
     ]
