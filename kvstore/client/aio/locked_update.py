@@ -9,7 +9,6 @@ from kvstore.client.keys import Key
 from kvstore.client.options import Acks, AcksLevel, Ttl
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt
 from kvstore.core.errors import TransactionConflict, TransactionExpired
-from kvstore.data_model.commands import command_for
 
 V = TypeVar("V")
 LOCK_AFTER_CONFLICTS: Final = 4
@@ -40,7 +39,7 @@ class LockedUpdate(Generic[V]):
             except (TransactionConflict, TransactionExpired):
                 await self._pause()
 
-    async def write(self, value: V, ttl: Ttl | None, keep_ttl: bool) -> bool:
+    async def write(self, value: V, ttl: Ttl | None, keep_ttl: bool | None) -> bool:
         """End the attempt. Return whether the value was written; if not, the key has to be read again."""
         assert self._attempt is not None, "the key was read"
         if not self._attempt.is_open:
@@ -53,25 +52,12 @@ class LockedUpdate(Generic[V]):
 
         tx = AsyncTransaction(self._view, self._attempt)
         try:
-            row = await tx.read_stored(self._key, for_update=True) if keep_ttl else None
-            if row is None:
-                await tx.put(self._key, value, ttl=ttl)
-            else:
-                await self._put_until(self._attempt, value, row.expires)
+            await tx.update(self._key, lambda _: value, ttl=ttl, keep_ttl=keep_ttl)
             await tx.commit()
         except (TransactionConflict, TransactionExpired):
             await self._pause()
             return False
         return True
-
-    async def _put_until(self, attempt: Attempt, value: V, expires: int) -> None:
-        view = self._view
-        stored = view.stored_key(self._key)
-        deadline = view.deadline(None)
-        route = await view.route(deadline)
-
-        data = view.encode_checked(value, stored, route)
-        await attempt.write(route, command_for(stored, data, expires), deadline)
 
     async def _pause(self) -> None:
         self._conflicts += 1

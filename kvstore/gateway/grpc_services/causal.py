@@ -1,7 +1,7 @@
 """The calls Put, Delete and Transact with `isolation` causal. The caller's client executes them."""
 
 from kvstore.client.aio.causal_transaction import CausalSpace, CausalTransaction
-from kvstore.client.omitted_version import or_omitted
+from kvstore.client.omitted import OMITTED
 from kvstore.client.options import WriteMode
 from kvstore.client.records import Written
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
@@ -28,17 +28,18 @@ async def write(call: Call, request: pb.PutRequest | pb.DeleteRequest) -> pb.Wri
 
 async def _write(call: Call, request: pb.PutRequest | pb.DeleteRequest) -> Written:
     space = CallSpace(call, request.keyspace, writes=WriteMode(request.acks, request.write_quorum))
-    version = request.if_version or None
+    version = (request.if_version or None) if request.HasField("if_version") else OMITTED
     context = request.context or None
     if isinstance(request, pb.DeleteRequest):
-        return await space.erase(request.key, if_version=or_omitted(version), context=context, level=CAUSAL)
-    absent = request.if_absent or (request.HasField("if_version") and version is None)
+        return await space.erase(request.key, if_version=version, context=context, level=CAUSAL)
+
+    absent = request.if_absent or version is None
     ttl = request.ttl_ms / 1_000 or None
     return await space.write(
         request.key,
         request.value,
         if_absent=absent,
-        if_version=or_omitted(version),
+        if_version=version,
         context=context,
         ttl=ttl,
         level=CAUSAL,

@@ -6,7 +6,6 @@ from kvstore.v1 import kv_pb2 as pb
 
 
 async def delete_range(call: Call, request: pb.DeleteRangeRequest) -> pb.DeleteRangeReply:
-    deletion = call.keyspace(request.keyspace).delete_range(
-        request.prefix, start=request.start, end=request.end, everything=request.everything
-    )
+    given = {name: getattr(request, name) for name in ("prefix", "start", "end") if request.HasField(name)}
+    deletion = call.keyspace(request.keyspace).delete_range(**given, everything=request.everything)
     return pb.DeleteRangeReply(deleted=await write_once(deletion))

@@ -5,7 +5,7 @@ from contextlib import aclosing
 from typing import Final
 
 from kvstore.access.rights import Right
-from kvstore.client.options import ReadMode
+from kvstore.client.options import ReadMode, check_positive_limit
 from kvstore.client.records import Record, Verdict
 from kvstore.client.rpc.scan import Range
 from kvstore.core.errors import InvalidRequest, RequestTooLarge
@@ -17,6 +17,7 @@ from kvstore.gateway.grpc_services.levels import reconciled_read
 from kvstore.gateway.grpc_services.records import PART_BYTES, encode_read_receipt, encode_record, split_messages
 from kvstore.gateway.grpc_services.space import CallSpace
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.v1.coordination_pb2 import TransactionScanRequest
 from kvstore.wire.session_frames import RESPONSE_BYTES_MAX
 
 RECORD_HEAD_BYTES: Final = 6
@@ -87,6 +88,13 @@ def _check_reply_size(request: pb.GetManyRequest, size: int) -> None:
         )
 
 
+def limit_of(request: pb.ScanRequest | pb.HistoryRequest | TransactionScanRequest) -> int | None:
+    """Return the largest number of results; None if the request has no limit. Raises InvalidRequest."""
+    limit = request.limit if request.HasField("limit") else None
+    check_positive_limit(limit)
+    return limit
+
+
 async def scan(call: Call, request: pb.ScanRequest) -> AsyncGenerator[pb.ScanReply]:
     keyspace = call.versions_of(request.keyspace).keyspace.name
     if request.prefix and (request.start or request.end):
@@ -96,7 +104,7 @@ async def scan(call: Call, request: pb.ScanRequest) -> AsyncGenerator[pb.ScanRep
     if request.after:
         start = max(start, start_after(request.after))
     end = range_after(request.prefix) if request.prefix else request.end
-    keys = Range(start, end, request.limit, request.keys_only)
+    keys = Range(start, end, limit_of(request) or 0, request.keys_only)
 
     async with aclosing(_space_of(call, request).scan_pages(keys)) as pages:
         while records := await _gather(pages, request.keys_only):
@@ -123,7 +131,8 @@ async def _gather(pages: AsyncIterator[list[Record[bytes]]], keys_only: bool) ->
 
 async def history(call: Call, request: pb.HistoryRequest) -> AsyncGenerator[pb.HistoryReply]:
     kept = max(1, call.versions_of(request.keyspace).keyspace.settings.history_versions)
-    async for page in CallSpace(call, request.keyspace).history_pages(request.key, min(kept, request.limit or kept)):
+    limit = min(kept, limit_of(request) or kept)
+    async for page in CallSpace(call, request.keyspace).history_pages(request.key, limit):
         for part in split_messages(map(encode_record, page)):
             yield pb.HistoryReply(records=part)
 

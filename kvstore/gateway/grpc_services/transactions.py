@@ -18,6 +18,7 @@ from kvstore.core.errors import (
     TransactionExpired,
 )
 from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.reads import limit_of
 from kvstore.gateway.grpc_services.records import PART_BYTES
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
 from kvstore.server.access.caller import Caller
@@ -88,12 +89,13 @@ class Transactions:
         found = self._find(call, request.transaction)
         reply = pb.TransactionScanReply()
         size = 0
-        limit = request.limit + 1 if request.limit else None  # one more shows where the next page begins
+        limit = limit_of(request)
+        more = None if limit is None else limit + 1  # one more shows where the next page begins
         async with found.turn:
-            pairs = found.keyspace(request.keyspace).scan(start=request.start, end=request.end, limit=limit)
+            pairs = found.keyspace(request.keyspace).scan(start=request.start, end=request.end, limit=more)
             async for key, value in pairs:
                 size += len(key) + len(value) + PAIR_HEAD_BYTES
-                if reply.pairs and (size > PART_BYTES or len(reply.pairs) == request.limit):
+                if reply.pairs and (size > PART_BYTES or len(reply.pairs) == limit):
                     reply.next = key
                     break
                 reply.pairs.add(key=key, value=value)

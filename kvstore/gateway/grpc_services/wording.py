@@ -19,6 +19,7 @@ _PHRASES: Final = {
     "keeps no hints: ask for one, quorum or all": "keeps no hints: leave sloppy out",
     "ask for read=one, or set no level": "leave level and read_quorum out",
     "delete_range takes a prefix, start and end, or everything=True": "set one of prefix, start and end, or everything",
+    "ask for all keys with everything=True": "set everything for all keys",
     "a value gets a ttl, gets a time of expiry, or keeps its expiry": "ttl_ms and expires_ms exclude each other",
 }
 _UNKNOWN_ISOLATION: Final = re.compile(r"^level(?= .* does not exist)")

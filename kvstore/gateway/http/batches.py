@@ -4,11 +4,11 @@ from http import HTTPStatus
 from typing import Annotated, Final
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.aio.view import view_of
-from kvstore.client.omitted_version import or_omitted
+from kvstore.client.omitted import OMITTED
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.gateway.http.routing import Call, Content, Route
@@ -51,17 +51,18 @@ class Records(Output):
 
 
 class BatchDelete(Input, tag_field="op", tag="delete"):
-    """A delete. `if_version` needs a leader, `context` a keyspace without one."""
+    """A delete. `if_version` and `context` are as in a put."""
 
     key: Data
-    if_version: Token | None = None
+    if_version: Token | UnsetType | None = UNSET
     context: Token | None = None
 
 
 class BatchPut(Input, tag_field="op", tag="put"):
     """A put. `replace` overwrites in every mode.
 
-    `if_absent` and `if_version` need a leader, `context` a keyspace without one.
+    `if_absent` and `if_version` need a leader, `context` a keyspace without one. An `if_version` of null requires that
+    the key does not exist.
     """
 
     key: Data
@@ -69,7 +70,7 @@ class BatchPut(Input, tag_field="op", tag="put"):
     ttl: Ttl | None = None
     replace: bool = False
     if_absent: bool = False
-    if_version: Token | None = None
+    if_version: Token | UnsetType | None = UNSET
     context: Token | None = None
 
 
@@ -136,10 +137,10 @@ async def write_batch(call: Call, keyspace: KeyspaceName, query: WriteOptions, b
 
 def _add(batch: AsyncBatch[bytes], write: BatchPut | BatchDelete) -> None:
     key = bytes_of(write.key)
-    version = write.if_version
+    version = OMITTED if write.if_version is UNSET else write.if_version
     context = write.context
     if isinstance(write, BatchDelete):
-        batch.delete(key, if_version=or_omitted(version), context=context)
+        batch.delete(key, if_version=version, context=context)
     else:
         value = bytes_of(write.value)
         batch.put(
@@ -147,7 +148,7 @@ def _add(batch: AsyncBatch[bytes], write: BatchPut | BatchDelete) -> None:
             value,
             replace=write.replace,
             if_absent=write.if_absent,
-            if_version=or_omitted(version),
+            if_version=version,
             context=context,
             ttl=write.ttl,
         )

@@ -12,7 +12,7 @@ from msgspec import Meta
 from kvstore.client import records
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import view_of
-from kvstore.client.omitted_version import or_omitted
+from kvstore.client.omitted import or_omitted
 from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import ConflictError, InvalidRequest, NotFound, PreconditionFailed, WrongMode
 from kvstore.core.mode_names import transaction_advice
@@ -235,13 +235,12 @@ async def put_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: PutQ
         value = bytes_of(decode_json(value, NewValue).value)
 
     def put_if(version: Version | str | None) -> Awaitable[Version]:
-        absent = version is None
         return space.put(
             stored,
             value,
             replace=query.replace,
-            if_absent=absent,
-            if_version=or_omitted(version),
+            if_absent=version is None,
+            if_version=version,
             level=query.level,
             context=query.context,
             ttl=query.ttl,
@@ -270,7 +269,7 @@ async def delete_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: D
 
     async def delete_if(version: Version | str | None) -> bool:
         if version is not None:
-            return await space.delete(stored, if_version=or_omitted(version), context=query.context)
+            return await space.delete(stored, if_version=version, context=query.context)
         if (record := await space.read(stored)).exists:
             raise PreconditionFailed(current=record)
         return False
