@@ -34,8 +34,15 @@ def beginning_on(date: object) -> Iterator[None]:
     """Let simulations begin on the `date` of a marker, if it has one. Raises InvalidRequest."""
     with MonkeyPatch.context() as patch:
         if date is not None:
-            patch.setattr(SimClock, "epoch", _seconds_since_1970(date) * 10**6)
+            patch.setattr(SimClock, "epoch", _seconds_since_1970(fixed_date(date)) * 10**6)
         yield
+
+
+def fixed_date(date: object) -> object:
+    """Return the `date` of a marker, with the next whole second of the real clock in place of "now"."""
+    if date != "now":
+        return date
+    return f"{datetime.datetime.fromtimestamp(ceil(time.time()), datetime.UTC):%Y-%m-%d %H:%M:%S}"
 
 
 def _seconds_since_1970(date: object) -> int:
@@ -45,7 +52,7 @@ def _seconds_since_1970(date: object) -> int:
             return int(moment.replace(tzinfo=moment.tzinfo or datetime.UTC).timestamp())
     raise InvalidRequest(
         f"date takes a day or time from {YEARS[0]} to {YEARS[-1]}, such as '2028-02-29' or '2028-02-29 23:59', "
-        f"not {date!r}"
+        f"or 'now', not {date!r}"
     )
 
 

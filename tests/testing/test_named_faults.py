@@ -1,7 +1,5 @@
 """`inject` of the test clusters accepts the names of the fault table."""
 
-import warnings
-
 import pytest
 
 from kvstore.errors import InvalidRequest, KvError
@@ -48,8 +46,12 @@ def test_an_impossible_fault_is_refused(fault, advice):
         cluster.inject(fault)
 
 
-@pytest.mark.parametrize(("sides", "count"), [([[1, 2, 3]], 1), ([[]], 1), ([[1, 2]], 0), ([1, 2, 3], 0), ([], 0)])
-def test_a_partition_that_cuts_nothing_warns_and_never_raises(sides, count):
-    with SimCluster(3) as cluster, warnings.catch_warnings(record=True, action="error") as shown:
-        cluster.partition(*sides)
-    assert [(each.filename, str(each.message)[:14]) for each in shown] == [(__file__, "no link is cut")] * count
+@pytest.mark.parametrize("sides", [[[1, 2, 3]], [[]], [[1, 2, 3], []], []])
+def test_a_partition_that_cuts_nothing_is_refused_and_keeps_the_present_one(sides):
+    with SimCluster(3, partitions=1) as cluster:
+        cluster.partition(1, 2, 3)
+        with pytest.raises(InvalidRequest, match=r"cut no link.* heal\(\)"):
+            cluster.partition(*sides)
+
+        with pytest.raises(KvError):
+            cluster.client(near=1).put("k", b"", timeout=2)

@@ -27,7 +27,7 @@ import sys
 
 def test_nothing_of_it_is_there():
     ours = {name for name in sys.modules if name.partition(".")[0] == "kvstore"}
-    assert ours <= {"kvstore", "kvstore.released_paths", "kvstore.testing", "kvstore.testing.plugin"}
+    assert ours <= {"kvstore", "kvstore.testing", "kvstore.testing.plugin"}
     assert not {"grpc", "lmdb", "msgspec", "google.protobuf"} & sys.modules.keys()
 """
 

@@ -15,8 +15,11 @@ texts = connected.space(codec=kvstore.codecs.text)
 assert texts.get("a") == "real"
 asynchronous = kvstore.AsyncClient()
 
-def open_client():
-    return kvstore.connect(URL, timeout=60)
+def open_client(url=URL):
+    return kvstore.connect(url, timeout=60)
+
+def open_folder(path, url):
+    return kvstore.open(path, join=url, keyspace="notes")
 """
 TESTS = """
 import kvstore, pytest, shop
@@ -41,8 +44,16 @@ async def test_simulated(wide, early, kv_sim, run):
 
 @pytest.mark.kvstore(nodes=1)
 def test_explicit_address(kv_sim):
-    with shop.open_client() as db:
+    with pytest.raises(RuntimeError, match=r"shop.py:12 .* nothing was sent. Create it without an address"):
+        shop.open_client().delete("a")
+    with kvstore.connect(shop.URL, timeout=60) as db:
         assert db.get("a") == b"real"
+
+@pytest.mark.parametrize("fixture", ["kv_sim", "kv_db"])
+def test_fixture_at_run_time(request, fixture):
+    request.getfixturevalue(fixture)
+    with pytest.raises(RuntimeError, match="nothing was sent"):
+        shop.open_client().delete("a")
 
 @pytest.mark.kvstore(nodes=1, seeds=1)
 def test_seeded(kv_sim):
@@ -56,8 +67,23 @@ def test_without_a_fixture():
 def test_real_processes(kv_db):
     with pytest.raises(RuntimeError, match=r"shop.py:6 .* nothing was sent"):
         shop.texts.put("a", "test")
-    with shop.open_client() as db:
-        assert db.get("a") == b"real"
+    with pytest.raises(RuntimeError, match=r"shop.py:12 .* kv_cluster.url"):
+        shop.open_client().delete("a")
+
+def test_another_name_of_the_own_node(kv_cluster, kv_db):
+    kv_db.put("a", b"own")
+    with shop.open_client(kv_cluster.url.replace("127.0.0.1", "localhost")) as db:
+        assert db.keyspace(kv_db.info().name).get("a") == b"own"
+
+def test_own_and_foreign_node(kv_cluster):
+    with pytest.raises(RuntimeError, match="nothing was sent"):
+        shop.open_client(f"{kv_cluster.url},{shop.URL.removeprefix('kv://')}")
+
+def test_offline_database(kv_cluster, kv_db, tmp_path):
+    with pytest.raises(RuntimeError, match=r"shop.py:15 would join .* nothing was sent"):
+        shop.open_folder(tmp_path / "foreign", shop.URL)
+    kv_db.create_keyspace("notes", mode="multileader")
+    shop.open_folder(tmp_path / "own", kv_cluster.url).close()
 """
 
 
@@ -71,6 +97,5 @@ def test_clients_are_redirected_or_refused(tmp_path, monkeypatch):
         monkeypatch.setenv("KVSTORE_URL", developers.url)
 
         output = run_pytest(tmp_path, "-o", "kvstore_nodes=1")
-        assert "= 6 passed, 2 warnings in" in output, output
-        assert "shop.py:12: RuntimeWarning: this client connects to" in output
+        assert "= 11 passed in" in output, output
         assert db.get("a") == b"real"

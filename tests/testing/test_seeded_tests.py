@@ -100,6 +100,19 @@ def put_text():
 def test_hidden_mistake(kv_sim):
     put_text()
 
+def test_mistake_of_an_earlier_seed(kv_sim, seeds=itertools.count()):
+    if next(seeds) == 0:
+        put_text()
+
+@pytest.mark.kvstore(invalid_calls=True)
+def test_expected_mistake(kv_sim):
+    put_text()
+
+@pytest.mark.kvstore(nemesis="kill,kill-worker")
+def test_no_worker(kv_sim):
+    with kv_sim.chaos():
+        kv_sim.sleep(20)
+
 def test_endless_retry(kv_sim):
     kv_sim.concurrently(lambda: any(put_text() for _ in range(1000)))
 
@@ -144,6 +157,13 @@ def test_lock_in_a_pool(kv_sim, monkeypatch):
         monkeypatch.setattr("kvstore.testing.threads.BLOCKED_S", 0.2)
         pool.submit(hold).result()
 
+@pytest.mark.kvstore(real_threads=True)
+def test_real_pool(kv_sim, monkeypatch):
+    test_lock_in_a_pool(kv_sim, monkeypatch)
+
+@pytest.mark.kvstore(real_threads=True, nemesis="kill-worker")
+def test_real_pool_of_a_worker(kv_sim): ...
+
 def test_skipped(kv_sim):
     pytest.skip()
 
@@ -159,7 +179,7 @@ def test_each_kind_of_result(tmp_path):
     output = run_pytest(
         tmp_path, "-p", "asyncio", "--asyncio-mode=auto", "-o", "asyncio_default_fixture_loop_scope=function"
     )
-    assert "12 failed, 6 passed, 1 skipped, 1 xfailed, 1 error" in output, output
+    assert "16 failed, 6 passed, 1 skipped, 1 xfailed, 2 errors" in output, output
     sections = re.findall(r"^_+ [\w ]*?(test_\w+) _+$(.*?)(?=^[_=]{3})", output, re.MULTILINE | re.DOTALL)
     of = {name: " ".join(text.split()) for name, text in sections}
 
@@ -171,7 +191,9 @@ def test_each_kind_of_result(tmp_path):
     assert "NOT REPEATABLE" in of["test_kept_state"] and "It uses" not in of["test_kept_state"]
     assert "No fault was injected" in of["test_no_block"]
     assert "there is no fault kil;" in of["test_wrong_name"]
-    assert re.search(r"test_hidden_mistake: .* is INVALID: a value must be bytes", output)
+    assert re.search(r"is INVALID: a value must be bytes.* add invalid_calls=True", of["test_hidden_mistake"])
+    assert "Seed 0: The call at" in of["test_mistake_of_an_earlier_seed"]
+    assert "no worker has made a call" in of["test_no_worker"]
     assert "100 times in a row, and a retry does not help: a value must be bytes" in of["test_endless_retry"]
     assert "nothing was sent. Let the test request kv_sim" in of["test_forgotten_fixture"]
     assert "No worker was killed or paused. That needs kill-worker" in output
@@ -181,7 +203,8 @@ def test_each_kind_of_result(tmp_path):
     assert "put('k31'" in of["test_named_key"] and "put('k3'" not in of["test_named_key"]
     assert "take(timeout=100) -> STILL WAITING" in of["test_hanging"] and "starve at " in of["test_hanging"]
     assert re.search(r"cannot run in virtual time: test_socket at .* uses a socket", of["test_socket"])
-    assert re.search(r"test_lock_in_a_pool: .* on real threads, .* blocked at \S+test_it.py:", output)
+    assert re.search(r"blocked at \S+test_it.py:.* add real_threads=True", of["test_lock_in_a_pool"])
+    assert "test_real_pool: 2 seeds" in output and "real_threads out of" in of["test_real_pool_of_a_worker"]
 
     (report,) = tmp_path.rglob("test_race-*.html")
     assert "&lt;n&gt;" in report.read_text("utf-8") and "<n>" not in report.read_text("utf-8")
