@@ -147,6 +147,7 @@ class AsyncElection(Generic[V]):
         Without a timeout it also waits through outages and restores. Raises LockHeld if another candidate leads until
         the timeout, which may be 0, and LockLost if `resign` is called meanwhile. After a loss it can be called again.
         """
+        self._location.check_plain_call()
         if self.is_leader or self._is_campaigning():
             raise InvalidRequest(f"this candidate already leads or campaigns for {self._name!r}: resign first")
 
@@ -172,6 +173,7 @@ class AsyncElection(Generic[V]):
 
     async def resign(self, *, timeout: Duration | None = None) -> None:
         """Give up the leadership or the campaign, if there is one. This candidate does not lead even after an error."""
+        self._location.check_plain_call()
         if self._campaign is not None and self._is_campaigning():
             self._campaign.cancel()
             await asyncio.wait([self._campaign])
@@ -184,6 +186,7 @@ class AsyncElection(Generic[V]):
 
     async def leader(self, *, timeout: Duration | None = None) -> Leader[V] | None:
         """Return the current leader, or None if there is none."""
+        self._location.check_plain_call()
         check_mode(await self._location.info(timeout))
         data = await self._location.keys.get(self._name, timeout=timeout)
         return self._leader_of(_announcement_in(data))

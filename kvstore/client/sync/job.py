@@ -72,6 +72,7 @@ class Job(Handle, Generic[V]):
         self._thread.run(self._inner.extend(visibility))
 
     def __enter__(self) -> Self:
+        self._inner._store.location.check_plain_call("job.finish(tx=tx), with the block around the function")
         try:
             self._thread.run(self._inner._begin_block())
         except BaseException as error:

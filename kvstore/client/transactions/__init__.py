@@ -10,7 +10,8 @@
 
 `leaderless.py` adds the keys of leaderless keyspaces to an attempt.
 `leases.py` renews its locks.
-`joining.py` and `nesting.py` handle a transactional function that is called with and without the enclosing transaction.
+`scopes.py` refuses the calls of a transactional function that bypass its transaction.
+`joining.py` finds the transaction that such a function is given, and `savepoints.py` makes that call atomic.
 `lock_turn.py` uses the locks of transactions to queue the clients that wait for a distributed lock.
 `acquisition.py` has the state of one of them.
 
