@@ -133,6 +133,7 @@ def test_each_call_at_a_stale_replica(kind):
         enumerated.audits,
         enumerated.endings_of_transactions,
         enumerated.nested_transactions,
+        enumerated.side_calls_in_retried_functions,
         enumerated.vanishing_clients,
     ],
 )

@@ -6,11 +6,12 @@ take turns, so that each sees the others as a whole, and can be undone alone.
 A write belongs to the call in whose context it is made, so also to one that has started the writing task.
 """
 
-from asyncio import Future, timeout
+from asyncio import Future, get_running_loop, timeout
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
+from kvstore.client.transactions.scopes import open_scopes
 from kvstore.core.errors import TransactionError
 from kvstore.data_model.commands import Command
 
@@ -46,7 +47,7 @@ class Savepoint:
         attempt = self._attempt
         if not self._calls.try_to_begin(self):
             await attempt.runtime.direct_calls.move_to_loop()
-            self.turn = attempt.runtime.loop.create_future()
+            self.turn = get_running_loop().create_future()
             self._calls.wait(self)
             with suppress(TimeoutError):
                 async with timeout(attempt.expires_at - attempt.runtime.clock()):
@@ -56,11 +57,13 @@ class Savepoint:
             attempt.check()
         self.follows_writes = bool(attempt.read_write_set.writes)
 
-    def note_write(self, written: "ReadWriteSet", key: "RoutedKey", *, is_own: bool) -> None:
-        if not is_own:
-            self._has_foreign_writes = True
-        elif key not in self._before:
+    def note_own_write(self, written: "ReadWriteSet", key: "RoutedKey") -> None:
+        if key not in self._before:
             self._before[key] = written.commands_of(key)
+
+    def note_foreign_write(self, *, has_context: bool) -> None:
+        """Such a write may rest on those of this call. One without a context may come from its thread pool."""
+        self._has_foreign_writes |= bool(self._before) or not has_context
 
     def keep_writes(self) -> None:
         """Let the writes so far outlast an exception, as after the commit of a function that has not joined."""
@@ -82,7 +85,7 @@ class Savepoint:
             return
 
         written = self._attempt.read_write_set
-        if self._has_foreign_writes:  # they may rest on the writes of this call, or come from its thread pool
+        if self._has_foreign_writes:
             message = (
                 "a joined function has failed while another task or thread wrote, so it cannot be undone; nothing was "
                 "written: make those writes in a transactional function that is given tx, or do not catch the exception"
@@ -104,7 +107,7 @@ class JoinedCalls:
         self._waiting: dict[Savepoint, None] = {}
         """In the order of their arrival."""
 
-    def __bool__(self) -> bool:
+    def is_any_running(self) -> bool:
         return bool(self._running)
 
     def around(self, savepoint: Savepoint | None) -> set[Savepoint]:
@@ -112,10 +115,13 @@ class JoinedCalls:
         return {savepoint, *savepoint.callers} if savepoint and savepoint.belongs_to(self) else set()
 
     def try_to_begin(self, savepoint: Savepoint) -> bool:
-        may_begin = savepoint.callers.issuperset(self._running)
+        may_begin = self._may_begin(savepoint)
         if may_begin:
             self._running.append(savepoint)
         return may_begin
+
+    def _may_begin(self, savepoint: Savepoint) -> bool:
+        return savepoint.callers.issuperset(self._running)
 
     def wait(self, savepoint: Savepoint) -> None:
         self._waiting[savepoint] = None
@@ -145,4 +151,7 @@ class JoinedCalls:
         if any(each.has_failed for each in writers):
             raise TransactionError("this task was started by a joined function that has failed; nothing was written")
         for each in self._running:
-            each.note_write(written, key, is_own=each in writers)
+            if each in writers:
+                each.note_own_write(written, key)
+            else:
+                each.note_foreign_write(has_context=bool(writers or open_scopes.get()))

@@ -120,11 +120,16 @@ def _binding_scopes(view: "KeyspaceView[Any]") -> Iterator[Scope]:
 
 _SUBSTITUTES: Final = {
     "exists": "read(…).exists",
-    "write": "put(…)",
-    "put_many": "put(…) in a loop",
-    "delete_range": "delete(…) in a loop",
     "read_many": "get_many(…)",
+    "begin_scan": "scan(…)",
+    "write": "put(…)",
+    "resolve": "put(…)",
+    "erase": "delete(…)",
+    "put_many": "put(…) in a loop",
+    "batch": "put(…) in a loop",
+    "delete_range": "delete(…) in a loop",
 }
+"""By method or handle, the replacements for what a transaction lacks."""
 
 
 def _call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]") -> str:
@@ -137,7 +142,7 @@ def _call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]") -> str:
 
     # A handle such as `Counter` comes from the method of the same name.
     handle = "" if owner.endswith(("Space", "Client")) else owner.lower()
-    call = f"{handle}(…).{method}(…)" if handle else _SUBSTITUTES.get(method, f"{method}(…)")
+    call = _SUBSTITUTES.get(handle or method, f"{handle}(…).{method}(…)" if handle else f"{method}(…)")
     if not hasattr(AsyncTransactionSpace, call.partition("(")[0]):
         return ""
 

@@ -76,9 +76,8 @@ class _Writer:
 
     def _body(self, names, workers_max, client="first"):
         def call():
-            return self._call(
-                names, via=self._one_of("plain", "plain", "joined"), client=client, cancel_ms=self._cancel_ms()
-            )
+            via = self._one_of("plain", "plain", "plain", "joined", "joined", "failing")
+            return self._call(names, via=via, client=client, cancel_ms=self._cancel_ms())
 
         return self._several(lambda: self._several(lambda: self._several(call, 2), workers_max), 2)
 
@@ -133,17 +132,23 @@ class _Writer:
         writers = self._several(lambda: (replace(worker(writes, 0, 20), ending="return"),), 2)
         return (*writers, (worker(reads, 10, 60),))
 
-    def _nested_transaction(self):
+    def _retried_function(self):
+        """A function that runs again has a part that bypasses it or fails. Another client's transaction competes."""
         names = calls_in_transactions(self._kind)[:4]
-        before = self._call(names)
         inner = self._transaction((((self._call(names),),),))
-        inner = replace(inner, form=self._one_of("transactional", "run_transaction"))  # a block would be a mere rival
-        return ((self._transaction((((before, inner, self._call(names)),),)),),)
+        side = self._one_of(inner, self._call(names, via="bypassing"), self._call(names, via="failing"))
+        function = self._transaction(
+            (((self._call(names), side, self._call(names)),),), conflicts=self._one_of(0, 1, 2)
+        )
+
+        client = isolated_client(self._kind)
+        rival = self._transaction(self._body(names, 1, client), client=client)
+        return ((replace(function, form=self._one_of("transactional", "run_transaction")),), (rival,))
 
     def _step(self):
         shapes = [self._sequence, self._sequence, self._concurrent_calls]
         if calls_in_transactions(self._kind):
-            shapes += [self._shared_transaction, self._concurrent_transactions, self._audit, self._nested_transaction]
+            shapes += [self._shared_transaction, self._concurrent_transactions, self._audit, self._retried_function]
         return self._one_of(*shapes)()
 
     def _step_after(self, event):

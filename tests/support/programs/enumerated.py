@@ -172,12 +172,24 @@ def endings_of_transactions(kind):
 
 
 def nested_transactions(kind):
-    """A function calls another without its transaction, and that changes the same key or the other one."""
+    """A function is called without the transaction around it."""
     debit, credit = _transfer(kind)
-    for key, form, strategy, style in product(KEYS, FORMS, strategies_of(kind), ("tasks", "threads")):
-        inner = _transaction(kind, 13, replace(debit, number=12, key=key))
+    for form, strategy, style in product(FORMS, strategies_of(kind), ("tasks", "threads")):
+        inner = _transaction(kind, 13, replace(debit, number=12))
         outer = _transaction(kind, 14, debit, inner, credit, form=form, strategy=strategy)
         yield _program("present", in_turn(outer), style=style)
+
+
+def side_calls_in_retried_functions(kind):
+    """A function makes a call without `tx`, or catches the exception of a joined one. It runs again, beside a rival."""
+    debit, credit = _transfer(kind)
+    client = isolated_client(kind)
+    rival = _transaction(kind, 15, replace(debit, number=14, client=client), client=client)
+    ways = product(calls_in_transactions(kind), ("bypassing", "failing"), (("tasks", 1), ("threads", 2)))
+    for name, via, (style, conflicts) in ways:
+        if via == "failing" or name in plain_calls(kind):
+            function = _transaction(kind, 13, debit, Call(12, name, via=via), credit, conflicts=conflicts)
+            yield _program("present", at_once(function, rival), style=style)
 
 
 def slow_transactions(kind):

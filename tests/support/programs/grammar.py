@@ -60,7 +60,9 @@ class Call:
     """Selects among the earlier results, siblings or members that the call may take as its argument."""
     pause_ms: int = 0
     via: str = "plain"
-    """Or `session`; or `joined`, in a transactional function that is given the transaction."""
+    """Or `session`. In a transaction also `joined`, in a transactional function that is given it; `failing`, in such a
+    function that then raises an exception, which its caller catches; and `bypassing`, on the client instead of `tx`.
+    """
     client: str = "first"
     """`first` is near the first node, and `second` near the last. The session moves between them by its token."""
     cancel_ms: float | None = None

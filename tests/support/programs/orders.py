@@ -1,6 +1,7 @@
 """Searches for an order of a program's concurrent calls in which the reference gives the observed results."""
 
 from contextlib import suppress
+from itertools import permutations
 
 from tests.support.programs.grammar import KEYS, Call, Event, Transaction, parts_of
 from tests.support.programs.reference import Meaning, Raises, content_of, shown
@@ -111,42 +112,38 @@ class _Order:
         for part in parts:
             if part is not parts[0]:
                 yield
-            if isinstance(part, Call):
+            result = self._observed.results.get(part.number)
+            if isinstance(part, Transaction) or part.via == "bypassing":
+                expect(result == "InvalidRequest")
+            elif part.via == "failing":  # it leaves nothing behind
+                expect(result in ("Abort", "cancelled", "WrongType"))
+            else:
                 list(self._call(part, state, in_transaction=True))  # no other call runs in between
 
     def _transaction(self, transaction, state):
         result = self._observed.results[transaction.number]
         parts = parts_of(transaction)
-        inner = next((part for part in parts if isinstance(part, Transaction)), None)
-        if inner is not None:
-            self._nested(transaction, inner, state)
-        elif any(part.name == "rollback" for part in parts):
+        if any(isinstance(part, Call) and part.name == "rollback" for part in parts):
             # A joined function has rolled back. Its caller must not believe that it has committed.
             own_ending = {"raise": "Abort", "rollback": None}.get(transaction.ending, "TransactionError")
             expect(result in ("TransactionError", own_ending))
         elif result == "TransactionConflict":
             expect(self._has_rivals and transaction.form == "transaction")
-        elif result == "TransactionError":  # the cancelled write of a document fails its transaction
-            expect(any(part.name == "documents:add" and part.cancel_ms is not None for part in parts))
+        elif result == "TransactionError":
+            # The cancelled write of a document fails its transaction. So does a joined function that cannot be undone.
+            has_cancelled_document = any(part.name == "documents:add" and part.cancel_ms is not None for part in parts)
+            expect(has_cancelled_document or any(map(self._has_failure_beside_plain_call, transaction.steps)))
         elif result != "cancelled" or self.choose([False, True]):
             yield from self._attempt(transaction, state)
 
-    def _nested(self, outer, inner, state):
-        """Each of the two takes effect once, however often the outer one runs. Only a shared key can prevent that."""
-        before, _, after = parts_of(outer)
-        (inner_call,) = parts_of(inner)
-        results = self._observed.results
+    def _has_failure_beside_plain_call(self, workers):
+        def has_failed(call):
+            return call.via == "failing" or (call.via == "joined" and call.cancel_ms is not None)
 
-        if results[inner.number] == "InvalidRequest":  # it would wait for ever for the lock of its caller
-            expect(outer.strategy == "pessimistic" and inner_call.key == before.key)
-            effective = [outer]
-        elif results[outer.number] == "TransactionConflict":
-            expect(outer.form == "transaction")
-            expect(self._kind.conflicts == "crdt" or inner_call.key in (before.key, after.key))
-            effective = [inner]
-        else:
-            effective = [inner, outer]
-        self.interleave([self._attempt(each, state) for each in effective])
+        return any(
+            any(map(has_failed, one)) and any(call.via == "plain" for call in other)
+            for one, other in permutations(workers, 2)
+        )
 
     def _attempt(self, transaction, state):
         """Run the body on a copy of the data. The reads must be of one state, even if it ends with an exception."""

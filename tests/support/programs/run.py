@@ -197,13 +197,21 @@ class _Run:
         return self._session
 
     async def _call(self, call, tx):
+        async def fail(tx):
+            await make(call, tx, self)
+            raise Abort
+
         db = self._spaces[call.client]
         try:
+            if call.via == "bypassing":
+                return await make(call, db, self)
+            if call.via == "failing":
+                return await done(db.transactional(self._function(fail))(tx))
             if call.via == "joined":
                 return await done(db.transactional(self._function(lambda tx: make(call, tx, self)))(tx))
             return await make(call, tx or (self._session_at(call.client) if call.via == "session" else db), self)
         except (Abort, KvError) as error:
-            if tx and isinstance(error, TransactionError | InvalidRequest):
+            if tx and call.via != "bypassing" and isinstance(error, TransactionError | InvalidRequest):
                 raise
             if isinstance(error, PreconditionFailed) and not call.name.startswith("batch:"):
                 return f"PreconditionFailed, with {shown(error.current, self.began)}"

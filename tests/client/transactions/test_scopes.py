@@ -1,0 +1,206 @@
+"""A transactional function reaches data only through its `tx`."""
+
+import asyncio
+from contextlib import nullcontext
+from inspect import getattr_static, isfunction
+
+import pytest
+
+import kvstore
+from kvstore import codecs
+from kvstore.client.sync.space import Space
+from kvstore.errors import InvalidRequest
+from kvstore.testing import SimCluster
+
+ELSEWHERE = "make this call before or after the function"
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def db(cluster):
+    return cluster.client()
+
+
+def fill_batch(db):
+    with db.batch() as batch:
+        batch.put("a", b"1")
+
+
+REFUSED = {
+    "get": (lambda db: db.get("a"), "tx.get(…)"),
+    "read": (lambda db: db.read("a"), "tx.read(…)"),
+    "exists": (lambda db: db.exists("a"), "tx.read(…).exists"),
+    "get_many": (lambda db: db.get_many(["a"]), "tx.get_many(…)"),
+    "read_many": (lambda db: db.read_many(["a"]), "tx.get_many(…)"),
+    "scan": (lambda db: list(db.scan()), "tx.scan(…)"),
+    "scan_records": (lambda db: list(db.scan_records()), "tx.scan(…)"),
+    "history": (lambda db: db.history("a"), ELSEWHERE),
+    "put": (lambda db: db.put("a", b"1"), "tx.put(…)"),
+    "write": (lambda db: db.write("a", b"1"), "tx.put(…)"),
+    "resolve": (lambda db: db.resolve("a", b"1"), "tx.put(…)"),
+    "put_many": (lambda db: db.put_many({"a": b"1"}), "tx.put(…) in a loop"),
+    "update": (lambda db: db.update("a", lambda old: b"1"), "tx.update(…)"),
+    "delete": (lambda db: db.delete("a"), "tx.delete(…)"),
+    "erase": (lambda db: db.erase("a"), "tx.delete(…)"),
+    "delete_range": (lambda db: db.delete_range("a"), "tx.delete(…) in a loop"),
+    "increment": (lambda db: db.increment("a"), "tx.increment(…)"),
+    "append": (lambda db: db.append("a", b"1"), "tx.append(…)"),
+    "swap": (lambda db: db.swap("a", b"1"), "tx.swap(…)"),
+    "pop": (lambda db: db.pop("a"), "tx.pop(…)"),
+    "expire": (lambda db: db.expire("a", 5), "tx.expire(…)"),
+    "persist": (lambda db: db.persist("a"), "tx.persist(…)"),
+    "batch": (fill_batch, "tx.put(…) in a loop"),
+    "counter": (lambda db: db.counter("a").add(), "tx.counter(…).add(…)"),
+    "set": (lambda db: db.set("a").add("x"), "tx.set(…).add(…)"),
+    "hash": (lambda db: db.hash("a").value(), "tx.hash(…).value(…)"),
+    "members": (lambda db: db.members("a").add("x"), "tx.members(…).add(…)"),
+    "documents": (lambda db: db.documents("d/", dict).put("a", {}), "tx.documents('d/', …).put(…)"),
+    "space": (lambda db: db.space("p:").get("a"), "tx.space('p:').get(…)"),
+    "codec": (lambda db: db.space(codec=codecs.json).get("a"), "tx.space('', codec=…).get(…)"),
+    "keyspace": (lambda db: db.keyspace("log").put("a", b"1"), "tx.keyspace('log').put(…)"),
+    "with_options": (lambda db: db.with_options(timeout=1).get("a"), "tx.get(…)"),
+    "session": (lambda db: db.session().get("a"), "tx.get(…)"),
+    "transaction": (lambda db: db.transaction(), "function(tx, …)"),
+    "run_transaction": (lambda db: db.run_transaction(lambda tx: None), "function(tx, …)"),
+    "transactional": (lambda db: db.transactional(fill_batch)(), "fill_batch(tx, …)"),
+    "queue": (lambda db: db.queue("q").put(b"1"), "queue.put(…, tx=tx)"),
+    "take": (lambda db: db.queue("q").take(timeout=0), ELSEWHERE),
+    "lock": (lambda db: db.lock("l").acquire(), ELSEWHERE),
+    "lease": (lambda db: db.lease(5).put("a", b"1"), ELSEWHERE),
+    "election": (lambda db: db.election("e").campaign(b"1"), ELSEWHERE),
+}
+NOT_TRIED = {
+    "they are allowed": "info where replicas partitions why_not_gc outcome watch mirror",
+    "they take the path of one above": "edit read_stored register multi_register flag maximum minimum map",
+    "they are loops over other calls": "parameters to_arrow write_arrow mapping",
+}
+
+
+def test_each_method_of_a_space_is_decided():
+    methods = {name for name in dir(Space) if name[0] != "_" and isfunction(getattr_static(Space, name))}
+    assert methods <= {*REFUSED, *" ".join(NOT_TRIED.values()).split()}
+
+
+@pytest.mark.detects("function-uses-only-tx")
+def test_a_call_without_tx_is_refused_and_the_error_shows_the_corrected_one(db):
+    db.create_keyspace("log")
+    wrong = {}
+    for name, (call, corrected) in REFUSED.items():
+        with pytest.raises(InvalidRequest, match=r"nothing was sent.*kvstore\.independent") as refused:
+            db.run_transaction(lambda tx, call: call(db), call)
+        if corrected not in str(refused.value):
+            wrong[name] = str(refused.value)
+    assert not wrong
+    assert not [*db.scan(), *db.keyspace("log").scan()]
+
+
+def test_an_embedded_database_refuses_the_reads_that_need_no_request(tmp_path):
+    with kvstore.open(tmp_path) as db:
+        db.get("a")
+        with pytest.raises(InvalidRequest, match=r"write tx\.get\("):
+            db.run_transaction(lambda tx: db.get("a"))
+        assert db.get("a") is None
+
+
+def test_an_independent_call_takes_effect_once_although_the_function_raises_on_its_key(db):
+    db.create_keyspace("users")
+
+    @db.transactional
+    def log_in(tx):
+        tx.keyspace("users").get("password")
+        tx.get("failures")
+        with kvstore.independent():
+            db.increment("failures")
+        raise PermissionError
+
+    with pytest.raises(PermissionError):
+        log_in()
+    assert db.get("failures") == b"1"
+
+
+def test_a_block_allows_plain_calls_but_no_function_without_tx(db):
+    add = db.transactional(lambda tx: tx.increment("a"))
+    with db.transaction():
+        db.put("b", b"1")
+        with pytest.raises(InvalidRequest, match=r"\(tx, …\)"):
+            add()
+        with kvstore.independent():
+            add()
+    assert add() == 2
+
+
+def test_the_change_of_a_plain_update_may_use_the_client(db):
+    db.put("name", b"Ada")
+    assert db.update("copy", lambda old: db.get("name")) == b"Ada"
+    assert db.documents("u/", dict).update("1", lambda old: {"name": db.get("name").decode()}) == {"name": "Ada"}
+
+
+def test_a_function_may_make_administrative_calls(db):
+    @db.transactional
+    def inspect(tx):
+        db.create_keyspace("log", if_absent=True)
+        return db.info().mode, db.where("a").partition >= 0, len(db.nodes()), len(db.replicas("a").copies)
+
+    assert inspect() == ("leader", True, 1, 1)
+
+
+def test_renewals_watches_and_mirrors_continue_during_a_function(cluster, db):
+    db.queue("q").put(b"1")
+    with db.lock("l", ttl=3) as lock, db.queue("q", visibility=3).take() as job, db.watch("a", group="g") as events:
+
+        @db.transactional
+        def work(tx):
+            with db.mirror("a") as mirror:
+                cluster.client().put("a", b"1")
+                cluster.sleep(20)
+                lock.renew()
+                job.extend()
+                job.finish(tx=tx)
+                return next(events).value, mirror["a"], lock.lost
+
+        assert work() == (b"1", b"1", False)
+    assert db.queue("q").take(timeout=5) is None
+
+
+def test_a_refused_release_leaves_the_lock_and_the_job_held(db):
+    db.queue("q").put(b"1")
+    with db.lock("l") as lock, db.queue("q").take() as job:
+        for end in (lock.release, job.finish, job.retry, job.reject):
+            with pytest.raises(InvalidRequest, match="nothing was sent"):
+                db.run_transaction(lambda tx, end: end(), end)
+        assert not lock.lost
+    assert db.queue("q").take(timeout=60) is None
+
+
+@pytest.mark.parametrize(("around", "mails"), [(nullcontext, b"1"), (kvstore.independent, b"2")])
+def test_only_the_task_of_the_committed_attempt_writes(cluster, around, mails):
+    db, other, tasks = cluster.async_client(), cluster.async_client(), []
+
+    async def send_mail():
+        await asyncio.sleep(5)
+        await db.increment("mails")
+
+    @db.transactional
+    async def order(tx):
+        await tx.increment("a")
+        with around():
+            tasks.append(asyncio.create_task(send_mail()))
+        if len(tasks) == 1:
+            await other.increment("a")
+
+    async def main():
+        await order()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        return await db.get("mails")
+
+    assert cluster.run(main()) == mails
+
+
+def test_a_thread_that_inherits_the_context_is_refused_too(tmp_path):
+    with kvstore.open(tmp_path) as db, pytest.raises(InvalidRequest, match=r"write tx\.put\("):
+        db.run_transaction(lambda tx: asyncio.run(asyncio.to_thread(db.put, "a", b"1")))
