@@ -10,7 +10,7 @@
 
 `leaderless.py` adds the keys of leaderless keyspaces to an attempt.
 `leases.py` renews its locks.
-`scopes.py` refuses the calls of a transactional function that bypass its transaction.
+`scopes.py` refuses the calls that bypass the transaction of a function, with the help of `corrected_call.py`.
 `joining.py` finds the transaction that such a function is given, and `savepoints.py` makes that call atomic.
 `lock_turn.py` uses the locks of transactions to queue the clients that wait for a distributed lock.
 `acquisition.py` has the state of one of them.

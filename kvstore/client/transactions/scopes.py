@@ -4,13 +4,12 @@ Such a function may run many times. A write without `tx` would be repeated, and 
 So its client refuses both before it sends anything, unless the application has marked them with `independent`.
 """
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from traceback import walk_stack
 from typing import TYPE_CHECKING, Any, Final
 
+from kvstore.client.transactions.corrected_call import call_with_tx
 from kvstore.core.errors import InvalidRequest
 
 if TYPE_CHECKING:
@@ -85,7 +84,7 @@ def check_plain_call(view: "KeyspaceView[Any]", corrected: str | None = None) ->
                 "start it after the function has returned, or in `with kvstore.independent():`"
             )
 
-        corrected = _call_with_tx(view, scope.view) if corrected is None else corrected
+        corrected = call_with_tx(view, scope.view) if corrected is None else corrected
         step = f"write {corrected}" if corrected else "make this call before or after the function"
         raise InvalidRequest(
             f"a transactional function may run again, so it reaches data only through its tx; nothing was sent: "
@@ -114,61 +113,3 @@ def _binding_scopes(view: "KeyspaceView[Any]") -> Iterator[Scope]:
             scope.note_independent_call()
         else:
             yield scope
-
-
-# --- the corrected call, for the message ------------------------------------------------------------------------------
-
-_SUBSTITUTES: Final = {
-    "exists": "read(…).exists",
-    "read_many": "get_many(…)",
-    "begin_scan": "scan(…)",
-    "write": "put(…)",
-    "resolve": "put(…)",
-    "erase": "delete(…)",
-    "put_many": "put(…) in a loop",
-    "batch": "put(…) in a loop",
-    "delete_range": "delete(…) in a loop",
-}
-"""By method or handle, the replacements for what a transaction lacks."""
-
-
-def _call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]") -> str:
-    """Return the application's present call as a call on `tx`; empty if a transaction has no such method."""
-    from kvstore.client.aio.transaction import AsyncTransactionSpace  # it imports this module
-
-    owner, method = _public_method()
-    if method in ("transaction", "run_transaction"):
-        return "function(tx, …) instead of beginning another transaction"
-
-    # A handle such as `Counter` comes from the method of the same name.
-    handle = "" if owner.endswith(("Space", "Client")) else owner.lower()
-    call = _SUBSTITUTES.get(handle or method, f"{handle}(…).{method}(…)" if handle else f"{method}(…)")
-    if not hasattr(AsyncTransactionSpace, call.partition("(")[0]):
-        return ""
-
-    space = "tx"
-    if used.keyspace != of_tx.keyspace or not used.prefix.startswith(of_tx.prefix):
-        space = f"tx.keyspace({used.keyspace!r})"
-        of_tx = of_tx.of_keyspace(used.keyspace)
-    rest = used.prefix.removeprefix(of_tx.prefix)
-    prefix = repr(rest.decode() if rest.isascii() else rest)
-
-    if handle == "documents":
-        return f"{space}.documents({prefix}, …).{method}(…)"
-    if used.codec is not of_tx.codec:
-        return f"{space}.space({prefix}, codec=…).{call}"
-    return f"{space}.space({prefix}).{call}" if rest else f"{space}.{call}"
-
-
-def _public_method() -> tuple[str, str]:
-    """Return the class, without "Async", and the name of the method through which the present call has entered."""
-    owner = method = ""
-    for frame, _ in walk_stack(sys._getframe()):  # noqa: SLF001
-        module = str(frame.f_globals.get("__name__"))
-        if not module.startswith("kvstore."):
-            break
-        name, _, function = frame.f_code.co_qualname.partition(".")
-        is_public = function.isidentifier() and not function.startswith("_")
-        if is_public and (name.startswith("Async") or name in ("DataSpace", "Documents")):
-            owner, method = name.removeprefix("Async"), function
-    return owner, method

@@ -151,7 +151,8 @@ def test_a_function_may_make_administrative_calls(db):
 
 def test_renewals_watches_and_mirrors_continue_during_a_function(cluster, db):
     db.queue("q").put(b"1")
-    with db.lock("l", ttl=3) as lock, db.queue("q", visibility=3).take() as job, db.watch("a", group="g") as events:
+    lock = db.lock("l", ttl=3, renew=True)
+    with lock, db.queue("q", visibility=3).take() as job, db.watch("a", group="g") as events:
 
         @db.transactional
         def work(tx):

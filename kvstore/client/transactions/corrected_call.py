@@ -1,0 +1,68 @@
+"""Finds the call on `tx` that replaces a refused one. Only the text of the error depends on it."""
+
+import sys
+from traceback import walk_stack
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from kvstore.client.aio.view import KeyspaceView
+
+_SPACES: Final = ("Space", "Client", "KeyspaceView", "ScanCursor")
+"""The endings of classes whose methods are calls on a space. A blocking `update` or `scan` enters by the last two."""
+_SUBSTITUTES: Final = {
+    "exists": "read(…).exists",
+    "read_many": "get_many(…)",
+    "begin_scan": "scan(…)",
+    "first_chunk": "scan(…)",
+    "chunk": "scan(…)",
+    "read_for_update": "update(…)",
+    "write": "put(…)",
+    "resolve": "put(…)",
+    "erase": "delete(…)",
+    "put_many": "put(…) in a loop",
+    "batch": "put(…) in a loop",
+    "delete_range": "delete(…) in a loop",
+}
+"""By method or handle, the replacements for what a transaction lacks."""
+
+
+def call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]") -> str:
+    """Return the application's present call as a call on `tx`; empty if a transaction has no such method."""
+    from kvstore.client.aio.transaction import AsyncTransactionSpace  # it imports this module, through scopes.py
+
+    owner, method = _public_method()
+    if method in ("transaction", "run_transaction"):
+        return "function(tx, …) instead of beginning another transaction"
+
+    # A handle such as `Counter` comes from the method of the same name.
+    handle = "" if owner.endswith(_SPACES) else owner.lower()
+    call = _SUBSTITUTES.get(handle or method, f"{handle}(…).{method}(…)" if handle else f"{method}(…)")
+    if not hasattr(AsyncTransactionSpace, call.partition("(")[0]):
+        return ""
+
+    space = "tx"
+    if used.keyspace != of_tx.keyspace or not used.prefix.startswith(of_tx.prefix):
+        space = f"tx.keyspace({used.keyspace!r})"
+        of_tx = of_tx.of_keyspace(used.keyspace)
+    rest = used.prefix.removeprefix(of_tx.prefix)
+    prefix = repr(rest.decode() if rest.isascii() else rest)
+
+    if handle == "documents":
+        return f"{space}.documents({prefix}, …).{method}(…)"
+    if used.codec is not of_tx.codec:
+        return f"{space}.space({prefix}, codec=…).{call}"
+    return f"{space}.space({prefix}).{call}" if rest else f"{space}.{call}"
+
+
+def _public_method() -> tuple[str, str]:
+    """Return the class, without "Async", and the name of the method through which the present call has entered."""
+    owner = method = ""
+    for frame, _ in walk_stack(sys._getframe()):  # noqa: SLF001
+        module = str(frame.f_globals.get("__name__"))
+        if not module.startswith("kvstore."):
+            break
+        name, _, function = frame.f_code.co_qualname.partition(".")
+        is_public = function.isidentifier() and not function.startswith("_")
+        if is_public and (name.startswith("Async") or name.endswith((*_SPACES, "Documents"))):
+            owner, method = name.removeprefix("Async"), function
+    return owner, method
