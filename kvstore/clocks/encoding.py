@@ -52,7 +52,7 @@ def encode_merged(
 ) -> bytes:
     """Encode a value for readers, with the times at which its first and its last part expire; 0: never.
 
-    The sibling has one of these times. The other is the third element of the record, which older clients ignore.
+    The sibling has one of these times. The other is the third element of the record.
 
     `shown` is the context without hidden parts. Its pairs precede those of `context`, which replace them in older
     clients. So that each is replaced, a single write has a negative counter in place of a negative actor.
@@ -66,7 +66,7 @@ def encode_merged(
 
 
 def _row_of(sibling: Sibling, fields_min: int) -> tuple[object, ...]:
-    """Leave out unused fields, so that releases which do not know them compute the same bytes and digests."""
+    """Leave out unused fields, so that a record keeps the bytes and digests with which it was stored."""
     row = msgspec.structs.astuple(sibling)
     if sibling.renewed:
         return row

@@ -1,7 +1,7 @@
 """Overwrites: puts with `replace=True`, which also replace the earlier writes of their own client.
 
 Such a put has the context of a read. That read misses the client's concurrent puts, and after a failover those that
-only another multi-leader replica has. So from format level 8 on, a prefix of the context asks for more:
+only another multi-leader replica has. So a prefix of the context asks for more:
 
     OWN        the replica that accepts the put removes the earlier values of the client that it has
     STRANDED   so it does, and it marks the new value, which then hides those that arrive later (`Versions.writes`)

@@ -28,9 +28,7 @@ HISTORY_MAX: Final = 8
 UNUSED_RESETS_MAX: Final = 256
 """Removed parts that a key keeps in case an addition is in transit, beside those of the latest removal."""
 EXACT_DELETE: Final = 1
-"""The `timestamp` of a delete that is refused unless it removes exactly what its context has seen. Older clients do not
-set it, because those of version 0.5 send the same command for a plain `delete`, which must not fail.
-"""
+"""The `timestamp` of a delete that is refused unless it removes exactly what its context has seen."""
 
 Path = tuple[str, ...]
 

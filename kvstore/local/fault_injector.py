@@ -112,9 +112,7 @@ def _collect_answers(
 def _refusal(node: NodeRecord, error: Any) -> InvalidRequest | None:
     """Return the error for a definite refusal, or None if the request can be retried."""
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-        return InvalidRequest(
-            f"{node.id} does not support fault injection: it was started without testing.faults, or is an older version"
-        )
+        return InvalidRequest(f"{node.id} does not support fault injection: it was started without testing.faults")
     return None if error.code() in _RETRYABLE else InvalidRequest(f"{node.id}: {error.details()}")
 
 

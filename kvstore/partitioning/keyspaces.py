@@ -1,7 +1,7 @@
 """Keyspaces: name, mode, limits, and the table of their partitions.
 
 `Settings` is what a user chooses, and `check_settings` validates it. `Keyspace` adds what the cluster assigns: an id,
-and the nodes of each partition. Some settings need a format level, which all nodes must read (`core/format_levels.py`).
+and the nodes of each partition.
 """
 
 import re
@@ -52,8 +52,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
 
     All modes: `replicas` is the number of nodes that hold each partition, `value_bytes_max` the longest value in bytes.
     Puts without a ttl get `ttl_ms`. While the rows of the current values take `quota_bytes`, no write may grow them.
-    For both, 0 is none, and other values need format level 2. With `hash_tags` (level 3), keys that have the same text
-    in braces share a partition (`hashing.py`). With `feed_retention_ms` (level 8), each replica of a partition keeps
+    For both, 0 is none. With `hash_tags`, keys that have the same text
+    in braces share a partition (`hashing.py`). With `feed_retention_ms`, each replica of a partition keeps
     its changes for that time, or until they take `feed_bytes_max`; 0 is the default size (`core/feed_retention.py`).
 
     Leader mode: superseded versions are kept for snapshot reads while they are among the newest `history_versions` of
@@ -62,7 +62,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
 
     Leaderless mode: `read_quorum` and `write_quorum` are the numbers of replicas that a read or a write needs (0: a
     majority). With `sloppy`, hints for replicas that are down count among them. `transactions` is `serializable`
-    if it has them (level 4).
+    if it has them.
 
     Multileader mode: `write_quorum` is the number of leaders that must have a write on disk before it is acknowledged
     (0: only the leader that took it). `topology` determines which leader sends to which
@@ -75,8 +75,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     (`crdt/merge_functions`).
 
     `is_dropping` marks a drop in progress (`server/admin/drop_keyspace.py`), `is_incomplete` a restore
-    (`client/backup/restore.py`). They change like settings, so that older nodes can ignore them. A keyspace
-    that `is_fenced` (level 8) takes no writes, because a copy is about to replace it (`cli/copying/replacing.py`).
+    (`client/backup/restore.py`). They change like settings. A keyspace
+    that `is_fenced` takes no writes, because a copy is about to replace it (`cli/copying/replacing.py`).
     """
 
     name: str

@@ -63,7 +63,7 @@ class SyncReplicas(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SyncHello(_message.Message):
-    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp", "keyspace_id", "hash_tags", "can_pause", "waiting_writes", "maybe_copied_at", "vectors", "level")
+    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "keyspace_id", "hash_tags", "can_pause", "waiting_writes", "maybe_copied_at", "vectors", "level")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -71,7 +71,6 @@ class SyncHello(_message.Message):
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     SESSION_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
-    STAMP_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     CAN_PAUSE_FIELD_NUMBER: _ClassVar[int]
@@ -86,7 +85,6 @@ class SyncHello(_message.Message):
     prefix: bytes
     session: int
     before: _containers.RepeatedScalarFieldContainer[int]
-    stamp: int
     keyspace_id: int
     hash_tags: bool
     can_pause: bool
@@ -94,4 +92,4 @@ class SyncHello(_message.Message):
     maybe_copied_at: int
     vectors: _containers.RepeatedScalarFieldContainer[bytes]
     level: int
-    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ..., keyspace_id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., can_pause: _Optional[bool] = ..., waiting_writes: _Optional[int] = ..., maybe_copied_at: _Optional[int] = ..., vectors: _Optional[_Iterable[bytes]] = ..., level: _Optional[int] = ...) -> None: ...
+    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., keyspace_id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., can_pause: _Optional[bool] = ..., waiting_writes: _Optional[int] = ..., maybe_copied_at: _Optional[int] = ..., vectors: _Optional[_Iterable[bytes]] = ..., level: _Optional[int] = ...) -> None: ...

@@ -4,9 +4,8 @@ from collections.abc import Callable, Collection, Sequence
 
 from msgspec.structs import replace
 
-from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
+from chaos.mutations.patching import Rule, combine, replace_with, wrap_with
 from kvstore.client.aio import group_watch
-from kvstore.client.backup.restore import RestoreRun
 from kvstore.client.rpc import routing
 from kvstore.data_model.change_feed import Cursor
 from kvstore.node.metadata.commands import keyspaces
@@ -68,10 +67,5 @@ RULES = (
             wrap_with(alter_keyspace, "check_alteration", _ignore_hash_tags),
             wrap_with(keyspaces, "check_alteration", _ignore_hash_tags),
         ),
-    ),
-    Rule(
-        "restores-check-tags-first",
-        "A restore drops no keyspace if the cluster cannot have the hash tags of the backup.",
-        replace_with(RestoreRun, "_check_hash_tags", do_nothing),
     ),
 )

@@ -267,7 +267,7 @@ COMMANDS = (
             "A TARGET that does not exist gets each setting of SOURCE that applies to its mode.\n"
             "--replace compares all keys, and refuses while SOURCE gets writes, or a consumer group has unhandled\n"
             "events. For its last check and the switch, the nodes refuse writes to SOURCE; if the command is killed,\n"
-            "that ends after 30 s. It needs all nodes, admin on both keyspaces, and format level 8."
+            "that ends after 30 s. It needs all nodes, and admin on both keyspaces."
         ),
     ),
 )

@@ -29,17 +29,16 @@ if TYPE_CHECKING:
 def split(context: Context, parsed: Parsed, name: str, hash_tags: bool | None) -> CliResult:
     """Run `keyspace alter --partitions`. With `hash_tags` None, that setting stays as it is."""
     partitions = parsed.number("partitions") or 0
-    force = parsed.flag("force")
     waits = not parsed.flag("no_wait")
     if parsed.flag("dry_run"):
-        return _report(context, context.client.splits.plan(name, partitions, hash_tags=hash_tags, force=force))
+        return _report(context, context.client.splits.plan(name, partitions, hash_tags=hash_tags))
 
     running = context.client.splits.show(name).running
     if running and running.split.partitions == partitions and hash_tags in (None, running.split.hash_tags):
         context.note(f"the split of {name} is running already")
     else:
-        plan = context.client.splits.plan(name, partitions, hash_tags=hash_tags, force=force)
-        running = _review_and_start(context, plan, force=force)
+        plan = context.client.splits.plan(name, partitions, hash_tags=hash_tags)
+        running = _review_and_start(context, plan)
     if running and not waits:
         message = f"OK  keyspace {name} is being split\n  {next_steps(name, running.split)}"
         return DoneResult(message=message, facts=plan_view.plan_document(running), raw=name)
@@ -62,7 +61,7 @@ def _report(context: Context, plan: "SplitPlan") -> ReportResult:
     return ReportResult(blocks=blocks, document=document, exit_code=REFUSED if plan.refusals else 0)
 
 
-def _review_and_start(context: Context, plan: "SplitPlan", *, force: bool) -> "SplitProgress | None":
+def _review_and_start(context: Context, plan: "SplitPlan") -> "SplitProgress | None":
     if plan.partitions == plan.partitions_before:
         context.note(review.summary(plan))
         return None
@@ -77,7 +76,7 @@ def _review_and_start(context: Context, plan: "SplitPlan", *, force: bool) -> "S
     context.confirm(f"Split {plan.name} into {plan.partitions} partitions{tags}? They cannot be merged again.")
 
     try:
-        return context.client.splits.start(plan.name, plan.partitions, hash_tags=plan.hash_tags, force=force)
+        return context.client.splits.start(plan.name, plan.partitions, hash_tags=plan.hash_tags)
     except KeyboardInterrupt:
         message = "interrupted: the split may have begun"
         raise CommandRefused(message, next_steps(plan.name, plan), INTERRUPTED) from None

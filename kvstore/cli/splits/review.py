@@ -59,7 +59,6 @@ def consequences(plan: "SplitPlan") -> Iterator[str]:
         yield f"Causal order holds only among {together}: a reader may see a write before one that it depends on."
     if plan.mode == "leader":
         yield "Versions, locks and history stay valid. A transaction that is open at the switch gets a conflict."
-        yield "Clients and commands before version 0.9 can no longer use the keyspace."
     yield "Watches continue, and events may repeat."
     if plan.consumer_groups is None:
         yield "The consumer groups could not be listed. They continue like watches."

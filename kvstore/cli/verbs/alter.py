@@ -50,8 +50,7 @@ PLAN_OPTIONS = (
     Option(
         "force",
         kind=ArgumentType.FLAG,
-        help="accept that leaderless reads may miss acknowledged writes; with -n, what the plan lists; with "
-        "--partitions, that older clients have lately used the keyspace",
+        help="accept that leaderless reads may miss acknowledged writes; with -n, what the plan lists",
     ),
     Option("no_wait", kind=ArgumentType.FLAG, help="-n, --partitions: end at once; the cluster continues by itself"),
 )
@@ -75,6 +74,8 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
             raise CommandRefused("only --hash-tags can change with --partitions", "use separate commands")
         if parsed.flag("stage"):
             raise CommandRefused("a split cannot be staged", "--dry-run shows its plan")
+        if parsed.flag("force"):
+            raise CommandRefused("a split cannot be forced; nothing was changed", "leave out --force")
         return split(context, parsed, name, settings.get("hash_tags"))
     if parsed.flag("dry_run"):
         raise CommandRefused("--dry-run is for --partitions; nothing was changed", "with -n, --stage shows the plan")
@@ -127,8 +128,6 @@ def _notes(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
     notes = [each for each in keyspaces.warnings_of(after) if each not in keyspaces.warnings_of(before)]
     if after.history_seconds > before.history_seconds or after.history_versions > before.history_versions:
         notes.append("the longer history begins now")
-    if after.hash_tags and not before.hash_tags:
-        notes.append("clients of releases without hash tags are now refused in this keyspace")
     if after.ttl_ms != before.ttl_ms:
         notes.append("stored values keep their expiry, or lack of one")
     if quorums_overlap(settings_of(after)) and not quorums_overlap(settings_of(before)):
@@ -182,6 +181,5 @@ COMMANDS = (
         "--partitions shows a plan, asks unless --yes is given, and waits until the new partitions are spread. The\n"
         "split continues after Ctrl-C and --timeout: the same command follows it, keyspace cancel-split cancels it.\n"
         "Exit code 1: refused; 5: a node was down, or the change is incomplete or cancelled; run the command again.",
-        advice={"NotYetAvailable": members.ADVICE["NotYetAvailable"]},
     ),
 )

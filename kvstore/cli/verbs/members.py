@@ -348,7 +348,6 @@ _PLANNED = (
 )
 ADVICE = {
     "InvalidRequest": "kvstore cluster members shows the nodes, kvstore cluster plan the changes",
-    "NotYetAvailable": "kvstore cluster level shows the format level",
     "ChangeIncomplete": FOLLOW,
     "NoLeader": "changes need a majority of the voters of the metadata group: see kvstore status",
 }

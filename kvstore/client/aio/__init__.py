@@ -6,7 +6,7 @@
 `batch`                         writes sent together
 `conditions`                    `if_version` and `if_absent` in the modes leaderless and multileader
 `causal_edits`, `crdt_edits`    expiry and increments in the modes leaderless and multileader
-`expiry_decision`               what `expire` does to siblings; `older_expiry` writes that below format level 6
+`expiry_decision`               what `expire` does to siblings
 `edits`, `range_delete`         atomic edits of one key, hashes and sets; deleting many keys
 `transaction`, `lock`           transactions; locks with fencing numbers
 `locked_update`                 the attempts of `update` that lock its key

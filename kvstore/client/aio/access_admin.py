@@ -25,8 +25,8 @@ class AsyncAccessAdmin:
         await db.access.add_user("ada", password, roles=["shop"])
 
     A change returns when all nodes have stored it, or after two seconds with the names of those that have not. It
-    raises InvalidRequest with the reason of a refusal, PermissionDenied without `admin` on the cluster, NotYetAvailable
-    until an upgrade is complete, and Unavailable while the metadata group has no majority.
+    raises InvalidRequest with the reason of a refusal, PermissionDenied without `admin` on the cluster, and
+    Unavailable while the metadata group has no majority.
     """
 
     def __init__(

@@ -42,7 +42,7 @@ class _Queue:
 
 
 class Batches:
-    """A request that its batch leaves unanswered is sent alone. That reports its error, and works with older nodes."""
+    """A request that its batch leaves unanswered is sent alone, which reports its error."""
 
     def __init__(self, runtime: ClientRuntime) -> None:
         self._runtime = runtime

@@ -149,7 +149,7 @@ class Calls:
         return sorted([*others, leader] if leader in replicas else others, key=self._failing_since.__contains__)
 
     async def cluster_time(self) -> int:
-        """Return a timestamp of the present, by the clock of any node. Raises NotYetAvailable below format level 2."""
+        """Return a timestamp of the present, by the clock of any node."""
         deadline = self.runtime.clock() + self.patience_s
         return int((await call_admin(self.runtime, pb.BackupMarkRequest(), deadline, repeatable=True)).stamp)
 

@@ -1,6 +1,6 @@
 """The backup schedule of a cluster and the results of its runs, as one immutable value (pure).
 
-It is stored as JSON under one key of an ordinary keyspace, which nodes of earlier versions replicate like any other.
+It is stored as JSON under one key of an ordinary keyspace.
 Administrators (`schedule.py`) and nodes (`kvstore/gateway/backups`) change it by compare-and-set. Times are
 milliseconds since 1970.
 """
@@ -53,7 +53,7 @@ class Failure(msgspec.Struct, frozen=True):
 class ScheduleState(msgspec.Struct, frozen=True):
     settings: Settings
     origin: int
-    """Identifies the cluster. Another one ignores the value, if an import or an older client's restore brings it."""
+    """Identifies the cluster. Another one ignores the value, if an import brings it."""
     set_ms: int
     addresses: tuple[str, ...] = ()
     """Of the nodes. A cluster that runs on copies of the data directories has the same origin, but none of these."""

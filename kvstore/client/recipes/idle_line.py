@@ -9,8 +9,8 @@ The first opens the gate when it finds many due jobs. When it only passes on the
 the next one takes that lock away from it. The gate opens by itself when its lease ends. So paused or dead workers delay
 a job by one lease at most, however many they are.
 
-The line only decides who looks for a job, so it may fail in any way: older clients ignore it, and a new leader begins
-with an empty one. A worker whose request fails leaves the line, and watches the queue itself.
+The line only decides who looks for a job, so it may fail in any way: a new leader begins with an empty one.
+A worker whose request fails leaves the line, and watches the queue itself.
 
 Of two lock requests, the older one wins (`transactions/locks.py`). The ages of the line are far in the future, so no
 transaction that locks the range of the queue waits for an idle worker.

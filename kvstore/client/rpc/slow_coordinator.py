@@ -1,7 +1,7 @@
 """Notices a coordinator of leaderless or multi-leader writes that is slow in a way that no node reports.
 
-Clients normally follow a node's own rating (`node/members/rating.py`). But a node cannot see its link to one client,
-and releases before 0.7 have no rating. In these two cases, `connection_pool.py` acts on the times of small writes.
+Clients normally follow a node's own rating (`node/members/rating.py`). But a node cannot see its link to one client.
+In that case, `connection_pool.py` acts on the times of small writes.
 """
 
 from math import inf

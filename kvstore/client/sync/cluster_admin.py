@@ -22,7 +22,7 @@ class ClusterAdmin(Handle):
 
     `leave`, `replace`, `set_weight`, `set_replicas` and `rebalance` stage a change: nothing moves before `commit`.
     Methods return the plan after their effect, and may be repeated. They raise InvalidRequest with the reason of a
-    refusal, NotYetAvailable until an upgrade is complete, and Unavailable while the metadata group has no majority.
+    refusal, and Unavailable while the metadata group has no majority.
     """
 
     _inner: AsyncClusterAdmin

@@ -2,7 +2,7 @@
 
 The nodes take turns a few seconds apart. The first turn belongs to the node of the last success, so that a chain in a
 local folder continues. After a failure it belongs to the next node, which may have the credentials or the free space.
-A node that is down, or runs an earlier version, lets its turn pass.
+A node that is down lets its turn pass.
 """
 
 from collections.abc import Collection

@@ -16,7 +16,6 @@ class SplitOptions(Input):
 
     partitions: Annotated[Integer, Meta(ge=1, le=PARTITIONS_MAX, description="A larger power of two.")]
     hash_tags: Annotated[bool, Meta(description="Can change only in a split from one partition.")] | None = None
-    force: Annotated[bool, Meta(description="Disregard older clients that have disconnected.")] = False
 
 
 class SplitState(Output):
@@ -32,7 +31,7 @@ class SplitState(Output):
 
 async def plan_split(call: Call, keyspace: KeyspaceName, body: SplitOptions) -> SplitPlan:
     """Show what a split would do, and why it would be refused."""
-    return await call.client.splits.plan(keyspace, int(body.partitions), hash_tags=body.hash_tags, force=body.force)
+    return await call.client.splits.plan(keyspace, int(body.partitions), hash_tags=body.hash_tags)
 
 
 async def start_split(call: Call, keyspace: KeyspaceName, body: SplitOptions) -> SplitState:
@@ -40,7 +39,7 @@ async def start_split(call: Call, keyspace: KeyspaceName, body: SplitOptions) ->
 
     This cannot be undone. Atomic batches and causal order then hold only within each new partition.
     """
-    await call.client.splits.start(keyspace, int(body.partitions), hash_tags=body.hash_tags, force=body.force)
+    await call.client.splits.start(keyspace, int(body.partitions), hash_tags=body.hash_tags)
     return await get_split(call, keyspace)
 
 

@@ -91,6 +91,7 @@ class Section:
 
 
 S = TypeVar("S", bound=Section)
+_REMOVED_KEYS = ("storage.history_collect_interval_ms", "storage.history_collect_rows_max")
 
 
 def build(kind: type[S], table: Mapping[str, Any], where: str) -> S:
@@ -109,6 +110,8 @@ def build(kind: type[S], table: Mapping[str, Any], where: str) -> S:
 def check_known(where: str, table: Mapping[str, Any], known: Sequence[str]) -> None:
     """Check that all keys are known. Raises ConfigError, with the most similar known key."""
     for key in table:
+        if f"{where}.{key}" in _REMOVED_KEYS:
+            raise ConfigError(f"{where}.{key}: this setting had no effect, and no longer exists; remove it")
         if key not in known:
             near = get_close_matches(str(key), known, n=1, cutoff=0.5)
             hint = f"did you mean {near[0]}?" if near else f"expected one of {', '.join(known)}"

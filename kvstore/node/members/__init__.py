@@ -15,7 +15,7 @@ peer_clocks.py             replaces a clock that is far ahead; otherwise `clock_
 report_sender.py           delivers reports to the leader of the metadata group
 change_reports.py          reports the progress of moves
 node_reports.py            reports the load, and the sizes from `keyspace_sizes.py`
-split_check.py             what this node has against a split: disk space, recovery, older clients
+split_check.py             what this node has against a split: disk space and recovery
 outages.py                 times the outage of a peer, for its automatic replacement
 disaster_recovery.py       lets replica sets continue that have lost their quorum
 """

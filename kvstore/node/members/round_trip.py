@@ -34,7 +34,7 @@ class RoundTrip:
         self._samples: deque[int] = deque(maxlen=SAMPLES_MAX)
         self._sampled_at: deque[Millis] = deque(maxlen=SAMPLES_MAX)
         self.ms = 0
-        """0 if the peer is near, or if its release sends no echo."""
+        """0 if the peer is near."""
 
         self._minima: deque[int] = deque(maxlen=2)
         """The shortest samples of the last half day and of the present one."""

@@ -11,7 +11,7 @@ checks its ranges at one position of the log. So the timeouts for elections, che
 A closed connection marks a peer as down at once, and no extension applies to such a peer. So the failover after a crash
 takes no longer. Safety does not depend on this module: leases and the refusal of votes use the configured timeout.
 
-An announcement is an `extra` heartbeat with a `pause_ms`, which older nodes ignore.
+An announcement is an `extra` heartbeat with a `pause_ms`.
 """
 
 from math import ceil

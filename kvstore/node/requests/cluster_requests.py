@@ -1,7 +1,7 @@
 """Requests that change a running cluster or copy its data: members, moves, plans, splits, recovery, backups.
 
-They need format level 2, and splits level 3 (`core/format_levels.py`); `messages.py` has all other requests, and the
-answers. Nodes forward them under their class names, so these must not change. `group` is the partition or Raft group to
+`messages.py` has all other requests, and the answers.
+Nodes forward them under their class names, so these must not change. `group` is the partition or Raft group to
 which a request is routed, mostly the metadata group (group 0). Some answers are a ring epoch (`partitioning/ring.py`).
 Nodes repeat their reports, and do not wait for an answer.
 """
@@ -9,7 +9,6 @@ Nodes repeat their reports, and do not wait for an answer.
 import msgspec
 
 from kvstore.access.actions import AccessAction
-from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import METADATA_GROUP, Incarnation, KeyspaceId, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.data_model.log_entries import LogPosition
 from kvstore.partitioning.keyspaces import Settings
@@ -42,7 +41,7 @@ class KeyspaceSwitch(msgspec.Struct, frozen=True, gc=False):
 
 
 class SwitchKeyspacesRequest(msgspec.Struct, frozen=True):
-    """End a restore. It needs format level 4. The answer is the epoch of the new ring."""
+    """End a restore. The answer is the epoch of the new ring."""
 
     switches: tuple[KeyspaceSwitch, ...]
     group: RaftGroupId = METADATA_GROUP
@@ -88,7 +87,6 @@ class SplitRequest(msgspec.Struct, frozen=True):
     """None keeps the setting."""
     is_dry_run: bool = False
     """Only answer with the plan. It lists the refusals that are otherwise raised as InvalidRequest."""
-    force: bool = False
     request_id: int = 0
     """A random number. A retry with the same one does not begin a split again that was cancelled meanwhile."""
     checks: dict[NodeId, NodeCheck] = {}
@@ -101,7 +99,6 @@ class SplitCheckRequest(msgspec.Struct, frozen=True, gc=False):
 
     node: str
     name: str
-    force: bool = False
     group: RaftGroupId = METADATA_GROUP
 
 
@@ -237,7 +234,6 @@ class NodeReport(msgspec.Struct, frozen=True, gc=False):
     """The size of its conflict ledger; 0 if other nodes have all entries."""
     group: RaftGroupId = METADATA_GROUP
     disk: DiskUsage | None = None
-    """None if its release does not report it."""
     outage: Outage | None = None
     uneven_sizes: dict[PartitionId, int] = {}
     """Bytes of its largest partitions in keyspaces with hash tags."""
@@ -283,8 +279,6 @@ class BackupPageRequest(msgspec.Struct, frozen=True, gc=False):
     after: bytes = b""
     digest: bytes = b""
     others: bytes = b""
-    level: int = NEWEST_LEVEL
-    """The newest format level that the client reads."""
 
 
 class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
@@ -293,7 +287,6 @@ class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
     group: PartitionId
     node: str
     after: bytes
-    level: int = NEWEST_LEVEL
 
 
 class RestorePageRequest(msgspec.Struct, frozen=True, gc=False):

@@ -51,12 +51,11 @@ COPY_LIFE_MS = 1_000
 HELD_MS_MAX = 2_000
 """How long requests and answers of a peer wait for a heartbeat that lets this node accept them."""
 FEED_WAIT_MS_MAX = 8_000
-FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
-"""How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
-around a restart, and a watch would get no events until its deadline.
-"""
+"""How long a peer may hold a forwarded long poll."""
 FEED_REPEAT_MS = 3_000
-"""How long a poll waits before it is repeated. The limit above remains for older peers, which skip a repetition."""
+"""How long a poll waits before it is repeated. Frames can be dropped without notice, as around a restart, and a watch
+would get no events until its deadline.
+"""
 FULL_WAIT_MS_MAX = 2_000
 """How long a node that refuses requests for lack of room waits for the answer of a peer."""
 REPLICA_ERRORS = frozenset(
@@ -218,7 +217,7 @@ class Forwards:
         A write that a peer forwards just before this process ends would otherwise have an unknown outcome.
         """
         notice = StopNotice(self._liveness.identity.me)
-        deadline = Millis(out.now.monotonic + NOTIFY_DEADLINE_MS)  # older releases do not answer
+        deadline = Millis(out.now.monotonic + NOTIFY_DEADLINE_MS)
         for peer in filter(self._liveness.is_up, self._liveness.peers):
             request_id = self.new_request_id()
             self._stop_notices.add(request_id)
@@ -264,21 +263,17 @@ class Forwards:
     def expire(self, out: StepOutput) -> None:
         """Drop requests that have been answered in another way, as by their deadline.
 
-        Also fail lost long polls, the expired requests at silent peers, and long-unanswered requests while the node is
+        Also fail the expired requests at silent peers, and long-unanswered requests while the node is
         too full to admit new ones. Repeat the admin requests and polls that may be lost.
         """
         while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()
 
-        lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
         for number, forwarded in list(self._open.items()):
             if not self._open_requests.is_open(forwarded.request_id):
                 del self._open[number]
             elif 0 < forwarded.expires_at <= out.now.monotonic and not self._liveness.is_up(forwarded.to):
                 self._fail(out, number)
-            elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
-                del self._open[number]
-                out.reply(forwarded.request_id, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
             elif self._must_make_room(out.now.monotonic, forwarded):
                 del self._open[number]
                 error = OutcomeUnknown(f"{forwarded.to} has not answered yet, and too many requests are waiting")

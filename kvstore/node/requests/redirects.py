@@ -197,7 +197,7 @@ class Redirects:
 
 
 def _writes_before_feed(gap: Failure) -> float:
-    """Return how many writes precede the feed of a leader. One before 0.8 does not say where its feed begins."""
+    """Return how many writes precede the feed of a leader, or infinity if it does not say where that begins."""
     oldest = gap.error().facts.get("oldest")
     return sum(session_position(oldest, "multileader").values()) if oldest else inf
 

@@ -27,7 +27,7 @@ On disk there are two tables, `o` (`OUTCOME`) and `q` (`OUTCOME_RUNS`):
 decided, so that a row ends with its latest timestamp. If an operation is in more than one, the last counts, and `o`
 counts before `q`.
 
-Table `q` has the runs from format level 2 on (`core/format_levels.py`). Its rows are written once, and have any
+Table `q` has the runs of the partitions in shared groups. Its rows are written once, and have any
 sequences. So a flush needs one row for a client, even if the partition got only one in a thousand of its operations.
 
 The fingerprint of an operation is a hash of its write, which shows if a caller reuses the id for another write. It is
@@ -108,7 +108,7 @@ RowAnswers = tuple[dict[int, Answer], dict[int, list[Answer]]]
 class ClientTable:
     """The answers of one partition, in memory and in rows.
 
-    `alone`: no other replica can repair a damaged row. `has_run_table`: the format level allows table `q`.
+    `alone`: no other replica can repair a damaged row. `has_run_table`: it is in a shared group.
     """
 
     def __init__(self, engine: Engine, storage_id: int, *, alone: bool = False, has_run_table: bool = False) -> None:

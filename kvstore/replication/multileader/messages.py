@@ -53,9 +53,9 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     offline_digest: int = 0
     """A digest of the names of the offline leaders that the sender knows; 0: none."""
     progress: int = 0
-    """Bytes that the sender's process has applied or fetched (`lagging_peers.py`); 0 from older versions."""
+    """Bytes that the sender's process has applied or fetched (`lagging_peers.py`)."""
     confirmed_until: int = 0
-    """With `stable`: `vector` has all writes up to this time (`vector_rounds.py`); 0 from older versions."""
+    """With `stable`: `vector` has all writes up to this time (`vector_rounds.py`)."""
 
 
 class Truncated(msgspec.Struct, frozen=True, gc=False):
@@ -99,7 +99,7 @@ class StateFetched(msgspec.Struct, frozen=True, gc=False):
     """Records in key order. They are complete up to before the key `upto`; empty: to the end.
 
     `vector`: what the sender had applied when it read them, all on its disk by now. `catching_up`: the records are not
-    causally consistent, but depend on the vector `goal`, which older nodes do not send. Only a leader that is about to
+    causally consistent, but depend on the vector `goal`. Only a leader that is about to
     give up lost writes takes such records. `damaged`: keys in the range whose rows are damaged at the sender.
     """
 

@@ -114,7 +114,7 @@ class HeartbeatReply(msgspec.Struct, frozen=True, gc=False):
     recovering: bool = False
     needs_snapshot: Index | None = None
     lease_ms: int = 0
-    """The longest lease that the follower's settings allow; 0 from earlier versions."""
+    """The longest lease that the follower's settings allow."""
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, gc=False):

@@ -96,7 +96,7 @@ class KeyspaceAlteration:
     async def accept(self, request: pb.AcceptKeyspaceRequest) -> None:
         """Remove the flag `is_incomplete`, which a restore has set.
 
-        The change is logged even if this node lacks the flag: a snapshot from an older node has no flags.
+        The change is logged even if this node lacks the flag, because other nodes may have it.
         """
         keyspace = self._find(request)
         settings = replace(keyspace.settings, is_incomplete=False)

@@ -42,14 +42,13 @@ class SplitCall:
         self._deadline_ms = deadline_ms
 
     async def begin(self, request: pb.SplitKeyspaceRequest) -> SplitView:
-        checks = await self._checks(request.force)
+        checks = await self._checks()
         view = await self._ask_leader(
             SplitRequest(
                 self._name,
                 request.partitions,
                 hash_tags=request.hash_tags if request.HasField("hash_tags") else None,
                 is_dry_run=request.dry_run,
-                force=request.force,
                 request_id=request.request_id,
                 checks=checks,
             )
@@ -68,7 +67,7 @@ class SplitCall:
             return view
         return await self._ask_leader(CancelSplitRequest(number))
 
-    async def _checks(self, force: bool) -> dict[NodeId, NodeCheck]:
+    async def _checks(self) -> dict[NodeId, NodeCheck]:
         """Ask the members that are up for their objections.
 
         Answers may be missing: the leader knows which members are down, and a late member with an obstacle cancels the
@@ -78,7 +77,7 @@ class SplitCall:
         members = [node.me, *(name for name, peer in node.liveness.peers.items() if peer.up)]
         timeout_ms = min(CHECK_MS_MAX, self._deadline_ms // 2)
         answers = await asyncio.gather(
-            *(self._host.request(SplitCheckRequest(member, self._name, force), timeout_ms) for member in members)
+            *(self._host.request(SplitCheckRequest(member, self._name), timeout_ms) for member in members)
         )
         return {
             member: msgspec.json.decode(answer.json, type=NodeCheck)

@@ -98,5 +98,5 @@ def error_of(error: grpc.aio.AioRpcError) -> KvError:
         if key == METADATA_KEY and isinstance(value, bytes):
             return decode_failure(kv_pb2.Failure.FromString(value)).error()
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-        return NotYetAvailable("this is no node, or its version cannot admit nodes: upgrade the cluster first")
+        return NotYetAvailable("this is no node, or one before version 0.9: correct the address, or upgrade it")
     return NotConnected("no answer")

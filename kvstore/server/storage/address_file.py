@@ -2,7 +2,7 @@
 
     {"lines": {node: peer address, …}, "former": {node: peer address, …}}
 
-The file is optional, and older versions ignore it. A node that cannot write it, as on a full disk, runs without it.
+The file is optional. A node that cannot write it, as on a full disk, runs without it.
 """
 
 import logging

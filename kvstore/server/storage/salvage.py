@@ -1,7 +1,7 @@
 """Copies the intact rows of a damaged data directory, for `kvstore node salvage` (`cli/salvage`).
 
-The copy may lack keys, and have old values or deleted keys. Other replicas would take that for the truth, so it is a
-data directory only for a single node or an embedded database.
+The copy may lack keys, and have old values or deleted keys. Other replicas would take that for the truth, so it gets
+no manifest, and no node starts on it.
 """
 
 import shutil
@@ -21,8 +21,6 @@ from kvstore.replication.multileader.log import decode_step, encode_step
 from kvstore.server.storage.data_directory import (
     ENGINE_FOLDER,
     JOURNAL_FILE,
-    MANIFEST_FILE,
-    PROTECTED_FILE,
     Manifest,
     read_manifest,
     translate_errors,
@@ -36,7 +34,6 @@ from kvstore.storage.keys import JOURNAL_POSITION, log_range
 from kvstore.storage.lmdb_engine import DATA_FILE, MAP_BYTES_MAX_DEFAULT, LmdbEngine
 from kvstore.storage.lmdb_engine.key_checksums import KEY_CHECKSUM_BYTES, SUMMARY_KEY, Summary, has_key_checksum
 from kvstore.storage.lmdb_engine.pages import has_consecutive_commits, readable_rows, row_count
-from kvstore.system.files import fsync_folder
 
 _BATCH_BYTES: Final = 8 << 20
 
@@ -52,10 +49,6 @@ class Salvaged:
     gaps: list[str] = field(default_factory=list)
     """The losses that cannot be counted."""
     lost: LostRows = field(default_factory=LostRows)
-
-    @property
-    def is_data_directory(self) -> bool:
-        return self.manifest is not None and not self.manifest.has_peers
 
 
 def salvage_directory(source: Path, target: Path) -> Salvaged:
@@ -79,12 +72,6 @@ def salvage_directory(source: Path, target: Path) -> Salvaged:
             _drop_damaged_values(engine, salvaged)
             _replay_journal(source / ENGINE_FOLDER / JOURNAL_FILE, engine, salvaged)
             salvaged.lost_entries = _fill_logs(engine)
-
-        # The manifest follows the rows, so that no node starts on an unfinished copy.
-        for name in PROTECTED_FILE, MANIFEST_FILE:
-            if salvaged.is_data_directory and (source / name).exists():
-                shutil.copy(source / name, target / name)
-        fsync_folder(target)
     return salvaged
 
 

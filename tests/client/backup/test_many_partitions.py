@@ -49,9 +49,9 @@ def test_an_increment_takes_fewer_calls_than_there_are_partitions(tmp_path, call
         assert take_increment(cluster, tmp_path, calls).total() < 256 / 2
 
 
-def test_nodes_without_batches_get_each_request_alone(tmp_path, calls, monkeypatch):
+def test_each_request_of_a_refused_batch_is_sent_alone(tmp_path, calls, monkeypatch):
     async def refuse(*_):
-        raise errors.NotYetAvailable("the node lacks this call", lacks_call=1)
+        raise errors.Overloaded("injected")
 
     monkeypatch.setattr(AdminApi, "backup_marks", refuse)
     monkeypatch.setattr(AdminApi, "backup_logs", refuse)

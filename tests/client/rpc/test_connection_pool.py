@@ -4,11 +4,9 @@ import asyncio
 
 import pytest
 
-from kvstore.core.errors import KvError, NotConnected, NotReady, NotYetAvailable, Overloaded
+from kvstore.core.errors import KvError, NotConnected, NotReady, Overloaded
 from tests.support.client.fake_cluster import FakeTransport
 from tests.support.client.virtual_client import play
-
-LACKS = NotYetAvailable("an older version", lacks_call=1)
 
 
 def fail_with(monkeypatch, cluster, errors):
@@ -25,23 +23,13 @@ def fail_with(monkeypatch, cluster, errors):
     return called
 
 
-@pytest.mark.parametrize("new", ["n1", "n2", "n3"])
-def test_the_only_node_that_has_a_call_gets_it_although_all_are_not_ready_at_first(monkeypatch, new):
+@pytest.mark.parametrize("ready", ["n1", "n2", "n3"])
+def test_the_first_node_that_becomes_ready_gets_the_call(monkeypatch, ready):
     async def scenario(cluster, db):
-        errors = {name: [NotReady(), LACKS, LACKS] for name in cluster.nodes} | {new: [NotReady()] * 4}
+        errors = {name: [NotReady()] * 100 for name in cluster.nodes} | {ready: [NotReady()] * 2}
         called = fail_with(monkeypatch, cluster, errors)
         await db.create_keyspace("orders")
-        assert "orders" in cluster.keyspaces and called[-1] == new
-
-    play(scenario)
-
-
-def test_a_call_that_all_nodes_lack_fails_after_each_was_asked(monkeypatch):
-    async def scenario(cluster, db):
-        called = fail_with(monkeypatch, cluster, {name: [LACKS] * 2 for name in cluster.nodes})
-        with pytest.raises(NotYetAvailable):
-            await db.create_keyspace("orders")
-        assert set(called) == set(cluster.nodes)
+        assert "orders" in cluster.keyspaces and called[-1] == ready
 
     play(scenario)
 

@@ -162,6 +162,10 @@ UNKNOWN = [
     ({"raft": {"heartbeat": 5}}, "raft.heartbeat: there is no such key; did you mean heartbeat_ms?"),
     ({"rafts": {}}, "rafts: there is no such key; did you mean raft?"),
     ({"log": {"zzzzzz": 1}}, "log.zzzzzz: there is no such key; expected one of level, format"),
+    *(
+        ({"storage": {key: 10}}, f"storage.{key}: this setting had no effect, and no longer exists; remove it")
+        for key in ("history_collect_interval_ms", "history_collect_rows_max")
+    ),
     ({"raft": 7}, "raft: expected a table, got 7"),
 ]
 

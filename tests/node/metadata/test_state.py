@@ -4,6 +4,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from kvstore.core import format_levels
 from kvstore.core.errors import (
@@ -31,6 +32,7 @@ from kvstore.node.metadata.state import Metadata
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.partitioning.nodes import NodeInfo, OfflineLeader
+from kvstore.partitioning.split import Split
 from kvstore.storage.checksummed import with_checksum
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import meta_key
@@ -56,16 +58,16 @@ def test_more_partitions_than_a_cluster_can_carry_are_refused() -> None:
     """A log that has such a keyspace is still valid: it was made when the limit was another one."""
     limits = LimitsConfig()
     state = apply_command(apply_command(FORMED, create("default", 8)), create("carts", 256))
-    check_partition_limits(Settings("more", partitions=256), state, limits)
+    check_partition_limits(Settings("more", "leaderless", partitions=256), state, limits)
     with pytest.raises(InvalidRequest, match="at most 256; choose fewer, or raise") as one:
-        check_partition_limits(Settings("more", partitions=512), FORMED, limits)
+        check_partition_limits(Settings("more", "leaderless", partitions=512), FORMED, limits)
     assert one.value.facts["limit"] == 256
     state = apply_command(state, create("old", 4096))
     assert len(state.ring().keyspace("old").partitions) == 4096
     with pytest.raises(InvalidRequest, match="have 4360 already, and may have 520 together") as all_:
-        check_partition_limits(Settings("more", partitions=1), state, limits)
+        check_partition_limits(Settings("more", "leaderless", partitions=1), state, limits)
     assert all_.value.facts["limit"] == 520
-    check_partition_limits(Settings("more", partitions=1), state, LimitsConfig(partitions_max=5_000))
+    check_partition_limits(Settings("more", "leaderless", partitions=1), state, LimitsConfig(partitions_max=5_000))
 
 
 def test_a_keyspace_gets_its_groups_and_raises_the_epoch() -> None:
@@ -293,3 +295,14 @@ def test_partitions_in_shared_groups_have_a_limit_of_their_own() -> None:
     with pytest.raises(InvalidRequest, match="have 131072 already, and may have 131072 together"):
         check_partition_limits(Settings("more", partitions=1), state, limits)
     check_partition_limits(Settings("carts", "leaderless", partitions=256), state, limits)
+
+
+def test_a_stored_split_that_was_forced_is_read() -> None:
+    split = Split(1, 2, 8, hash_tags=False)
+    plain = msgspec.to_builtins(replace(FORMED, split=split), enc_hook=list)
+    del plain["access"]
+    plain["split"]["is_forced"] = True
+    engine, batch = MemoryEngine(), DiskBatch()
+    batch.put(meta_key(5), with_checksum(bytes(16) + msgspec.msgpack.encode(plain)))
+    engine.commit(batch)
+    assert MetadataState(engine, 5).now.split == split

@@ -262,7 +262,7 @@ def test_removal_of_expired_values(scene, mode):
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_split(scene):
     with scene.cold():
-        list(scene.db.splits.follow(scene.db.splits.start("large", 4, force=True), timeout=60))
+        list(scene.db.splits.follow(scene.db.splits.start("large", 4), timeout=60))
     assert scene.space.get_many(DATA) == DATA
 
 

@@ -34,7 +34,7 @@ def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
     partition_id = cluster.partition_id_of(b"k")
     assert all(cluster.nodes[name].replicas.get(partition_id).replica_metadata.is_recovering for name in copies)  # type: ignore[union-attr]
     cluster.crash(N2)  # one is enough: it votes for the node that has everything, and the other one recovers
-    assert partition_id in accept(cluster.engines[N2])
+    assert cluster.nodes[N1].replicas.raft_group(partition_id).id in accept(cluster.engines[N2])
     cluster.start(N2)
     cluster.run(8_000)
     assert not any(

@@ -1,6 +1,5 @@
 """The service for offline leaders: admission, refusals and their reasons, and forbidden messages."""
 
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -8,9 +7,8 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.clocks.hybrid_clock import timestamp_at
+import kvstore
 from kvstore.core.errors import (
-    ClockTooFarAhead,
     ClonedLeader,
     ForgottenLeader,
     InvalidRequest,
@@ -21,7 +19,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongTimeline,
 )
-from kvstore.core.ids import Millis, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.replication.multileader.messages import Truncated
 from kvstore.server.offline.sync_streams import SyncStream
 from kvstore.v1 import admin_pb2, peer_pb2, sync_pb2_grpc
@@ -65,7 +63,6 @@ async def greeted(cluster: InProcessCluster, output: pb.SyncHello) -> Any:
     return stream
 
 
-AHEAD = timestamp_at(Millis(time.time_ns() // 1_000_000 + 3_600_000))
 REFUSED: list[tuple[dict[str, Any], type[KvError], str]] = [
     ({"cluster": "another"}, WrongCluster, "this is cluster 'stage'; laptop leads a keyspace of 'another'"),
     ({"timeline": 1}, WrongTimeline, "laptop comes from 00000001.*Join it from an empty folder"),
@@ -73,7 +70,7 @@ REFUSED: list[tuple[dict[str, Any], type[KvError], str]] = [
     ({"keyspace": "default"}, WrongMode, "cannot have offline leaders"),
     ({"name": "n1"}, InvalidRequest, "n1 is a node of the cluster"),
     ({"name": "my laptop"}, InvalidRequest, "'my laptop': 1 to 64 characters"),
-    ({"stamp": AHEAD}, ClockTooFarAhead, "check the clocks"),
+    ({"level": 7}, InvalidRequest, "older than version 0.9: upgrade its kvstore package"),
     ({"before": [5]}, ForgottenLeader, "forgotten the offline leader laptop.*rejoin=True"),
 ]
 
@@ -88,6 +85,19 @@ async def test_leaders_that_are_refused(
         raise error
     ring = cluster.one.node.ring
     assert ring is not None and ring.keyspace("notes").offline_leaders == ()
+
+
+@pytest.mark.parametrize(("change", "reason"), [({"hash_tags": True}, "has hash tags"), ({}, "was split")])
+async def test_an_old_folder_is_refused_once_it_would_place_keys_wrongly(cluster, change, reason):
+    """Such a folder knows neither hash tags nor the id of its keyspace."""
+    async with kvstore.AsyncClient(f"kv://{cluster.members[0].client}", timeout=60) as db:
+        await db.create_keyspace("single", mode="multileader", partitions=1, **change)
+        await db.create_keyspace("split", mode="multileader", partitions=1, **change)
+        await db.alter_keyspace("split", partitions=2)
+
+    await greeted(cluster, hello(cluster, keyspace="single"))
+    error = await refusal(cluster, pb.SyncMessage(hello=hello(cluster, keyspace="split")))
+    assert type(error) is InvalidRequest and reason in str(error)
 
 
 async def test_a_stream_begins_with_a_hello(cluster: InProcessCluster) -> None:

@@ -1,5 +1,6 @@
 """Damaged files give the right answer or a report, and the report's advice leads back."""
 
+import json
 import re
 import shutil
 import subprocess
@@ -13,10 +14,10 @@ import pytest
 import kvstore
 from kvstore.core.errors import Corruption, KvError
 from kvstore.local.process import wait_until
-from kvstore.server.storage.salvage import salvage_directory
 from kvstore.server.storage.verify import verify_directory
 from kvstore.storage.engine import DiskBatch
 from kvstore.testing import LocalCluster
+from tests.support.cli.fake_client import CommandLine
 from tests.support.node.carts import N1, N2, Carts
 
 DATA = {f"order:{number:03d}": b"paid %03d" % number for number in range(1, 400, 2)}
@@ -42,10 +43,13 @@ def folder(tmp_path):
     return tmp_path / "db"
 
 
-def salvaged(folder):
-    assert salvage_directory(folder, folder.with_name("salvaged")).lost_rows == 1
-    with kvstore.open(folder.with_name("salvaged")) as db:
-        return {key: value for key in ("order:110", *DATA) if (value := db.get(key)) is not None}
+def salvaged(folder, keyspace="default"):
+    """Return the report of a salvage, and the keys that its restore brings back."""
+    backup = folder.with_name("salvaged")
+    report = json.loads(CommandLine()("node", "salvage", str(folder), str(backup), "-o", "json").text)
+    with kvstore.open(folder.with_name("new")) as db:
+        db.restore(backup)
+        return report, {key.decode(): value for key, value in db.keyspace(keyspace).scan()}
 
 
 @pytest.mark.detects("suspect-files-are-checked")
@@ -58,7 +62,8 @@ def test_an_embedded_database_stays_closed_and_its_other_keys_are_salvaged(folde
     with pytest.raises(Corruption, match="kvstore node salvage"):
         kvstore.open(folder).close()
     assert "kvstore node salvage" in verify_directory(folder).advice
-    assert DATA.items() ^ salvaged(folder).items() == {("order:111", b"paid 111")}
+    report, saved = salvaged(folder)
+    assert report["lost_rows"] == 1 and DATA.items() ^ saved.items() == {("order:111", b"paid 111")}
     assert (folder / "data/data.mdb").read_bytes() == damaged
 
 
@@ -78,10 +83,8 @@ def test_the_writes_behind_a_damaged_sector_of_the_journal_are_salvaged(tmp_path
     with pytest.raises(Corruption, match=r"journal is damaged.*salvage"):
         kvstore.open(killed)
 
-    lost_entries = salvage_directory(killed, tmp_path / "salvaged").lost_entries
-    with kvstore.open(tmp_path / "salvaged", keyspace="orders") as db:
-        lost = [key for key, value in DATA.items() if db.get(key) != value]
-    assert 0 < len(lost) <= lost_entries < 10
+    report, saved = salvaged(killed, "orders")
+    assert 0 < len(DATA.items() - saved.items()) <= report["lost_log_entries"] < 10
 
 
 @pytest.mark.parametrize("name", ["data.mdb", "journal"])

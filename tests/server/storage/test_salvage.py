@@ -5,7 +5,6 @@ import mmap
 import re
 import shlex
 import shutil
-from pathlib import Path
 
 import lmdb
 import pytest
@@ -37,10 +36,10 @@ def salvage(folder, form="table"):
     return CommandLine()("node", "salvage", str(folder), str(folder.with_name("keys")), "-o", form)
 
 
-def check_values(db, rewritten):
+def check_values(db):
     for mode in MODES:
         space = db.keyspace(mode)
-        assert dict(space.scan()) == {b"\xff": b"\xfe", b"empty": b"", b"expiring": b"x", b"rewritten": rewritten}
+        assert dict(space.scan()) == {b"\xff": b"\xfe", b"empty": b"", b"expiring": b"x", b"rewritten": b"old"}
         assert space.read("expiring").expires
         assert db.keyspace(f"{mode}-crdt").counter("visits").value() == 5
 
@@ -54,30 +53,16 @@ def test_the_printed_command_restores_all_kinds_of_values(folder):
     with kvstore.open(folder.with_name("new")) as db:
         (command,) = (line for line in text.splitlines() if line.startswith("  kvstore"))
         assert command_line_on(db)(*shlex.split(command)[1:]).code == 0
-        check_values(db, b"old")
+        check_values(db)
 
 
 def test_the_restore_creates_the_new_database(folder):
     assert "add `-c ./NEW_FOLDER` to the restore" in salvage(folder).text
+    assert len(list(folder.with_name("keys").iterdir())) == 1, "the backup is the only copy of the keys"
     new = folder.with_name("new")
     assert main(["-c", str(new), "cluster", "restore", str(folder.with_name("keys"))]) == 0
     with kvstore.open(new) as db:
-        check_values(db, b"old")
-
-
-def test_the_files_of_keys_can_be_imported_beside_newer_values(folder):
-    files = json.loads(salvage(folder, "json").text)["files"]
-    with kvstore.open(folder.with_name("new")) as db:
-        for mode in MODES:
-            db.create_keyspace(mode, mode=mode)
-            db.create_keyspace(f"{mode}-crdt", mode=mode, **({} if mode == "leader" else {"conflicts": "crdt"}))
-            db.keyspace(mode).put("rewritten", b"new")
-        for path in (Path(each["file"]) for each in files):
-            assert command_line_on(db)("import", "-k", path.stem, str(path), "--if-absent").code == 0
-        check_values(db, b"new")
-
-    with kvstore.open(folder.with_name("keys")) as db:
-        check_values(db, b"old")
+        check_values(db)
 
 
 @pytest.mark.parametrize("damage", ["key", "value", "page"])
@@ -127,9 +112,15 @@ def test_keys_are_saved_without_the_records_that_describe_them(folder, table):
         for key in [key for key, _ in transaction.cursor() if key.startswith(table)]:
             transaction.delete(key)
 
-    assert json.loads(salvage(folder, "json").text)["gaps"]
+    report = salvage(folder, "json").text
+    assert json.loads(report)["gaps"]
     saved = "".join(file.read_text() for file in folder.with_name("keys").glob("*.jsonl"))
-    assert saved.count('"key":"rewritten","value":"old"') == len(MODES)
+    restored = []
+    if json.loads(report)["backup"]:
+        with kvstore.open(folder.with_name("new")) as db:
+            db.restore(folder.with_name("keys"))
+            restored = [db.keyspace(each.name).get("rewritten") for each in db.list_keyspaces() if each.name in MODES]
+    assert saved.count('"key":"rewritten","value":"old"') + restored.count(b"old") == len(MODES)
 
 
 @pytest.mark.parametrize(("size", "code", "message"), [(512, 0, "unknown number"), (1 << 16, 1, "no key can be found")])

@@ -22,7 +22,7 @@ _GROUP_META = Struct(">QQQQQQ")
 
 
 class AlteredSettings(NamedTuple):
-    """The settings of a partition after an `AlterPartition`. They are part of its state, and need format level 2."""
+    """The settings of a partition after an `AlterPartition`. They are part of its state."""
 
     revision: int
     history_versions: int

@@ -37,7 +37,7 @@ class PartitionState:
 
     `alone`: there is no other replica to repair it. Reads of a damaged row fail all the same, but a write that depends
     on it takes it for an unknown version: the key can be deleted and overwritten. `is_shared`: its group carries many
-    partitions, so its rows may need format level 2. The group's partitions share one `deferred_free`, which frees
+    partitions. The group's partitions share one `deferred_free`, which frees
     flushed memory.
     """
 
