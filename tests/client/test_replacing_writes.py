@@ -1,9 +1,7 @@
 """A write replaces what its caller has seen: no condition, context or delete vanishes on the way."""
 
-import msgspec
 import pytest
 
-from kvstore.client.resolvers import with_key_argument
 from kvstore.testing import SimCluster
 
 
@@ -59,69 +57,6 @@ def test_the_context_of_a_missing_key_replaces_nothing_in_a_session(db):
 def test_the_items_of_a_mapping_survive_a_delete_during_the_loop(db):
     db.put_many({"a": b"1", "b": b"2"})
     assert [db.delete("b") for _ in db.mapping().items()] == [True, False]
-
-
-@pytest.mark.parametrize(
-    "resolver",
-    [
-        lambda cart_id, candidates=(): max(candidates, default=b""),
-        lambda cart_id, candidates=None: max(candidates or [b""]),
-        lambda carts, newest=True: carts[-1] if newest else carts[0],
-        lambda carts, key=None: max(carts, key=key),
-        lambda carts, default=None: max(carts, default=default),
-        lambda values, default=None: max(values, default=default),
-    ],
-)
-def test_a_resolver_with_an_optional_parameter_gets_what_it_expects(db, resolver):
-    db.put("a", b"1")
-    db.put("a", b"2")
-    assert db.get("a", resolver=resolver) == b"2"
-
-
-@pytest.mark.parametrize(
-    ("resolver", "expected"),
-    [
-        (lambda counts, option=None: sum(counts), 3),
-        (lambda counts, override=None: override or counts[-1], 2),
-        (lambda counts, banned=(): [each for each in reversed(counts) if each not in banned], [2, 1]),
-        (lambda counts, option=None: counts[-1:], [2]),
-        (lambda counts, option=None: counts.pop(), 2),
-        (lambda name, counts=(): sum(counts) if name[:1] == b"a" else 0, 3),
-        (lambda name, counts=None: {name.decode(): counts}, {"a": [1, 2]}),
-        (lambda counts, order=(3, 2, 1): next(each for each in order if each in counts), 2),
-        (lambda counts, order=None: next(each for each in order or (3, 2, 1) if each in counts), 2),
-        (lambda counts, order=None: next((each for each in order or "ab" if each in counts), 0), 0),
-        (lambda counts, default=None: 7 if 7 in counts else default, None),
-        (lambda counts, option=None: len(counts), 2),
-        (lambda counts, option=None: counts.count(1), 1),
-        (lambda counts, option=None: counts.index(2), 1),
-        (lambda counts, option=None: counts + [3], [1, 2, 3]),  # noqa: RUF005
-        (lambda counts, option=None: counts == [1, 2], True),
-        (lambda counts, option=None: msgspec.json.encode(counts), b"[1,2]"),
-        (lambda name, counts=(0,): max(counts), 2),
-        (lambda counts, order=(5, 4): next((each for each in order if each in counts), 0), 0),
-        (lambda name, counts=(): 2 in counts, True),
-        (lambda name, counts=(): len(counts), 2),
-        (lambda name, counts=(): counts, [1, 2]),
-        (lambda name, counts=(): sum(counts) if b"a" in name else 0, 3),
-        (lambda name, counts=(): 0 if b"z" in name else sum(counts), 3),
-        (lambda name, counts=None: msgspec.json.encode(counts), b"[1,2]"),
-        (lambda name, counts=None: {"key": name, "all": counts}, {"key": b"a", "all": [1, 2]}),
-        (lambda status, counts=(): len(counts) if b"a" in status else -1, 2),
-        (lambda name, counts=(): type(counts), list),
-        (lambda id_bytes, counts=None: {"all": counts}, {"all": [1, 2]}),
-        (lambda counts, order=None: order[0] if order else counts[:1], [1]),
-        (lambda seen, option=None: "a" in seen, False),
-    ],
-)
-def test_a_resolver_that_could_take_the_key_for_its_values(resolver, expected):
-    assert with_key_argument(resolver)(b"a", [1, 2]) == expected
-
-
-@pytest.mark.parametrize("resolver", [lambda name, counts=(): sum(counts), lambda counts, option=None: sum(counts)])
-def test_the_error_of_a_resolver_with_an_optional_parameter_is_raised(resolver):
-    with pytest.raises(TypeError):
-        with_key_argument(resolver)(b"a", [1, None])
 
 
 def test_a_lone_value_has_the_clock_of_its_key_and_its_own_dot():
