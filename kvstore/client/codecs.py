@@ -4,8 +4,8 @@ own.
 CRDT values (counters, sets, maps …), hashes and sets are read as JSON with all of them but `stored`.
 
 Reading returns the value that was written; a value that a codec cannot represent raises CodecError when it is written.
-There is one exception: codecs without a type (`json` and `msgpack(Any)`) return the types that the format has.
-`typed_json(T)` and `msgpack(T)` return the type T.
+There is one exception: codecs without a type (`json` and `msgpack(Any)`) return the types that the format has, such
+as a list for a tuple. `typed_json(T)` and `msgpack(T)` return the type T, and treat its parts of type `Any` likewise.
 
 These two raise CodecError if a field would not come back unchanged, such as a `SecretStr` or an undeclared subclass.
 Declare subclasses in a union, such as `CardPayment | Payment`. That needs msgspec structs with `tag=True`, or pydantic
@@ -19,16 +19,16 @@ fields and private attributes are lost.
     int beyond 64 bits                          the same         CodecError       as without one
     tuple, set, frozenset                       list             list             the same
     Struct, dataclass, pydantic model           dict             dict             the same
-    keys of a dict that are int or float        str              the same         the same
-    bytes, also as keys                         str (base64)     the same         the same
+    keys of a dict that are int or float        CodecError       the same         the same
+    keys that the format stores as text: UUID … CodecError       CodecError       the same
+    bytes, also as keys                         CodecError       the same         the same
     datetime with a time zone                   str              the same, in UTC the same instant
     other dates and times, Decimal, UUID, Enum  str, or as the Enum's value       the same
     text with lone surrogates                   CodecError       CodecError       CodecError
-
-If two keys of a dict have the same text in JSON, like 1 and "1", `json` keeps the last one.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from json import JSONEncoder
 from math import isfinite
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
@@ -70,10 +70,7 @@ class Raw:
             return value
         if isinstance(value, bytearray | memoryview):
             return bytes(value)
-        raise InvalidRequest(
-            f"a value must be bytes, got {type(value).__name__}: encode it yourself, "
-            f"or use a space with a codec, like db.space(codec=codecs.{'text' if isinstance(value, str) else 'json'})"
-        )
+        raise InvalidRequest(f"a value must be bytes, got {type(value).__name__}: {_advice_for(value)}")
 
     def decode(self, data: bytes) -> bytes:
         return data
@@ -137,6 +134,16 @@ class Structured(Generic[V]):
             self._decoder = form.Decoder()
 
     def encode(self, value: V) -> bytes:
+        data = self.encode_unchecked(value)
+        read = self.decode(data)  # encoding does not check the types of fields
+        try:
+            _check_unchanged(value, read, self._kind)
+        except (ValueError, RecursionError) as error:
+            raise self._refusal(value, error) from None
+        return data
+
+    def encode_unchecked(self, value: V) -> bytes:
+        """Encode a value, even if it would come back changed. Raises CodecError if the format cannot hold it."""
         plain = value
         try:
             if self._adapter is not None:
@@ -155,13 +162,6 @@ class Structured(Generic[V]):
             raise CodecError(
                 f"{found} cannot be stored as json, whose numbers are finite: use msgpack, or store None or text"
             )
-
-        if self._kind is not Any:
-            read = self.decode(data)  # encoding does not check the types of fields
-            try:
-                _check_unchanged(value, read, self._kind)
-            except (ValueError, RecursionError) as error:
-                raise self._refusal(value, error) from None
         return data
 
     def _refusal(self, value: V, error: Exception) -> CodecError:
@@ -195,15 +195,25 @@ def unreadable_value(key: bytes, error: CodecError) -> CodecError:
     return CodecError(f"the value of key {key!r} cannot be read: {error}", **{**error.facts, "key": key})
 
 
+def _advice_for(value: Any) -> str:
+    """Say how to store a value that is not bytes. The advice names only a codec that accepts the value."""
+    candidates: dict[str, Codec[Any]] = {"text": text, "json": json, "msgpack(typing.Any)": Structured("msgpack", Any)}
+    for name, codec in candidates.items():
+        with suppress(CodecError):
+            codec.encode(value)
+            return f"encode it yourself, or use a space with a codec, like db.space(codec=codecs.{name})"
+
+    if hasattr(value, "tobytes") and hasattr(value, "tolist"):
+        return "store the tobytes() of an array, or its tolist() in a space with a codec"
+    return "encode it yourself, or use a space with a codec that has its type, or with one of your own"
+
+
 def _check_unchanged(written: Any, read: Any, kind: Any) -> None:
     """Raise ValueError if a value would lose a field, or otherwise come back changed (`round_trip.py`)."""
     if field := next(undeclared_fields(written, read), None):
         raise ValueError(f"{field} is not declared and would be lost. Add the field to the type, or leave it out")
     if change := change_of(written, read, kind):
-        raise ValueError(
-            f"{change}. Let each field be read as it is written. A subclass must be declared in a union, which plain "
-            "dataclasses cannot form: use msgspec structs with tag=True, or pydantic models throughout"
-        )
+        raise ValueError(f"{change.description}. {change.advice}")
 
 
 def _dump_checked_model(value: Any) -> Any:
@@ -255,8 +265,14 @@ def _is_too_large(number: int | float) -> bool:
 raw: Codec[bytes] = Raw()
 stored: Codec[bytes] = AsStored()
 text: Codec[str] = Text()
-json: Codec[Any] = Structured("json", Any)
-"""Any JSON value: dict, list, str, int, float, bool, None."""
+_JSON: Structured[Any] = Structured("json", Any)
+json: Codec[Any] = _JSON
+"""Any JSON value: dict, list, str, int, float, bool, None. The keys of a dict must be text."""
+
+
+def json_form(value: Any) -> bytes:
+    """Return the JSON that a codec with the value's type stores: bytes are base64, and all keys are text."""
+    return _JSON.encode_unchecked(value)
 
 
 def typed_json(kind: type[V]) -> Codec[V]:

@@ -26,7 +26,7 @@ from msgspec.inspect import (
 )
 from msgspec.structs import replace
 
-from kvstore.client.codecs import Codec, json
+from kvstore.client.codecs import Codec, json, json_form
 from kvstore.client.pydantic_models import dump_model, type_info, with_model_fields
 from kvstore.client.round_trip import change_of
 from kvstore.core.errors import CodecError, InvalidRequest
@@ -81,7 +81,7 @@ class Field(Struct):
 def terms_of(value: Any) -> list[bytes]:
     """Return the hash of a JSON value, or of each element of a list. Objects and inner lists have none."""
     scalars = (each for each in _elements(value) if not isinstance(each, list | dict))
-    texts = (json.encode(indexed_form(each)) for each in scalars)
+    texts = (json_form(indexed_form(each)) for each in scalars)
     return [blake2b(text, digest_size=16).hexdigest().encode() for text in texts]
 
 
@@ -160,7 +160,7 @@ def fields_of(kind: Any) -> dict[str, tuple[str, Any]]:
 
 
 def as_json(value: Any) -> Any:
-    return json.decode(json.encode(value))
+    return json.decode(json_form(value))
 
 
 def replacement(stored: bytes, old: Any, new: bytes, codec: Codec[Any]) -> bytes:
@@ -177,14 +177,14 @@ def replacement(stored: bytes, old: Any, new: bytes, codec: Codec[Any]) -> bytes
 
     def reads_back() -> bool:
         try:
-            return not change_of(wanted, codec.decode(json.encode(merged)), Any)
+            return not change_of(wanted, codec.decode(json_form(merged)), Any)
         except CodecError:
             return False
 
     _restore(list(_take_unknown(merged, fields)), reads_back)
     if not reads_back():
         raise CodecError("the stored fields of a list would change the document; nothing was written: delete it first")
-    return json.encode(merged)
+    return json_form(merged)
 
 
 _TakenField = tuple[dict[str, Any], str, Any]
@@ -221,7 +221,7 @@ def keep_unknown(stored: Any, known: Any, new: Any) -> Any:
         return {name: keep_unknown(stored.get(name), known.get(name), new[name]) for name in new} | unknown
     if all(isinstance(each, list) for each in (stored, known, new)):
         complete = [*map(keep_unknown, stored, known, known), *stored[len(known) :], *known[len(stored) :]]
-        if complete != known and json.encode(new[: len(known)]) != json.encode(known):  # elements have no identity
+        if complete != known and json_form(new[: len(known)]) != json_form(known):  # elements have no identity
             raise CodecError("a changed list has fields that this type lacks; nothing was written: use the newer type")
         return new if complete == known else stored + new[len(known) :]
     return new

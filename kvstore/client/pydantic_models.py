@@ -30,7 +30,8 @@ def dump_model(value: Any) -> Any:
     if (number := plain_scalar(value)) is not value:
         return number
     if not is_model(type(value)):
-        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+        advice = ": convert an array with tolist()" if hasattr(value, "tolist") else ""
+        raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported{advice}")
     return value.model_dump(**STORED_FORM)
 
 

@@ -1,7 +1,8 @@
 """Compares a value with what a codec reads back of it, so that a write that would change it can be refused.
 
 Two differences are no change. pydantic does not store excluded fields and private attributes. And a part whose class
-the type does not declare is converted: a tuple becomes the declared list, and a date becomes text under `Any`.
+the type does not declare is converted: a tuple becomes the declared list, and a date becomes text under `Any`. But
+bytes must not become text, which would have other content, and neither must a key, which would no longer be found.
 
 Begin at `change_of`. `kind` is the declared type of a value, and `place` its path for messages, such as `value.tags`.
 """
@@ -10,34 +11,61 @@ from collections import deque
 from collections.abc import Iterator, Mapping, Set
 from datetime import UTC, datetime
 from types import UnionType
-from typing import Annotated, Any, Union, get_args, get_origin
+from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
+
+from msgspec import Struct
 
 from kvstore.client.pydantic_models import declared_fields, fields_by_key, fields_in, is_model, load_model
 
 _SEQUENCES = list, tuple, deque, Set
-_NO_CHANGE = ""
+_BYTES = bytes, bytearray, memoryview
+_DECLARE_FIELDS = (
+    "Let each field be read as it is written. A subclass must be declared in a union, which plain dataclasses cannot "
+    "form: use msgspec structs with tag=True, or pydantic models throughout"
+)
+_CONVERT_BYTES = "Convert the bytes to text, declare them in the type of the codec, or use codecs.msgpack"
+_CONVERT_KEYS = "Convert the keys with str(), or declare their type, as in codecs.typed_json(dict[int, str])"
 
 
-def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> str:
-    """Describe the first change, without the values, which may be secret. Return nothing if there is none."""
+class Change(NamedTuple):
+    """How a value would come back changed. It does not show the value, which may be secret."""
+
+    description: str
+    advice: str = _DECLARE_FIELDS
+
+
+def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> Change | None:
+    """Return the first change; None if there is none."""
     if _is_equal(written, read):
-        return _NO_CHANGE
+        return None
+
+    if isinstance(written, _BYTES) and isinstance(read, str):
+        return Change(f"{place} would come back as text, not as bytes", _CONVERT_BYTES)
+    if key_type := _key_that_becomes_text(written, read):
+        return Change(f"a key of {place} would come back as str, not as {key_type.__name__}", _CONVERT_KEYS)
 
     if _class_of(written) is not _class_of(read):
         if not _is_conversion(written, read, kind):
-            return f"{place} would come back as {type(read).__name__}, not as {type(written).__name__}"
+            return Change(f"{place} would come back as {type(read).__name__}, not as {type(written).__name__}")
         if is_model(type(written)):
             read = _as_model(type(written), read)
 
     try:
         parts = _parts(written, read, kind)
     except ValueError:
-        return f"{place} would come back with another number of elements"
+        return Change(f"{place} would come back with another number of elements")
     if parts is None:
-        return f"{place} would come back with another value" if _differs(written, read) else _NO_CHANGE
+        return Change(f"{place} would come back with another value") if _differs(written, read) else None
 
     changes = (change_of(before, after, inner, place + step) for step, before, after, inner in parts)
-    return next(filter(None, changes), _NO_CHANGE)
+    return next(filter(None, changes), None)
+
+
+def _key_that_becomes_text(written: Any, read: Any) -> type | None:
+    """Return the class of the first key that is no text, if the mapping comes back with text keys only."""
+    if isinstance(written, Mapping) and isinstance(read, Mapping) and all(type(key) is str for key in read):
+        return next((type(key) for key in written if not isinstance(key, str)), None)
+    return None
 
 
 def undeclared_fields(written: Any, read: Any, place: str = "value") -> Iterator[str]:
@@ -119,6 +147,8 @@ def _element_types(collection: Any, kind: Any) -> list[Any]:
 def _parts(written: Any, read: Any, kind: Any) -> list[tuple[str, Any, Any, Any]] | None:
     """Return the path, both values and type of each part; None without parts. Raises ValueError if counts differ."""
     if (fields := fields_in(written)) is not None:
+        if isinstance(written, Struct):
+            read = _by_field_name(written, read)
         found = fields | read if isinstance(read, dict) else fields_in(read) or fields
         types = {name: field.annotation for name, field in declared_fields(type(written)).items()}
         return [(f".{name}", value, found.get(name), types.get(name, Any)) for name, value in fields.items()]
@@ -138,6 +168,19 @@ def _parts(written: Any, read: Any, kind: Any) -> list[tuple[str, Any, Any, Any]
             read = sorted(read - common, key=repr)
         return [(f"[{at}]", *pair, inner[at % len(inner)]) for at, pair in enumerate(zip(written, read, strict=True))]
     return None
+
+
+def _by_field_name(struct: Struct, read: Any) -> Any:
+    """Return the fields of a struct that was read without its type, and so as a list or with renamed keys."""
+    names = struct.__struct_fields__
+    if isinstance(read, list):
+        has_tag = struct.__struct_config__.tag is not None
+        return dict(zip(names, read[has_tag:], strict=False))  # defaults at the end may be omitted
+    if isinstance(read, dict):
+        return {
+            name: read[key] for name, key in zip(names, struct.__struct_encode_fields__, strict=True) if key in read
+        }
+    return read
 
 
 def _differs(written: Any, read: Any) -> bool:

@@ -1,9 +1,11 @@
 """Values to bytes and back."""
 
+from array import array
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 import msgspec
 import pytest
@@ -106,8 +108,6 @@ NUMBERS = [-0.0, 5e-324, 1e308, 1 << 63, -(1 << 63)]
         ((1, 2), [1, 2], [1, 2]),
         ({1}, [1], [1]),
         (Point(0.5), {"x": 0.5}, {"x": 0.5}),
-        ({1: "a"}, {"1": "a"}, {1: "a"}),
-        (b"\xff", "/w==", b"\xff"),
         (NOW, "2026-01-01T12:00:00Z", NOW),
         (NOW.replace(tzinfo=None), "2026-01-01T12:00:00", "2026-01-01T12:00:00"),
         (Decimal("1.10"), "1.10", "1.10"),
@@ -117,9 +117,66 @@ def test_decoded_types_are_as_documented(value: Any, as_json: Any, as_msgpack: A
     anything, kind = codecs.msgpack(Any), type(value)
     assert repr(codecs.json.decode(codecs.json.encode(value))) == repr(as_json)
     assert repr(anything.decode(anything.encode(value))) == repr(as_msgpack)
-    for typed in (codecs.typed_json(dict[int, str] if kind is dict else kind),
-                  codecs.msgpack(dict[int, str] if kind is dict else kind)):  # fmt: skip
+    for typed in (codecs.typed_json(kind), codecs.msgpack(kind)):
         assert repr(typed.decode(typed.encode(value))) == repr(value)
+
+
+class Login(msgspec.Struct, rename="camel"):
+    password_salt: bytes
+
+
+class Row(msgspec.Struct, array_like=True, tag=True):
+    name: str
+    extra: Any = None
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "named"),
+    [
+        (Any, b"hi", "value would come back as text"),
+        (Any, {"user": [{"salt": bytearray(b"hi")}]}, r"value\['user'\]\[0\]\['salt'\] would come back as text"),
+        (Any, Login(b"hi"), "value.password_salt would come back as text"),
+        (Any, Row("a", b"hi"), "value.extra would come back as text"),
+        (Any, {7: 1}, "a key of value would come back as str, not as int. Convert the keys with str"),
+        (Any, {"votes": {"7": 2, 7: 1}}, r"a key of value\['votes'\]"),
+        (Any, ({b"k": 1},), "not as bytes"),
+        (Any, {UUID(int=1): 1}, "not as UUID"),
+        (dict, {"salt": b"hi"}, "codecs.msgpack"),
+        (dict[str, int], {7: 1}, "not as int"),
+        (Row, Row("a", {0.5: 1}), "a key of value.extra"),
+        (User, User(b"Ada"), "value.name would come back as text"),
+    ],
+)
+def test_json_refuses_bytes_and_keys_that_would_come_back_as_text(kind, value, named):
+    codec = codecs.json if kind is Any else codecs.typed_json(kind)
+    with pytest.raises(CodecError, match=named):
+        codec.encode(value)
+
+
+@pytest.mark.parametrize(("kind", "value"), [(dict[int, str], {7: "a"}), (dict[str, bytes], {"salt": b"\xff"})])
+def test_a_type_or_msgpack_keeps_bytes_and_keys(kind, value):
+    for codec in (codecs.typed_json(kind), codecs.msgpack(kind), codecs.msgpack(Any)):
+        assert codec.decode(codec.encode(value)) == value
+
+
+def test_msgpack_refuses_keys_that_it_stores_as_text():
+    with pytest.raises(CodecError, match="not as UUID"):
+        codecs.msgpack(Any).encode({UUID(int=1): 1})
+
+
+@pytest.mark.parametrize(
+    ("value", "advice"),
+    [
+        ("Ada", r"codec=codecs.text\)"),
+        ({"a": 1}, r"codec=codecs.json\)"),
+        ({7: b"a"}, r"codec=codecs.msgpack\(typing.Any\)"),
+        (array("f", [0.5]), r"tobytes\(\) of an array, or its tolist\(\)"),
+        (object(), "one of your own"),
+    ],
+)
+def test_the_advice_for_a_value_that_is_not_bytes_names_a_codec_that_takes_it(value, advice):
+    with pytest.raises(InvalidRequest, match=advice):
+        codecs.raw.encode(value)
 
 
 def test_codecs_have_a_repr() -> None:

@@ -124,7 +124,7 @@ class RepeatedHour(tzinfo):
     ("kind", "value"),
     [
         (Box[int], Box(content=1, cache=2)),
-        (Box[dict], Box(content={1: (date(2030, 1, 1), ADA)})),
+        (Box[dict], Box(content={"a": (date(2030, 1, 1), ADA)})),
         (dict[str, Any], {"a": {date(2030, 1, 1)}, "b": ADA}),
         (dict[str, Address], {"a": {"zip": "W1"}}),
         (list[set[int]], ([2, 1, 2],)),
@@ -145,7 +145,7 @@ class Item:
 @pytest.mark.parametrize("typed", TYPED)
 def test_a_pydantic_dataclass_has_its_defaults_and_constraints(typed):
     codec = typed(msgspec.defstruct("Cart", [("items", list[Item])]))
-    stored = typed(Any).encode({"items": [{}, {"count": 2, "tags": [b"\xff"]}]})
+    stored = typed(Any).encode_unchecked({"items": [{}, {"count": 2, "tags": [b"\xff"]}]})
     assert codec.decode(stored).items == [Item(), Item(n=2, tags=[b"\xff"])]
     with pytest.raises(CodecError, match="greater than 0"):
         codec.decode(typed(Any).encode({"items": [{"count": 0}]}))

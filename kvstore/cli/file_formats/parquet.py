@@ -147,4 +147,4 @@ def _bytes(cell: Any, name: str) -> bytes:
     if isinstance(cell, bytes):
         return cell
     plain = msgspec.to_builtins(cell)
-    return plain.encode() if isinstance(plain, str) else codecs.json.encode(plain)
+    return plain.encode() if isinstance(plain, str) else codecs.json_form(plain)

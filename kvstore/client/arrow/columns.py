@@ -99,7 +99,7 @@ def _column(name: str, info: inspect.Type, pick: Callable[[list[Any]], list[Any]
 
 
 def _json_text(cell: Any) -> str:
-    return codecs.json.encode(cell).decode()
+    return codecs.json_form(cell).decode()
 
 
 def _converted(convert: Convert | None, cells: Iterable[Any]) -> list[Any]:
