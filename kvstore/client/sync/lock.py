@@ -15,11 +15,12 @@ from kvstore.core.errors import KvError
 class Lock(Handle):
     """A distributed lock. Created by `lock()`; used as a context manager, or with `acquire` and `release`.
 
-        with db.lock("report", ttl=30, renew=True) as lock:
+        with db.lock("report", ttl=30) as lock:
             storage.write(report, fence=lock.fence)  # must reject a lower number than it has seen
 
-    The lock is released at the end of the block. This raises LockLost if it had expired before, unless the block itself
-    raises an exception. Threads or tasks may share the object: each waits until the one before has released it.
+    The lock is renewed during the block, and released at its end. This raises LockLost if it had expired before, unless
+    the block itself raises an exception. Threads or tasks may share the object: each waits until the one before has
+    released it.
 
     Closing the client does not release the lock, and a forked child does not hold it, so release it first. Waiters are
     not always served in order, and a paused one delays the next by up to two seconds. A wait without a time limit can
@@ -49,11 +50,13 @@ class Lock(Handle):
         return self._inner.remaining
 
     def wait_lost(self, timeout: Duration = inf) -> bool:
-        """Wait until a lock with `renew=True` is lost or released. Returns False after the timeout."""
+        """Wait until a lock that the client renews is lost or released. Returns False after the timeout."""
         return self._thread.run(self._inner.wait_lost(timeout))
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> int:
         """Wait for the lock and return its `fence`. With `blocking=False`, return 0 if it has another holder.
+
+        The lock ends with its ttl, unless you call `renew` or have passed `renew=True` to `lock()`.
 
         `timeout` replaces that of `lock()`: 0 tries once, and `math.inf` waits without a limit, also through outages.
 
@@ -78,7 +81,12 @@ class Lock(Handle):
         self._thread.run(self._inner.release(timeout=timeout))
 
     def __enter__(self) -> Self:
-        self.acquire()
+        caller = current_caller()
+        self._inner._entering.add(caller)
+        try:
+            self.acquire()
+        finally:
+            self._inner._entering.discard(caller)
         self._inner._in_blocks.append(self._inner._latest.caller)
         return self
 
@@ -88,7 +96,8 @@ class Lock(Handle):
         own = self._inner._latest
         if not self._inner._leave_block(own):
             return
-        seemed_held = self._inner._is_held or (own.renewal is not None and (not own.renewal.is_inherited))
+        is_renewed = own.renewal is not None and (not own.renewal.is_inherited)
+        seemed_held = self._inner._is_held or (is_renewed and (self._inner._renews or not own.has_reported_loss))
         try:
             self.release()
         except KvError:

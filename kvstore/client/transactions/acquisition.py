@@ -22,7 +22,11 @@ class Acquisition:
         self.key = key
         self.fence = 0
         """0 while it waits."""
+        self.renews = False
+        """Whether the client renews it in the background."""
         self.renewal: Renewal | None = None
+        self.has_reported_loss = False
+        """Whether a call of `renew` has raised LockLost."""
         self.turn: LockTurn | None = None
         self.ended = Event()
         """Set when it has failed, or its release has begun."""
