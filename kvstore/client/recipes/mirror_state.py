@@ -4,24 +4,22 @@ A mirror (`mirror.py`) is a local copy of some keys that a watch keeps current. 
 snapshot. `wall` is the local time in seconds since 1970.
 """
 
-import logging
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from heapq import heapify, heappop, heappush
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, NoReturn, TypeVar
 
-from kvstore.client.codecs import Codec
-from kvstore.client.records import Record, Sibling
+from kvstore.client.codecs import Codec, unreadable_value
+from kvstore.client.records import Record, Sibling, conflict_error
 from kvstore.client.results import EventKind
 from kvstore.client.siblings import Way
 from kvstore.clocks.versions import CausalVersion, Version
+from kvstore.core.errors import CodecError
 
 V = TypeVar("V")
 UNREAD_CHANGES_MIN: Final = 256
 """Number of unread changes above which those of the same key are combined."""
-
-log = logging.getLogger("kvstore.client")
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +32,7 @@ class Change(Generic[V]):
     value: V | None
     """The new value; None if the key is gone."""
     previous: V | None
-    """The value before; None if the key is new."""
+    """The last value that could be read before; None if the key is new."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,13 +42,29 @@ class PartlyExpiringSibling(Sibling[bytes]):
     first_expiry: datetime | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class Unreadable:
+    """Stands for the value of a key for which `get` raises an error."""
+
+    siblings: tuple[bytes, ...]
+    error: Exception = field(compare=False)
+    last_readable: bytes | None = field(compare=False)
+
+    def raise_error(self) -> NoReturn:
+        raise self.error.with_traceback(None)  # the traceback would grow with each read
+
+
+_Content = bytes | Unreadable | None
+"""An encoded value; None if the key does not exist."""
+
+
 class _UnreadChange(NamedTuple):
     """A change with encoded values, which can be compared whatever the codec returns."""
 
     kind: EventKind
     key: bytes
-    data: bytes | None
-    previous: bytes | None
+    data: _Content
+    previous: _Content
 
 
 class MirrorState(Generic[V]):
@@ -61,9 +75,9 @@ class MirrorState(Generic[V]):
         self._resolver = resolver
         self.has_ordered_versions = True
         """False with several leaders, where the version of an event need not cover the values that it has replaced."""
-        self.values: dict[bytes, V] = {}
+        self.values: dict[bytes, V | Unreadable] = {}
         self.records: dict[bytes, Record[bytes]] = {}
-        self._encoded: dict[bytes, bytes] = {}
+        self._encoded: dict[bytes, bytes | Unreadable] = {}
         self._unconfirmed: set[bytes] = set()
         """The keys from before a gap that the new snapshot has not returned yet."""
         self._expiries: list[tuple[float, bytes]] = []
@@ -108,14 +122,16 @@ class MirrorState(Generic[V]):
             self.records.pop(key, None)
 
         previous = self._encoded.get(key)
+        data: _Content
         try:
             data = self._resolved(record)
             if data is not None and data != previous:
                 self.values[key] = self._codec.decode(data)
                 self._encoded[key] = data
-        except Exception as error:  # of the application's codec or resolver
-            log.warning("a mirror leaves out the key %r, because its value cannot be read: %s", key, error)
-            data = None
+        except Exception as error:  # the application's codec or resolver may raise any
+            siblings = tuple(each.value for each in record.siblings)
+            data = Unreadable(siblings, _error_of_read(key, error), _last_readable(previous))
+            self.values[key] = self._encoded[key] = data
 
         if data is None:
             self.values.pop(key, None)
@@ -124,7 +140,10 @@ class MirrorState(Generic[V]):
             self._add_change(_UnreadChange(removal if data is None else EventKind.PUT, key, data, previous))
 
     def _resolved(self, record: Record[bytes]) -> bytes | None:
+        """Return the encoded value. Raises ConflictError, and the errors of the codec and the resolver."""
         siblings = record.concurrent
+        if self._resolver is None and record.has_conflict:
+            raise conflict_error(record.decoded(self._codec.decode, record.key))
         if callable(self._resolver) and len(siblings) > 1:
             return self._codec.encode(self._resolver(record.key, [self._codec.decode(each.value) for each in siblings]))
         return record.content
@@ -162,7 +181,9 @@ class MirrorState(Generic[V]):
 
         if read is None or _is_older(read.version, due.version):
             left = tuple(each for each in due.concurrent if _outlives(each, wall))
-            read = Record(due.key, bool(left), left[-1].value if left else None, due.version, concurrent=left)
+            newest = left[-1].value if left else None
+            agree = all(each.value == newest for each in left)
+            read = Record(due.key, bool(left), newest, due.version, concurrent=left, siblings_agree=agree)
         if not read.exists:
             self._unconfirmed.discard(due.key)
         self._store(read, EventKind.EXPIRE)
@@ -179,11 +200,29 @@ class MirrorState(Generic[V]):
         self.unread.append(change)
 
     def pop_change(self) -> Change[V]:
+        """Remove the oldest change and return it. Raises the error of a value that has become unreadable."""
         change = self.unread.popleft()
-        return Change(change.kind, change.key, self._decoded(change.data), self._decoded(change.previous))
+        if isinstance(change.data, Unreadable):
+            change.data.raise_error()
+
+        previous = _last_readable(change.previous)
+        return Change(change.kind, change.key, self._decoded(change.data), self._decoded(previous))
 
     def _decoded(self, data: bytes | None) -> V | None:
         return None if data is None else self._codec.decode(data)
+
+
+def _last_readable(content: _Content) -> bytes | None:
+    return content.last_readable if isinstance(content, Unreadable) else content
+
+
+def _error_of_read(key: bytes, error: Exception) -> Exception:
+    """Return the error that reading a key raises. In a mapping, a KeyError would mean that the key does not exist."""
+    if not isinstance(error, CodecError | KeyError):
+        return error
+    named = unreadable_value(key, error if isinstance(error, CodecError) else CodecError(repr(error)))
+    named.__cause__ = error
+    return named
 
 
 def _outlives(sibling: Sibling[bytes], wall: float) -> bool:

@@ -2,7 +2,7 @@
 
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from kvstore.client.deadlines import Duration
 from kvstore.client.keys import Key
@@ -26,6 +26,10 @@ class Mirror(Handle, Mapping[bytes, V]):
 
     The block begins when all keys are loaded. Reads are local, and keys may be given as text. While the cluster is
     unreachable, the mirror keeps its values, sets `is_cut_off`, and tries again without a limit.
+
+    A key with siblings, or with a value that the codec cannot read, is in the mirror. Reading it raises ConflictError
+    or CodecError, as `get` does, and so do `copy`, `items` and `values`. A space with `resolver="lww"` takes the newest
+    sibling.
 
     `is_cut_off` can take 12 seconds to become true. The mirror also serves old values while it reloads. It can show the
     key of an expired lease for five seconds after an outage, and for a minute after a restore. To be sure, read the key
@@ -54,6 +58,9 @@ class Mirror(Handle, Mapping[bytes, V]):
     def __getitem__(self, key: Key) -> V:
         return self._inner.__getitem__(key)
 
+    def __contains__(self, key: Any) -> bool:
+        return self._inner.__contains__(key)
+
     def __len__(self) -> int:
         return self._inner.__len__()
 
@@ -76,7 +83,8 @@ class Mirror(Handle, Mapping[bytes, V]):
         """Return each change since the keys were first loaded, once, until the mirror is closed.
 
         A write of the same value is no change. If hundreds of changes are unread, those of one key are combined. Raises
-        DeadlineExceeded after `timeout` seconds without a change.
+        DeadlineExceeded after `timeout` seconds without a change. If a key gets siblings or an unreadable value, this
+        raises the error of `get` in place of that change. Call it again for the later changes.
         """
         while (change := self._thread.run(self._inner._next_change(timeout))) is not None:
             yield change

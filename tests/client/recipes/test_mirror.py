@@ -6,7 +6,7 @@ from kvstore import codecs
 from kvstore.client.deadlines import clocks
 from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, UnknownKeyspace
+from kvstore.core.errors import CodecError, ConflictError, DeadlineExceeded, InvalidRequest, UnknownKeyspace
 from kvstore.testing import SimCluster
 
 
@@ -125,20 +125,68 @@ def test_siblings_are_resolved_and_expire_one_by_one():
         db = cluster.client().space(codec=codecs.json)
         db.put("a", 1)
         db.put("a", 2, ttl=2)
-        with db.mirror() as newest, db.space(resolver=lambda key, values: sum(values)).mirror() as summed:
-            assert (newest["a"], summed["a"]) == (2, 3)
+        with db.mirror() as plain, db.space(resolver=lambda key, values: sum(values)).mirror() as summed:
+            assert (db.space(resolver="lww").mirror()["a"], summed["a"]) == (2, 3)
+            with pytest.raises(ConflictError) as raised:
+                plain.get("a")
+            assert [sibling.value for sibling in raised.value.record.siblings] == [1, 2]
+
             cluster.sleep(3)
-            assert (newest["a"], summed["a"]) == (1, 1)
+            assert (plain["a"], summed["a"]) == (1, 1)
 
 
-def test_a_value_that_cannot_be_decoded_is_left_out(caplog):
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+def test_new_siblings_raise_until_a_write_replaces_them(mode):
+    with SimCluster(1, mode=mode) as cluster:
+        db = cluster.client()
+        db.put_many({"a": b"1", "same": b"1"})
+        with db.mirror() as mirror:
+            db.put("same", b"1")
+            db.put("a", b"2")
+            with pytest.raises(ConflictError, match="b'a' has 2 siblings"):
+                next(mirror.changes(timeout=5))
+            assert mirror["same"] == b"1"
+
+            db.put("a", b"3", replace=True)
+            change = next(mirror.changes(timeout=5))
+            assert (change.kind, change.value, change.previous) == ("put", b"3", b"1")
+            assert mirror == {b"a": b"3", b"same": b"1"}
+
+
+def test_a_value_that_cannot_be_decoded_is_no_missing_key():
     with SimCluster(1) as cluster:
         db = cluster.client()
-        db.put_many({"a": b"1", "b": b"{"})
-        assert db.space(codec=codecs.json).mirror() == {b"a": 1}
-        assert "leaves out the key b'b'" in caplog.text
-        with pytest.raises(InvalidRequest, match="async with"):
-            cluster.async_client().mirror().get("a")
+        db.put_many({"a": b"1", "b": b"2"})
+        with db.space(codec=codecs.json).mirror() as mirror:
+            db.put("b", b"{")
+            changes = mirror.changes(timeout=5)
+            for read in (lambda: next(changes), lambda: mirror.get("b"), mirror.copy, mirror.items, mirror.values):
+                with pytest.raises(CodecError, match="key b'b' cannot be read"):
+                    read()
+            assert "b" in mirror and sorted(mirror) == [b"a", b"b"] and len(mirror) == 2 and mirror["a"] == 1
+
+            db.put("b", b"{")
+            db.delete("b")
+            change = next(mirror.changes(timeout=5))
+            assert (change.kind, change.previous) == ("delete", 2) and mirror == {b"a": 1}
+
+
+@pytest.mark.parametrize(("raised", "expected"), [(ZeroDivisionError, ZeroDivisionError), (KeyError, CodecError)])
+def test_the_error_of_a_resolver_is_no_missing_key(raised, expected):
+    def resolver(values):
+        raise raised
+
+    with SimCluster(1, mode="leaderless") as cluster:
+        db = cluster.client()
+        db.put("a", b"1")
+        db.put("a", b"2")
+        with db.space(resolver=resolver).mirror() as mirror, pytest.raises(expected):
+            mirror.get("a")
+
+
+def test_an_asyncio_mirror_needs_its_block():
+    with SimCluster(1) as cluster, pytest.raises(InvalidRequest, match="async with"):
+        cluster.async_client().mirror().get("a")
 
 
 def test_with_last_writer_wins_it_hides_the_siblings_that_get_hides():
