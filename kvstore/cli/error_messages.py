@@ -50,7 +50,7 @@ REMEDIES = {
     "RequestTooLarge": "send fewer operations at once",
     "ConsistencyNotSupported": "kvstore keyspace describe shows the keyspace's mode",
     "UnknownKeyspace": "kvstore keyspace list shows all keyspaces; kvstore keyspace create creates one",
-    "KeyspaceExists": "choose another name, or add --if-absent",
+    "KeyspaceExists": "choose another name; --if-absent accepts a keyspace whose fixed settings are the same",
     "WrongMode": "kvstore keyspace describe shows the keyspace's mode",
     "WrongType": "get KEY shows the value. The verbs increment, hash and members are for the types of Redis; "
     "counter, map and set for CRDTs",

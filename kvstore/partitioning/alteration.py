@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.errors import InvalidRequest, KeyspaceExists
 from kvstore.partitioning.keyspaces import CONFLICTS, Keyspace, Settings, check_settings
 
 FIXED: Final = {
@@ -57,11 +57,47 @@ def check_alteration(keyspace: Keyspace, after: Settings, nodes: Collection[str]
 
     check_settings(after)
     if after.mode != "leader" and any(getattr(before, name) != getattr(after, name) for name in LEADER_ONLY):
-        raise InvalidRequest(f"history is for mode leader: a {after.mode} keyspace keeps no old versions")
+        raise history_error(after.mode)
     if after.hub not in ("", before.hub, *nodes):
         raise InvalidRequest(f"hub {after.hub!r}: there is no such node; choose one of {', '.join(sorted(nodes))}")
     if before.conflicts != after.conflicts:
         _check_conflicts(keyspace, after)
+
+
+def history_error(mode: str) -> InvalidRequest:
+    return InvalidRequest(
+        f"history is for mode leader: a {mode} keyspace keeps no old versions, so leave out the settings of the history"
+    )
+
+
+def check_existing(existing: Settings, wanted: Settings, given: Collection[str]) -> None:
+    """Raise KeyspaceExists if a keyspace differs for good from one that a program wants to create if it is absent.
+
+    The mode always counts, and other settings if they are `given`. A difference that an alteration can cause or remove
+    is accepted: an operator's change must not keep the program from starting.
+    """
+    if existing.mode != wanted.mode:
+        name = "mode"
+    elif "conflicts" in given and not _are_conflicts_related(existing, wanted):
+        name = "conflicts"
+    elif wanted.hash_tags and not existing.hash_tags and existing.partitions > 1:
+        name = "hash_tags"
+    else:
+        return
+
+    found = f"{name}={getattr(existing, name)}"
+    raise KeyspaceExists(
+        f"keyspace {existing.name!r} exists with {found}, not {getattr(wanted, name)}, and that cannot change: ask for "
+        f"{found}, or choose another name",
+        keyspace=existing.name,
+    )
+
+
+def _are_conflicts_related(one: Settings, other: Settings) -> bool:
+    """Return whether `conflicts` is the same, or can change from either setting to the other."""
+    if one.types and other.types:
+        return set(one.types) <= set(other.types) or set(other.types) <= set(one.types)
+    return one.conflicts == other.conflicts or (_keeps_siblings(one) and _keeps_siblings(other))
 
 
 def _check_conflicts(keyspace: Keyspace, after: Settings) -> None:

@@ -77,13 +77,23 @@ def test_an_impossible_value_fails_unless_the_option_is_reported(db, line, call,
         ("keyspace describe default -k other", "--keyspace has no effect"),
         ("export --all-keyspaces -k default", "--keyspace has no effect"),
         ("export --escape-formulas", "--escape-formulas has no effect"),
-        ("keyspace create default --if-absent --acks all", "acks=majority, not all"),
-        ("keyspace create old --mode leaderless --history 1h", "keeps no old versions"),
     ],
 )
 def test_harmless_options_get_a_warning(line, call, warning):
     done = line(*call.split())
     assert done.code == 0 and warning in done.err
+
+
+@pytest.mark.parametrize(
+    ("call", "reason"),
+    [
+        ("keyspace create default --if-absent --mode leaderless", "exists with mode=leader"),
+        ("keyspace create old --mode leaderless --history 1h", "keeps no old versions"),
+    ],
+)
+def test_settings_that_a_keyspace_cannot_get_are_refused(line, call, reason):
+    refused = line(*call.split())
+    assert refused.code != 0 and reason in refused.err
 
 
 def test_defaults_of_the_environment_are_silent_and_change_no_keyspace(db, line):

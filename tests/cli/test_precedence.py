@@ -1,7 +1,6 @@
 """Arguments, URL, variables and profile have one order of precedence, in the library and on the command line."""
 
 import os
-from contextlib import closing
 from itertools import product
 
 import pytest
@@ -11,7 +10,6 @@ from kvstore.cli.connection import connect
 from kvstore.cli.global_options import GlobalOptions
 from kvstore.client.aio.view import view_of
 from kvstore.client.config import configured_target
-from kvstore.client.ignored_options import warn_once
 from tests.support.cli.fake_shell import ShellDriver
 from tests.support.cli.real_client import command_line_on
 
@@ -78,22 +76,10 @@ def test_a_selected_profile_does_not_reach_another_cluster(configured, monkeypat
     assert [configured_target(name).keyspace for name in (None, "work", OTHER)] == ["profile", "profile", "default"]
 
 
-def test_an_empty_name_selects_the_default_with_a_warning(configured, caplog):
-    warn_once.cache_clear()
-    with closing(kvstore.connect("", keyspace="")) as db:
-        assert settings_of(db) == ("profile", 4)
-    assert "cluster is empty" in caplog.text and "keyspace is empty" in caplog.text
-
-    settings = GlobalOptions.from_environment({"KVSTORE_CLUSTER": OTHER})
-    assert settings.with_given({"cluster": ""}).cluster == OTHER
-
-
-def test_an_empty_path_is_the_current_folder(tmp_path, monkeypatch, caplog):
-    monkeypatch.chdir(tmp_path)
-    with kvstore.open("") as db:
-        db.put("k", b"v")
-    with kvstore.open(tmp_path) as db:
-        assert db.get("k") == b"v" and "path is empty" in caplog.text
+def test_an_empty_name_does_not_select_the_configured_cluster_or_keyspace(configured):
+    for call in (lambda: kvstore.connect(""), lambda: kvstore.connect(keyspace="")):
+        with pytest.raises(kvstore.errors.InvalidRequest, match=r"is empty: pass .*None"):
+            call()
 
 
 def test_use_default_leaves_the_keyspace_of_the_connection(tmp_path):

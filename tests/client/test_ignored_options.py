@@ -1,9 +1,8 @@
-"""What a call or its space asks for takes effect, is reported, or is refused."""
+"""What a call or its space asks for takes effect, or is refused."""
 
 import pytest
 
 from kvstore import errors
-from kvstore.client.ignored_options import warn_once
 from kvstore.client.options import Options
 from kvstore.client.records import WRITE_ACKS
 from kvstore.testing import SimCluster
@@ -11,7 +10,6 @@ from kvstore.testing import SimCluster
 
 @pytest.fixture
 def cluster():
-    warn_once.cache_clear()
     with SimCluster(nodes=3) as cluster:
         yield cluster
 
@@ -34,16 +32,24 @@ def test_a_watch_that_could_not_begin_does_not_begin_later_in_silence(cluster):
         next(events)
 
 
-def test_an_asyncio_watch_that_begins_late_says_so(cluster, caplog):
-    async def main(db):
-        late = db.watch(progress=1)
-        prompt = db.watch(progress=1)
-        await anext(prompt)
-        assert "begins only now" not in caplog.text
-        await anext(late)
-        assert "begins only now" in caplog.text
+def test_an_asyncio_watch_that_would_begin_late_is_refused(cluster):
+    db = cluster.async_client()
+    before_the_loop = db.watch(progress=1)
 
-    cluster.run(main(cluster.async_client()))
+    async def main():
+        late = db.watch(progress=1)
+        with_snapshot = db.watch(snapshot=True)
+        assert (await anext(db.watch(progress=1))).kind == "progress"
+
+        async with db.watch() as entered:
+            await db.put("k", b"1")
+            assert (await anext(entered)).value == (await anext(with_snapshot)).value == b"1"
+
+        for events in (late, late, before_the_loop):  # a second attempt would lack the put, too
+            with pytest.raises(errors.InvalidRequest, match="async with"):
+                await anext(events)
+
+    cluster.run(main())
 
 
 def test_a_snapshot_is_refused_by_calls_that_use_the_present(cluster):
@@ -55,21 +61,27 @@ def test_a_snapshot_is_refused_by_calls_that_use_the_present(cluster):
     assert db.get("k") == b"1"
 
 
-def test_a_snapshot_is_reported_by_calls_that_read_no_values(cluster, caplog):
+RECIPES = ["lock", "election", "queue"]
+
+
+@pytest.mark.parametrize("method", [*RECIPES, "lease", "watch", "mirror"])
+def test_a_snapshot_is_refused_by_watches_and_recipes(cluster, method):
     db = cluster.client()
     past = db.with_options(as_of=db.put("k", b"1"))
-    with past.lock("l"), past.watch("k") as events:
-        db.put("k", b"2")
-        assert next(events).value == b"2"
-    assert caplog.text.count("as_of has no effect") == 2
+    with pytest.raises(errors.InvalidRequest, match="as_of"):
+        getattr(past, method)(5 if method == "lease" else "k")
 
 
-def test_a_level_for_leaderless_writes_does_not_stop_locks_and_transactions(cluster, caplog):
-    db = cluster.client().with_options(write="all")
-    cluster.kill("n3")
-    with db.lock("l"), db.transaction() as tx:
-        tx.put("k", b"1")
-    assert caplog.text.count("write=all has no effect") == 2
+@pytest.mark.parametrize("method", [*RECIPES, "lease"])
+def test_a_level_for_leaderless_writes_is_refused_if_a_recipe_would_wait_for_fewer_replicas(cluster, method):
+    db = cluster.client()
+    argument = 5 if method == "lease" else "k"
+    with pytest.raises(errors.ConsistencyNotSupported, match="acks='all'"):
+        getattr(db.with_options(write="all"), method)(argument)
+
+    for options in ({"write": "quorum"}, {"write": "all", "acks": "all"}):
+        with db.with_options(**options).lock("l"):
+            assert db.exists("l")
 
 
 @pytest.mark.parametrize("own", [None, "leader"])
@@ -95,12 +107,18 @@ def test_locks_and_transactions_wait_for_all_replicas_if_asked(cluster, asked_by
         strict.run_transaction(lambda tx: tx.put("k", b"1"))
 
 
-def test_settings_that_a_keyspace_does_not_get_are_reported_or_refused(cluster, caplog):
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+@pytest.mark.parametrize("history", ["history_seconds", "history_versions"])
+def test_a_keyspace_without_a_leader_refuses_a_history(cluster, mode, history):
     db = cluster.client()
-    db.create_keyspace("notes", mode="multileader", if_absent=True)
-    assert "exists already" not in caplog.text
-    db.create_keyspace("notes", mode="multileader", write_quorum=2, if_absent=True)
-    assert "write_quorum=1, not 2" in caplog.text
+    with pytest.raises(errors.InvalidRequest, match="keeps no old versions"):
+        db.create_keyspace("audit", mode=mode, **{history: 60})
+    assert db.create_keyspace("audit", mode=mode, **{history: 0}).mode == mode
+
+
+def test_a_multileader_keyspace_refuses_acks(cluster):
+    db = cluster.client()
+    db.create_keyspace("notes", mode="multileader")
     with pytest.raises(errors.InvalidRequest, match="write_quorum"):
         db.alter_keyspace("notes", acks="majority")
 

@@ -81,9 +81,9 @@ def use(context: Context, parsed: Parsed) -> CliResult:
     mode = connection.mode_of(name)  # raises UnknownKeyspace
     before = connection.mode_of(connection.keyspace_name(context.settings))
 
-    # Without a keyspace in the settings, commands use that of the URL or the profile.
+    # Without a keyspace in the settings, commands use that of the URL or the profile. A joined folder implies none.
     unset = replace(context.settings, keyspace=None)
-    is_implied = name == KEYSPACE_DEFAULT and connection.keyspace_name(unset) == name
+    is_implied = name == KEYSPACE_DEFAULT and connection.keyspace_name(unset) == name and not connection.is_joined
     context.settings = unset if is_implied else replace(context.settings, keyspace=name)
 
     if mode == before or not context.settings.levels:

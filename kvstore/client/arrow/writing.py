@@ -1,5 +1,6 @@
 """Writes the rows of a table as keys: the reverse of `source.py`."""
 
+import logging
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any, Final
@@ -13,7 +14,6 @@ from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import AS_JSON, VALUE, columns_of, fields_of, rows_of, type_of_codec
 from kvstore.client.arrow.portable import PortableSpace
 from kvstore.client.distinct_keys import DistinctKeys
-from kvstore.client.ignored_options import log
 from kvstore.client.keys import encode_key
 from kvstore.client.options import Ttl
 from kvstore.client.pydantic_models import convert_model, has_dataclasses, validate_dataclasses
@@ -22,6 +22,8 @@ from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.text_format import format_names
 
 BATCH_ROWS: Final = 2_000
+
+log = logging.getLogger("kvstore.client")
 
 
 def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None) -> int:

@@ -19,7 +19,8 @@ class Watch(Handle, Generic[V]):
                 remember(event.cursor)
 
     It returns all changes that are made after it has begun. With the blocking client it begins in `watch()`. With
-    asyncio that call cannot wait, so it begins when the block is entered.
+    asyncio that call cannot wait, so it begins when the block is entered. A watch without a block must be iterated at
+    once. After any other `await` it raises InvalidRequest, because it would lack the changes since `watch()`.
 
     The changes of a partition are in the order of the writes; there is no order between partitions. The watch continues
     when nodes fail or return. A watch that starts from a cursor returns each later change at least once. The stream

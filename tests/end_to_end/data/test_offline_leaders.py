@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import kvstore
+from kvstore.cli.connection import connect
 from kvstore.client.cluster_view import combine_reports
 from kvstore.client.config import parse_url
 from kvstore.client.sync.client import Client
@@ -27,6 +28,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from kvstore.server.offline import home_cluster, sync_service
+from tests.support.cli.fake_client import CommandLine
 
 pytestmark = pytest.mark.cluster
 
@@ -66,20 +68,37 @@ def test_the_first_sync_waits_for_a_replica_that_connects_later(cluster, notes, 
     assert [copy.values for copy in notes.replicas("a")] == [(b"1",)] * 3
 
 
-async def test_a_joined_folder_keeps_writes_local_unless_its_keyspace_is_named(cluster, notes, tmp_path, caplog):
+async def test_a_joined_folder_is_refused_unless_a_keyspace_is_named(cluster, notes, tmp_path):
     kvstore.open(tmp_path, join=cluster.url.rstrip("/") + "/notes").close()
     with kvstore.open(tmp_path, keyspace="notes") as laptop:
         laptop.put("monday", b"roof")
         laptop.sync(timeout="1m")
     assert (b"roof",) in [copy.values for copy in notes.replicas("monday")]
-    assert "reach no cluster" not in caplog.text
 
-    with kvstore.open(tmp_path) as laptop:
+    names = "keyspace= .joined: notes; local, .*: default"
+    with pytest.raises(InvalidRequest, match=names):
+        kvstore.open(tmp_path)
+    with pytest.raises(InvalidRequest, match=names):
+        await kvstore.open_async(tmp_path)
+
+    with kvstore.open(tmp_path, keyspace="default") as laptop:
         laptop.put("draft", b"private")
         assert laptop.keyspace("notes").get("draft") is None
-    async with await kvstore.open_async(tmp_path) as laptop:
-        assert await laptop.get("draft") == b"private"
-    assert caplog.text.count("whose writes reach no cluster: pass keyspace='notes'") == 1
+
+
+def test_commands_on_the_keys_of_a_joined_folder_need_a_keyspace(cluster, notes, tmp_path):
+    kvstore.open(tmp_path, join=cluster.url, keyspace="notes").close()
+    line = CommandLine()
+    line.connect = connect
+    folder = ("-c", str(tmp_path))
+
+    for command in (("put", "a", "1"), ("export",)):
+        assert "name a keyspace with -k (joined: notes" in line(*folder, *command).err
+    assert b"notes" in line(*folder, "keyspace", "list").out
+    assert line(*folder, "-k", "notes", "put", "a", "1").code == 0
+
+    script = line(*folder, stdin=b"use default\nput a local\nget a\n")
+    assert script.code == 0 and b"local" in script.out
 
 
 def test_a_restore_does_not_replace_a_joined_keyspace(cluster, notes, tmp_path):
