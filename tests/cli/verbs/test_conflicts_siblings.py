@@ -205,3 +205,15 @@ def test_siblings_show_their_expiry(line: Line) -> None:
     db.put("cart:42", b"brief", ttl=60)
     shown = command("siblings", "cart:42", "-o", "table").text
     assert "expires" in shown.splitlines()[0] + shown.splitlines()[1]
+
+
+@pytest.mark.parametrize("choice", [("--keep-ttl",), ("--ttl", "1h")], ids=str)
+def test_a_new_value_for_expiring_siblings_needs_an_expiry(line: Line, choice: tuple[str, ...]) -> None:
+    command, db, _ = line
+    db.put("session", b"one", ttl=60)
+    db.put("session", b"two", ttl=60)
+    refused = command("resolve", "session", "--value", "both")
+    assert refused.code == 2 and len(db.read("session").siblings) == 2
+
+    assert command("resolve", "session", "--value", "both", *choice).code == 0
+    assert db.get("session") == b"both" and db.read("session").expires
