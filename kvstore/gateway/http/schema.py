@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from kvstore.client import records
 from kvstore.client.aio.space import AsyncSpace
@@ -111,13 +111,13 @@ class Record(Output):
     """The state of a key. A CRDT value is JSON text.
 
     With concurrent values it has `siblings`, and the vector `clock` that covers their dots. If those values differ,
-    it has no `value`.
+    it has no `value`. With a leader, the `version` of a missing key is null, which is a valid `if_version`.
     """
 
     key: Data
     exists: bool
     value: Data | None = None
-    version: Token | None = None
+    version: Token | UnsetType | None = UNSET
     written: datetime | None = None
     expires: datetime | None = None
     siblings: list[Sibling] | None = None
@@ -135,11 +135,13 @@ class Record(Output):
             )
             for each in (record.concurrent if len(record.concurrent) > 1 else ())
         ]
+        # JavaScript would drop a version that is left out from the next write, and with it the condition.
+        no_version = UNSET if record.exists else None
         return cls(
             key=data_of(record.key),
             exists=record.exists,
             value=None if record.has_conflict else optional_data_of(record.content),
-            version=token_of(record.version),
+            version=token_of(record.version) or no_version,
             written=record.written,
             expires=record.expires,
             siblings=siblings or None,
