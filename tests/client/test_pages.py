@@ -2,7 +2,6 @@
 
 import pytest
 
-from kvstore.client.ignored_options import warn_once
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.node.node import Node
@@ -55,11 +54,18 @@ def test_after_must_be_a_key(db):
         db.scan(after=17)
 
 
-def test_a_limit_of_zero_returns_all_keys_and_says_so_once(db, caplog):
-    warn_once.cache_clear()
-    for _ in range(2):
-        assert list(db.keyspace("leader").scan("t:", limit=0, keys_only=True)) == KEYS
-    assert caplog.text.count("limit=0 returns all keys") == 1
+def test_a_limit_of_zero_is_refused(db):
+    space = db.keyspace("leader")
+    calls = (
+        lambda: list(space.scan("t:", limit=0)),
+        lambda: list(space.scan_records("t:", limit=0)),
+        lambda: space.history(KEYS[0], limit=0),
+        lambda: space.run_transaction(lambda tx: list(tx.scan("t:", limit=0))),
+    )
+    for call in calls:
+        with pytest.raises(InvalidRequest, match="limit is 0: leave it out"):
+            call()
+    assert list(space.scan("t:", limit=None, keys_only=True)) == KEYS
 
 
 @pytest.mark.parametrize(("value_bytes", "limit"), [(100_000, 10), (10_000, 100)])

@@ -57,8 +57,28 @@ def test_the_empty_index_of_a_released_client_is_filled(db):
     assert list(documents.find(**{"a.b": 1})) == [b"1"]
 
 
-def test_an_index_that_skips_objects_says_so(db, caplog):
+@pytest.mark.parametrize("engine", [{"number": 1}, [{"number": 1}], [[1]]], ids=str)
+def test_a_unique_index_refuses_what_it_cannot_compare(db, engine):
     documents = db.documents("d/", dict)
     documents.create_index("engine", unique=True)
+    with pytest.raises(errors.InvalidRequest, match=r"drop that index, and index a path such as engine\.NAME"):
+        documents.put("1", {"engine": engine})
+    assert documents.get("1") is None
+
+    documents.drop_index("engine")
+    documents.put("1", {"engine": engine})
+    with pytest.raises(errors.InvalidRequest, match="cannot compare"):
+        documents.create_index("engine", unique=True)
+    assert documents.delete("1")
+
+
+def test_another_index_finds_the_single_values_beside_objects(db, caplog):
+    documents = db.documents("d/", dict)
+    documents.create_index("engine")
     documents.put("1", {"engine": {"number": 1}})
-    assert "index a path such as engine.NAME" in caplog.text
+    documents.put("2", {"engine": ["none", {"number": 2}]})
+
+    assert list(documents.find(engine="none")) == [b"2"]
+    with pytest.raises(errors.InvalidRequest, match="not lists or objects"):
+        documents.find(engine={"number": 1})
+    assert not caplog.messages

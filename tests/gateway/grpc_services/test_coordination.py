@@ -146,6 +146,33 @@ async def test_a_repeated_commit_is_applied_once(cluster, db, strategy):
         await stubs.TransactionsStub(cluster.channel("n2")).Commit(commit)
 
 
+async def test_a_limit_of_zero_is_refused_and_an_absent_one_is_none(cluster, db):
+    await db.put("zero", b"v")
+    node, name = await begin(cluster)
+    async with refused(errors.InvalidRequest, Status.INVALID_ARGUMENT):
+        await node.Scan(pb.TransactionScanRequest(transaction=name, start=b"zero", limit=0))
+    assert len((await node.Scan(pb.TransactionScanRequest(transaction=name, start=b"zero"))).pairs) == 1
+    await node.Rollback(pb.RollbackRequest(transaction=name))
+
+    kv = cluster.kv()
+    for call, request in (
+        (kv.Scan, kv_pb2.ScanRequest(prefix=b"zero")),
+        (kv.History, kv_pb2.HistoryRequest(key=b"zero")),
+    ):
+        assert [len(reply.records) async for reply in call(request)] == [1]
+        request.limit = 0
+        async with refused(errors.InvalidRequest, Status.INVALID_ARGUMENT):
+            await call(request).read()
+
+
+async def test_an_empty_bound_of_a_deletion_is_refused_and_an_absent_one_is_open(cluster, db):
+    await db.put("~last", b"v")
+    for wrong in ({"start": b"~", "end": b""}, {"start": b"", "end": b"~~"}, {"prefix": b"", "start": b"~"}):
+        async with refused(errors.InvalidRequest, Status.INVALID_ARGUMENT):
+            await cluster.kv().DeleteRange(kv_pb2.DeleteRangeRequest(**wrong))
+    assert (await cluster.kv().DeleteRange(kv_pb2.DeleteRangeRequest(start=b"~"))).deleted == 1
+
+
 async def test_a_scan_has_pages_and_excludes_phantoms(cluster, db):
     await db.put_many({f"p{number}": b"v" for number in (1, 3, 5)})
     node, name = await begin(cluster)

@@ -79,6 +79,7 @@ def test_errors_name_the_fields_of_the_request(call):
         ("Expire", {"ttl_ms": 1, "expires_ms": 1}),
     ]
     replies = [call(method, name, key=next(KEYS), **fields) for name, (method, fields) in product(KEYSPACES, mistakes)]
+    replies += [call("DeleteRange", "leader", prefix=b"")]
     replies += [call("DeleteRange", "leader"), call("PutMany", "counters", pairs=[{"key": b"k"}]).failures[0].message]
     messages = "\n".join(each for each in replies if isinstance(each, str))
 

@@ -22,7 +22,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
         yield cluster
 
 
-async def history(cluster: InProcessCluster, key: bytes, limit: int = 0) -> list[pb.Record]:
+async def history(cluster: InProcessCluster, key: bytes, limit: int | None = None) -> list[pb.Record]:
     request = pb.HistoryRequest(key=key, limit=limit)
     return [record async for reply in cluster.kv().History(request) for record in reply.records]
 

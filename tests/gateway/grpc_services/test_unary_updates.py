@@ -43,13 +43,13 @@ class Kv:
 
 
 @pytest.mark.parametrize("kv", ["default"], indirect=True)
-async def test_an_update_keeps_the_expiry_on_request(kv):
+async def test_an_update_keeps_the_expiry(kv):
     await kv.update("COUNTER", "ADD", 1)
     await kv.stub.Expire(pb.ExpireRequest(key=b"k", ttl_ms=3_600_000))
     await kv.stub.Update(pb.UpdateRequest(key=b"k", type=1, verb=1, arguments=[pb.Scalar(whole=1)], keep_ttl=True))
-    assert (await kv.get()).expires_ms
+    expires_ms = (await kv.get()).expires_ms
     await kv.update("COUNTER", "ADD", 1)
-    assert not (await kv.get()).expires_ms
+    assert (await kv.get()).expires_ms == expires_ms > 0
 
 
 async def test_updates_by_unary_calls(kv: Kv) -> None:

@@ -59,7 +59,7 @@ async def test_a_request_that_was_meant_otherwise_deletes_nothing(api):
     await api.db.put("meant", b"v")
     for path in ("default/keys/meant", "default/keys?prefix=meant", "default/expiry/meant"):
         assert (await api.delete(path, {"if_version": "old"})).problem == (400, "BadRequest")
-    for bounds in ("start=meant&end=", "start=&end=n"):
+    for bounds in ("start=meant&end=", "start=&end=n", "prefix=&start=meant", "prefix="):
         assert (await api.delete(f"default/keys?{bounds}")).status == 422
     for query in ("at=3600", "at=", "at=1h", "at=2001-01-01T00:00:00", "ttl=soon"):
         assert (await api.put(f"default/expiry/meant?{query}", b"")).status == 422
@@ -303,6 +303,22 @@ async def test_a_batch_reports_each_write(api):
     twice = await api.post("default/batch", json={"writes": [put("b:2", "1"), put("b:2", "2")]})
     assert twice.problem == (422, "InvalidRequest")
     assert (await api.post("default/batch", json={"writes": [put("b:2", "1", if_absnt=True)]})).status == 400
+
+
+async def test_the_version_of_a_missing_key_is_null_and_a_condition(api):
+    (missing,) = (await api.post("default/read", json={"keys": ["seat"]})).json["records"]
+    assert missing == {"key": "seat", "exists": False, "version": None}
+    assert (await api.post("default/batch", json={"writes": [put("seat", "ada", if_version=None)]})).status == 200
+
+    for late in (put("seat", "bob", if_version=None), {"op": "delete", "key": "seat", "if_version": None}):
+        (result,) = (await api.post("default/batch", json={"writes": [late]})).json["results"]
+        assert result["problem"]["status"] == 412 and "leave if_version out" in result["problem"]["detail"]
+    assert await api.db.get("seat") == b"ada"
+
+
+async def test_a_limit_of_zero_is_refused(api):
+    for path in ("keys", "history/seat"):
+        assert (await api.get(f"default/{path}?limit=0")).status == 400
 
 
 async def test_an_atomic_batch_fails_as_a_whole(api):

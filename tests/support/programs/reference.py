@@ -21,7 +21,7 @@ def first_expiry(writes):
 
 
 def last_expiry(writes):
-    return max((each.hours for each in writes), key=lambda hours: hours or inf)
+    return max((each.hours for each in writes), key=lambda hours: hours or inf, default=0)
 
 
 def shown(kind, writes):
@@ -167,14 +167,14 @@ class Meaning(Access):
 
             case "put" | "write":
                 self.put(key, call.value, hours)
+            case "resolve" if last_expiry(given) and not hours:
+                raise Raises("InvalidRequest")
             case "put:context" | "batch:context" | "resolve":
                 self.put(key, call.value, hours, given)
             case "resolve:sibling":
                 if siblings := shown(self.kind, given):
                     value, its_hours = siblings[call.choice % len(siblings)]
                     self.put(key, value, call.hours or its_hours or None, given)
-            case "put:if_version_field" if self.kind.mode == "leader" and not given:
-                self.put(key, call.value, hours)  # the version of a missing key is None, which is no condition
             case "put:if_absent" | "put:if_version" | "put:if_version_field" | "batch:if_version":
                 expected = NOTHING if call.name == "put:if_absent" else given
                 yield from self.require(expected)
@@ -185,6 +185,8 @@ class Meaning(Access):
                 found = yield from self.read_before_write(key)
                 value = self.value_of(found, 0) + call.value
                 keeps_ttl = found and call.name == "update:keep_ttl"
+                if last_expiry(found) and not (keeps_ttl or hours):
+                    raise Raises("InvalidRequest")
                 self.put(key, value, last_expiry(found) if keeps_ttl else hours, found)
                 return value
             case "put:replace" | "batch:refill" | "mapping:set":
