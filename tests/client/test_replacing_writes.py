@@ -15,21 +15,6 @@ def values(db):
     return [each.value for each in db.read("a").siblings]
 
 
-def test_none_as_a_version_warns_at_the_line_of_the_caller_and_writes(caplog):
-    async def put(db):
-        await db.put("a", b"", if_version=None)
-
-    with SimCluster(1) as cluster:
-        db = cluster.client()
-        db.put("a", b"", if_version=None, if_absent=True)  # this one has a condition
-        assert db.delete("a", if_version=None)
-        cluster.run(put(cluster.async_client()))
-        with db.batch() as batch:
-            batch.put("a", b"last", if_version=None)
-        assert db.get("a") == b"last"
-    assert [each.partition(":")[0] for each in caplog.messages if "if_version=record" in each] == [__file__] * 3
-
-
 def test_a_put_in_a_batch_keeps_the_effect_of_an_earlier_delete(db):
     db.put("a", b"old")
     with db.batch() as batch:

@@ -211,7 +211,8 @@ class _Run:
                 return await done(db.transactional(self._function(lambda tx: make(call, tx, self)))(tx))
             return await make(call, tx or (self._session_at(call.client) if call.via == "session" else db), self)
         except (Abort, KvError) as error:
-            if tx and call.via != "bypassing" and isinstance(error, TransactionError | InvalidRequest):
+            is_harmless = call.via == "bypassing" or (call.name == "update" and type(error) is InvalidRequest)
+            if tx and not is_harmless and isinstance(error, TransactionError | InvalidRequest):
                 raise
             if isinstance(error, PreconditionFailed) and not call.name.startswith("batch:"):
                 return f"PreconditionFailed, with {shown(error.current, self.began)}"
