@@ -71,7 +71,7 @@ async def make(call, db, run):
         case "get:default":
             return await done(db.get(key, value))
         case "get:resolver":
-            return await done(db.get(key, resolver=lambda values, reverse=True: sorted(values, reverse=reverse)[0]))
+            return await done(db.get(key, resolver=lambda values, *, reverse=True: sorted(values, reverse=reverse)[0]))
         case "read":
             return shown(run.keep(call, db, await done(db.read(key))), run.began)
         case "read_stored":
