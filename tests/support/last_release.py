@@ -7,7 +7,7 @@ from functools import cache
 import msgspec
 import pytest
 
-from chaos.mixed_versions.revisions import RELEASES, ROOT, checkout
+from chaos.mixed_versions.revisions import LAST_RELEASE, ROOT, checkout
 from kvstore.core.errors import ConfigError
 
 REMOVED = "tests/upgrade/data/removed.toml"
@@ -35,7 +35,7 @@ BREAKS = msgspec.convert(msgspec.toml.decode((ROOT / REMOVED).read_bytes()).get(
 def released(path):
     """Return a file or folder of the repository as the last release has it. Skip the test if git lacks that commit."""
     try:
-        return _FOLDERS.enter_context(checkout(RELEASES[-1], path)) / path
+        return _FOLDERS.enter_context(checkout(LAST_RELEASE, path)) / path
     except ConfigError as error:
         pytest.skip(str(error))
 
