@@ -218,7 +218,7 @@ def test_the_task_that_renews_a_lock_for_its_holder_can_acquire_it_again(cluster
     lock = db.lock("report", ttl=5)
 
     async def keep_alive():
-        await asyncio.sleep(10)
+        await db.delete("report")
         with pytest.raises(LockLost):
             await lock.renew()
         await lock.acquire()
@@ -226,6 +226,7 @@ def test_the_task_that_renews_a_lock_for_its_holder_can_acquire_it_again(cluster
     async def scenario():
         async with lock:
             await asyncio.create_task(keep_alive())
+            await asyncio.sleep(10)
             assert not lock.lost
         assert not await db.exists("report")
 

@@ -154,7 +154,9 @@ def test_an_unavailable_keyspace_that_fills_the_limit_does_not_delay_another(cal
         await db.create_keyspace("lost", replicas=1, partitions=1)
         lost, limit = db.keyspace("lost"), db._runtime.in_flight_limit
         cluster.kill((await lost.where("any")).replicas[0].id)
-        watch = asyncio.ensure_future(anext(db.watch("silent")))  # its calls are older, and take no capacity
+        events = db.watch("silent")
+        await events.begin()
+        watch = asyncio.ensure_future(anext(events))  # its calls are older, and take no capacity
         await asyncio.sleep(5)
         calls = [lost.get(f"{n}") if call == "get" else lost.put(f"{n}", bytes(100_000)) for n in range(1_400)]
         older = asyncio.ensure_future(db.put("older", b"") if is_busy else asyncio.sleep(0))

@@ -226,7 +226,10 @@ def test_of_two_copies_one_is_refused_and_nothing_of_either_is_lost(
         one.put("shared", b"by both")
         one.sync(timeout=TIMEOUT_S)
     shutil.copytree(tmp_path / "one", tmp_path / "other")
-    with kvstore.open(tmp_path / "one") as one, kvstore.open(tmp_path / "other") as other:
+    with (
+        kvstore.open(tmp_path / "one", keyspace="notes") as one,
+        kvstore.open(tmp_path / "other", keyspace="notes") as other,
+    ):
         for number in range(20):
             one.keyspace("notes").put(f"one:{number}", b"1")
             other.keyspace("notes").put(f"other:{number}", b"2")
