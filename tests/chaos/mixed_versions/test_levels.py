@@ -1,0 +1,134 @@
+"""Holds and rollbacks beside simulated nodes of the last release.
+
+Today's nodes pretend to read one level more, so that there is a level to hold.
+"""
+
+import pytest
+
+from chaos.mixed_versions.package import Package
+from chaos.mutations.patching import replaced
+from kvstore.core import format_levels
+from kvstore.core.errors import VersionSkew
+from kvstore.testing import SimCluster
+from tests.support.releases import SimulatedVersions, released_tree
+
+NODES = ("n1", "n2", "n3")
+MODES = ("leader", "leaderless", "multileader")
+ROWS = {b"key:%d" % number: b"value" for number in range(20)}
+RELEASED_LEVEL = 8
+NEXT_LEVEL = RELEASED_LEVEL + 1
+
+
+@pytest.fixture(scope="module")
+def package():
+    return Package(released_tree())
+
+
+@pytest.fixture(autouse=True)
+def next_level(monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", NEXT_LEVEL)
+
+
+@pytest.fixture
+def versions(package, monkeypatch):
+    return SimulatedVersions(monkeypatch, package, NODES)
+
+
+def formats(cluster):
+    return {machine.format_level for machine in cluster._cluster.machines.values()}
+
+
+def fill_keyspaces(db):
+    for mode in MODES:
+        db.create_keyspace(mode, mode=mode, partitions=1)
+        db.keyspace(mode).put_many(ROWS)
+
+
+def check_keyspaces(db):
+    for mode in MODES:
+        assert dict(db.keyspace(mode).scan()) == ROWS
+
+
+def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(versions):
+    versions.hold_level = True
+    with SimCluster(nodes=1) as cluster:
+        db = cluster.client()
+        versions.upgrade(cluster, "n1")
+        fill_keyspaces(db)
+        versions.downgrade(cluster, "n1")
+        check_keyspaces(db)
+        assert formats(cluster) == {RELEASED_LEVEL}
+
+
+@pytest.mark.detects("held-level-does-not-rise")
+def test_a_cluster_that_the_release_has_held_goes_back_with_what_the_new_version_has_written(versions):
+    with SimCluster() as cluster:
+        db = cluster.client()
+        assert db.hold_level() == []
+        versions.upgrade(cluster, *NODES)
+        fill_keyspaces(db)
+        db.alter_keyspace("leader", history_versions=3)
+        assert formats(cluster) == {RELEASED_LEVEL}
+
+        versions.downgrade(cluster, *NODES)
+        check_keyspaces(db)
+
+
+@pytest.mark.detects("level-waits-for-all-nodes")
+def test_the_level_rises_after_the_last_node_of_the_release(versions):
+    with SimCluster() as cluster:
+        db = cluster.client()
+        for node in NODES:
+            assert formats(cluster) == {RELEASED_LEVEL}
+            db.put(node, b"written before its upgrade")
+            versions.upgrade(cluster, node)
+        assert formats(cluster) == {NEXT_LEVEL}
+        assert [db.get(node) for node in NODES] == [b"written before its upgrade"] * 3
+
+
+def test_a_released_node_joins_a_held_cluster_and_keeps_it_at_its_level(versions):
+    with SimCluster(nodes=1) as cluster:
+        db = cluster.client()
+        db.hold_level()
+        versions.upgrade(cluster, "n1")
+        cluster.add_node()
+        db.hold_level(False)
+        cluster.sleep(2)
+        assert formats(cluster) == {RELEASED_LEVEL}
+        versions.upgrade(cluster, "n2")
+        assert formats(cluster) == {NEXT_LEVEL}
+
+
+@pytest.fixture
+def held_at_old_level(package, versions):
+    """A cluster of the last release whose level has been held since the release before."""
+    with package.active():
+        released_levels = package.find("kvstore.core.format_levels")
+    with replaced(released_levels, "NEWEST_LEVEL", RELEASED_LEVEL - 1):
+        cluster = SimCluster()
+        cluster.client().hold_level()
+    with cluster:
+        yield cluster
+
+
+def test_every_call_of_a_new_client_is_refused_until_the_old_level_is_released(held_at_old_level):
+    db = held_at_old_level.client()
+    for _ in range(2):
+        with pytest.raises(VersionSkew, match=r"nothing was sent.*kvstore cluster level release"):
+            db.put("key", b"too early")
+
+    db.hold_level(False)
+    held_at_old_level.sleep(1)
+    assert db.get("key") is None
+
+
+def test_a_node_that_was_upgraded_too_early_goes_back(held_at_old_level, versions):
+    cluster = held_at_old_level
+    versions.old.remove("n3")
+    cluster.kill("n3")
+    cluster.start("n3", wait=False)
+    cluster.sleep(3)
+    assert [machine.node.is_ready for machine in cluster._cluster.up()] == [True, True, False]
+
+    versions.downgrade(cluster, "n3")
+    assert formats(cluster) == {RELEASED_LEVEL - 1}
