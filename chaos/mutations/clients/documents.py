@@ -14,7 +14,7 @@ def _as_for_reads(read_catalog: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _unconditional(replace: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda self, tx, key, data, ttl, expected: replace(self, tx, key, data, ttl, documents._ANY)
+    return lambda self, tx, key, data, ttl, expected, keep: replace(self, tx, key, data, ttl, documents._ANY, keep)
 
 
 async def _keys_outside(tx: Any, source: Any, after: bytes | None, limit: int | None) -> list[bytes]:

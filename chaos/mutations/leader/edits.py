@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.client.aio import data_space
 from kvstore.data_model import edits, typed_values
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.leader.rows import mvcc_store
@@ -62,6 +63,11 @@ RULES = (
         "crdt-update-keeps-expiry",
         "The update of a CRDT keeps the expiry of its key.",
         replace_with(mvcc_store, "keeps_expiry", lambda update: False),
+    ),
+    Rule(
+        "updates-choose-their-expiry",
+        "An update of a key that expires is refused unless the call says what becomes of the expiry.",
+        replace_with(data_space, "check_expiry_is_chosen", lambda info, key, ttl, keep_ttl: None),
     ),
     Rule(
         "marked-strings-are-escaped",

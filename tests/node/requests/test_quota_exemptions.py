@@ -64,7 +64,7 @@ def move(tx, source, target, more=b""):
 def test_a_value_may_be_replaced_but_may_not_grow(db, name):
     space = db.keyspace(name)
     assert space.update("k0", lambda value: b"x" * len(value), ttl=3600) == b"x" * 1000
-    for write in (lambda: space.put("new", b""), lambda: space.update("k0", lambda value: value + b"x")):
+    for write in (lambda: space.put("new", b""), lambda: space.update("k0", lambda value: value + b"x", ttl=3600)):
         with pytest.raises(errors.StorageFull, match="quota"):
             write()
     assert space.get_many(["k0", "new"]) == {"k0": b"x" * 1000}
