@@ -183,7 +183,7 @@ def test_staleness_belongs_to_follower_reads() -> None:
 )
 def test_the_literal_types_have_exactly_the_valid_words(annotation: object, words: type[StrEnum]) -> None:
     known = {word for each in get_args(annotation) for word in get_args(each)}
-    assert known == set(words) and str in get_args(annotation), "released programs pass variables"
+    assert known == set(words) and str in get_args(annotation), "programs pass variables"
 
 
 def test_every_method_declares_its_options_with_these_types() -> None:

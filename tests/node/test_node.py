@@ -344,9 +344,9 @@ def test_a_damaged_value_is_refused_reported_and_repaired_from_a_replica(cluster
 
 
 def test_a_keyspace_with_too_many_partitions_is_refused_and_one_that_exists_is_not() -> None:
-    cluster = SteppedCluster(1, limits=LimitsConfig(partitions_max=5))
+    cluster = SteppedCluster(1, limits=LimitsConfig(partitions_max=9))
     cluster.run(FOUNDED_MS)
-    small = Settings("small", "leaderless", partitions=4, replicas=1)
+    small = Settings("small", "leaderless", partitions=8, replicas=1)
     large = Settings("large", "leaderless", partitions=2, replicas=1)
     assert isinstance(cluster.answer("n1", CreateKeyspaceRequest(small)), AdminResult)
     assert code(cluster.answer("n1", CreateKeyspaceRequest(large))) == "InvalidRequest"
@@ -548,8 +548,7 @@ def test_a_forwarded_long_poll_ends_within_twelve_seconds(cluster: SteppedCluste
     if is_lost:
         cluster.inbox.clear()
     cluster.run(12_000)
-    answer = cluster.answers[request_id]
-    assert answer.retryable if is_lost else answer.position == position
+    assert cluster.answers[request_id].position == position
 
 
 def test_a_forwarded_write_whose_frame_is_repeated_is_answered_once(cluster: SteppedCluster) -> None:

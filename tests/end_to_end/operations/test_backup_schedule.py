@@ -1,4 +1,4 @@
-"""Scheduled backups on real processes with TLS and users, of which one runs a released version and one is killed."""
+"""Scheduled backups on real processes with TLS and users, of which one runs the last release and one is killed."""
 
 import psutil
 import pytest
@@ -17,13 +17,12 @@ from tests.support.releases import released_tree
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
-RELEASED = "57729df9"
 MODES = ("leader", "multileader", "leaderless")
 ROWS = {b"key%03d" % number: bytes(1_000) for number in range(200)}
 
 
 def restart_with_tls(cluster, folder):
-    """Return the URL for root. n2 keeps the released version."""
+    """Return the URL for root. n2 keeps the last release."""
     make_certificates(folder, {node: [] for node in cluster.nodes}, ["root"], 90)
     cluster.kill(*cluster.nodes)
     url = f"kvs{cluster.url[2:]}/?ca={folder}/ca.pem&cert={folder}/client-root.pem&key={folder}/client-root.key"
@@ -37,7 +36,7 @@ def restart_with_tls(cluster, folder):
 
 def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
     target = tmp_path / "backups"
-    tree = released_tree(RELEASED)
+    tree = released_tree()
     with (
         ProcessCluster.create(Topology.plain(3), command=node_command(tree)) as cluster,
         kvstore.Client(restart_with_tls(cluster, tmp_path), timeout=TIMEOUT_S) as db,
@@ -47,13 +46,7 @@ def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
             db.create_keyspace(mode, mode=mode, partitions=2)
             db.keyspace(mode).put_many(ROWS, **({} if mode == "leader" else {"write": "all"}))
         db.access.add_user("root", "a long password", roles=["root"])
-        db.access.add_role("writer")
-        db.access.grant("writer", "write", None)
-        db.access.add_user("app", None, roles=["writer"])
         db.access.enable()
-        with pytest.raises(kvstore.errors.NotYetAvailable, match="upgrade n2 first"):
-            db.schedule_backups(target, every="1h", keep="1d")
-        db.access.delete_user("app")
 
         db.schedule_backups(target, every="1h", keep="1d", rate=100_000)
         eventually(lambda: list(target.glob("*.running")))
@@ -62,7 +55,7 @@ def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
         worker.parent().kill()
         eventually(lambda: (facts := facts_of(worker.pid)) is None or facts.state in "ZX")
         assert not list(target.glob("*/manifest.json"))
-        assert {first, eventually(lambda: db.backup_schedule().last_node)} == {"n1", "n3"}
+        assert eventually(lambda: db.backup_schedule().last_node) != first
     with kvstore.open(tmp_path / "restored") as db:
         name = db.restore(target).backup
         assert list(Catalog(open_target(target)).get(name).access.users) == ["root"]

@@ -11,20 +11,16 @@ from itertools import count
 import pytest
 
 import kvstore
-from chaos.mixed_versions.revisions import node_command
 from kvstore.core.errors import TlsError, Unauthenticated
 from kvstore.local import cluster_files
-from kvstore.local.cluster import NODE_COMMAND, ProcessCluster, environment
-from kvstore.local.process import status_of
+from kvstore.local.cluster import ProcessCluster, environment
 from kvstore.local.topology import Topology
 from kvstore.server.storage.data_directory import PROTECTED_FILE
 from kvstore.tls.certificate_folder import make_certificates
 from tests.support.forks.servers import forked_kvstore
-from tests.support.releases import released_tree
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
-RELEASED = "2c0d979"
 TIMEOUT_S = 60
 
 
@@ -81,11 +77,11 @@ def roll(cluster, writer, change):
         cluster.stop(node)
         file = cluster_files.config_file(cluster.folder, node)
         file.write_text(change(file.read_text(), node))
-        cluster.start(node, command=NODE_COMMAND)
+        cluster.start(node)
         writer.make_progress()
 
 
-def test_a_released_cluster_is_locked_node_by_node_under_writes(tmp_path):
+def test_a_running_cluster_is_locked_node_by_node_under_writes(tmp_path):
     make_certificates(tmp_path, {node: [] for node in ("n1", "n2", "n3")}, ["root"], 90)
     ca, acknowledged = str(tmp_path / "ca.pem"), []
 
@@ -93,10 +89,8 @@ def test_a_released_cluster_is_locked_node_by_node_under_writes(tmp_path):
         files = f'ca = "{ca}"\ncert = "{tmp_path}/node-{node}.pem"\nkey = "{tmp_path}/node-{node}.key"'
         return f"{text}\n[tls]\n{files}\ntransitional = true\n"
 
-    tree = released_tree(RELEASED)
-    with (
-        ProcessCluster.create(Topology.plain(3), command=node_command(tree)) as cluster,
-    ):
+    with ProcessCluster.create(Topology.plain(3)) as cluster:
+        (cluster.data_path(1) / PROTECTED_FILE).unlink()  # as in a directory of the first release
         plain = cluster.url
         anonymous = f"kvs{plain[2:]}/?ca={ca}"
         root = f"{anonymous}&cert={tmp_path}/client-root.pem&key={tmp_path}/client-root.key"
@@ -108,7 +102,6 @@ def test_a_released_cluster_is_locked_node_by_node_under_writes(tmp_path):
         cluster_files.save(cluster.folder, record)
         with writing(root, acknowledged) as writer, kvstore.connect(root, timeout=TIMEOUT_S) as db:
             roll(cluster, writer, lambda text, _: text.replace("transitional = true\n", ""))
-            wait_until(lambda: status_of(record.nodes[0].http, ca=ca)["format_level"]["level"] == 8)
             db.access.add_user("root", "a long password", roles=["root"])
             db.access.enable()
             assert not (cluster.data_path(1) / PROTECTED_FILE).exists()

@@ -241,7 +241,7 @@ def test_a_write_that_only_a_leaving_replica_has_survives_the_death_of_the_new_o
 
 @pytest.mark.detects("rounds-are-not-reused")
 def test_a_hint_from_before_a_move_does_not_restore_a_deleted_value():
-    """Like a released node, the collector asks only the present fallback nodes, so the tombstone goes."""
+    """The mutated collector asks only the present fallback nodes, so the tombstone goes."""
     with RULES["all-members-vote-on-tombstones"].broken(), Moving(5, 2, sloppy=True, conflicts="lww") as moving:
         cluster, db = moving.cluster, moving.db
         if moving.old != ["n1", "n2"]:

@@ -4,5 +4,5 @@ from kvstore.node.feeds.archive_copy import ArchiveCopies
 
 
 def turn_off_archive_copies(monkeypatch):
-    """Let a new replica fetch no older writes than its snapshot has brought, as before format level 8."""
+    """Let a new replica fetch no older writes than its snapshot has brought."""
     monkeypatch.setattr(ArchiveCopies, "_has_room", lambda *_: False)
