@@ -13,7 +13,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 RELEASE_0_8 = "e65c4352"
 MODES = ("leader", "leaderless", "multileader")
 ROWS = {b"key:%d" % number: b"value" for number in range(20)}
-CONTENT = "{each.key: (each.value, str(each.expires)) for each in space.scan_records()}"
+EXPIRY_ERROR_S_MAX = 120
+"""A restore in leader mode sets each expiry as a time to live, which makes it later by the time of the call."""
 
 
 @pytest.fixture(scope="module")
@@ -39,13 +40,18 @@ def write_expiring_values(space, turn):
         space.increment("limited", ttl="1h")
         space.set("renewed").add(turn)
     else:
-        space.put("renewed", b"%d" % turn, ttl="1h")
+        space.put("renewed", b"%d" % turn, ttl="1h", replace=True)
     space.expire("renewed", f"{turn + 2}h")
 
 
 def assert_same(old, copy, space):
-    expected = {each.key: (each.value, str(each.expires)) for each in space.scan_records()}
-    old.run(f"space = {copy}", f"found = {CONTENT}", f"assert found == {expected}, found")
+    old.run(f"space = {copy}", f"assert dict(space.scan()) == {dict(space.scan())}")
+    for record in space.scan_records():
+        expires = record.expires.timestamp() if record.expires else 0
+        old.run(
+            f"expires = space.read({record.key!r}).expires",
+            f"assert abs((expires.timestamp() if expires else 0) - {expires}) < {EXPIRY_ERROR_S_MAX}, expires",
+        )
 
 
 def test_a_client_of_the_last_release_shares_keys_versions_and_cursors(old, db, cluster):
@@ -114,7 +120,7 @@ def test_the_programs_of_0_8_are_refused_with_the_step_to_take(db, cluster, tmp_
     calls = (
         "kvstore.Client(url, timeout=600).put('refused', b'')",
         f"kvstore.Client(url, timeout=600).backup('{tmp_path}/backups')",
-        f"with kvstore.open('{tmp_path}/own', join=url, keyspace='notes', timeout=600) as own: own.sync(timeout=600)",
+        f"with kvstore.open('{tmp_path}/own', join=url, keyspace='notes') as own: own.sync(timeout=600)",
     )
     with closing(ReleasedProgram(released_tree(RELEASE_0_8))) as older:
         older.run(f"url = {cluster.url!r}")
