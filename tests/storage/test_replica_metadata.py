@@ -56,7 +56,7 @@ def test_a_group_that_left() -> None:
     assert list(load_all_metadata(engine)) == [(2, BUSY)]
 
 
-@pytest.mark.detects("image-has-its-mark")
+@pytest.mark.detects("snapshot-starts-the-log")
 def test_the_steps_of_a_snapshot() -> None:
     metadata = BUSY.with_voter_status(VoterStatus.VOTER).with_log_start(LogPosition(Term(2), Index(20)))
     assert (metadata.voter_status, metadata.log_start.index, metadata.staging) == (0, 20, 9)

@@ -344,7 +344,7 @@ RULES = (
         wrap_with(SyncBarrier, "__init__", _only_present_writes),
     ),
     _multileader_rule(
-        "overlapping-commits-apply",
+        "overlapping-change-sets-apply",
         "A change set is applied also if an overlapping one has brought some of its numbers.",
         replace_with(inbox, "is_ready", _refuse_overlap),
     ),

@@ -45,7 +45,7 @@ def _start_only(require_range: Function) -> Function:
 
 RULES = (
     Rule(
-        "every-share-needs-rights",
+        "every-branch-needs-rights",
         "Each branch of a transaction is checked against the keyspace of its own partition.",
         _with_rule("BATCH_RULES", DataRules.commit, _first_branch_only),
     ),
@@ -90,7 +90,7 @@ RULES = (
         replace_with(Gate, "_expiring_callers", lambda self: []),
     ),
     Rule(
-        "offline-commits-need-rights",
+        "offline-change-sets-need-rights",
         "The commits of an offline leader are checked against its user's rights.",
         replace_with(sync_rules, "_check_change_set", do_nothing),
     ),

@@ -152,7 +152,7 @@ RULES = (
         wrap_with(entry_log, "append", _keep_conflicting_suffix),
     ),
     Rule(
-        "image-has-its-mark",
+        "snapshot-starts-the-log",
         "An installed snapshot replaces the log up to the snapshot's last entry.",
         replace_with(ReplicaMetadata, "with_installed_snapshot", _keep_log_start),
     ),

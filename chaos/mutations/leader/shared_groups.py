@@ -122,7 +122,7 @@ RULES = (
         replace_with(snapshot, "_is_on_quorum", return_true),
     ),
     Rule(
-        "joint-outcome-is-recorded",
+        "one-phase-outcome-is-recorded",
         "A transaction that is applied again has the outcome that partitions ahead have recorded.",
         replace_with(one_phase_transactions, "_redo_together", _decide_again),
         mode="transactions",
@@ -138,7 +138,7 @@ RULES = (
         wrap_with(ClientTable, "recorded", lambda recorded: lambda self, *args: recorded(self, *args[:2])),
     ),
     Rule(
-        "all-shares-or-none",
+        "all-branches-or-none",
         "A transaction over several partitions of a group is written in all of them or in none.",
         wrap_with(shared_entry, "apply_together", _decide_separately),
         mode="transactions",

@@ -182,7 +182,7 @@ RULES = (
         replace_with(OpenTransactions, "put_frozen", do_nothing),
     ),
     _rule(
-        "anchor-decides",
+        "primary-decides",
         "A transaction is committed when its commit is in the primary partition's log.",
         wrap_with(Coordinator, "_on_prepared", _decide_before_primary),
     ),

@@ -118,7 +118,7 @@ def test_a_search_begins_with_the_cached_seed_and_can_demand_the_recorded_check(
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    "name", ["promises-wait", "writes-merge", "causes-first", "anchor-decides", "updates-take-dots", "feeds-are-whole"]
+    "name", ["promises-wait", "writes-merge", "causes-first", "primary-decides", "updates-take-dots", "feeds-are-whole"]
 )
 def test_the_simulator_detects_a_broken_rule(name):
     assert by_seeds.detect(name, range(12), seconds=20).check

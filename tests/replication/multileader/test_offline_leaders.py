@@ -271,7 +271,7 @@ def test_an_actor_without_a_proof_is_replaced_once_two_nodes_have_its_writes(has
 
 
 @pytest.mark.parametrize("at_n2", [[(1, 1)], [(1, 1), (2, 3)]])
-@pytest.mark.detects("overlapping-commits-apply")
+@pytest.mark.detects("overlapping-change-sets-apply")
 def test_overlapping_change_sets_of_an_offline_leader_do_not_stop_replication(at_n2, monkeypatch) -> None:
     cluster = MultileaderCluster(3, 1, {"some": b"a"})
     monkeypatch.setattr(cluster, "check", lambda name: None)  # the model lacks these writes

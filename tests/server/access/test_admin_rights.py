@@ -234,7 +234,7 @@ def change_set(key, proof=99, left_out=0, timestamp=1, origin=None, **fields):
     }
 
 
-@pytest.mark.detects("offline-commits-need-rights")
+@pytest.mark.detects("offline-change-sets-need-rights")
 async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     user, root = await add_user(cluster, *may("rw", "multileader", b"mine:")), cluster.root.keyspace("multileader")
     fetch = {"fetch_state": peer_pb2.FetchState(id=1, limit=100, bytes_max=1 << 20)}

@@ -224,7 +224,7 @@ async def test_the_keyspace_is_that_of_the_partition_and_a_shared_log_shows_noth
     assert b"salary" not in (await user.call(own, feed=pb.Feed(after=position))).feed.feed
 
 
-@pytest.mark.detects("every-share-needs-rights")
+@pytest.mark.detects("every-branch-needs-rights")
 async def test_every_branch_of_a_transaction_is_checked(cluster):
     user = await add_user(cluster, *may("rw"))
     own, foreign = cluster.partition_id_of(MINE, "leader"), cluster.partition_id_of(THEIRS, SECRET)

@@ -177,8 +177,8 @@ class Log:
 @pytest.mark.detects(
     "partitions-ahead-skip",
     "opened-by-the-log",
-    "joint-outcome-is-recorded",
-    "all-shares-or-none",
+    "one-phase-outcome-is-recorded",
+    "all-branches-or-none",
     "group-row-last",
     "idle-partitions-advance",
 )
