@@ -90,7 +90,9 @@ class Mirrors(Workload):
             await asyncio.sleep(POLL_S)
 
     async def _follow(self, me: RecordingClient, ready: Callable[[], None]) -> None:
-        async with me.db.mirror(PREFIX) as mirror:
+        # The final scan takes the newest sibling, too. The resolver "lww" would let a concurrent delete hide it.
+        newest = me.db.space(resolver=lambda values: values[-1])
+        async with newest.mirror(PREFIX) as mirror:
             replayed = mirror.copy()
             self._copies["mirrored", me.name] = mirror
             self._copies["replayed", me.name] = replayed
