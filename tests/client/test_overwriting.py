@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from kvstore import codecs
-from kvstore.client import ignored_options
+from kvstore.client import added_siblings
 from kvstore.errors import InvalidRequest, KvError, SiblingsExceeded
 from kvstore.testing import SimCluster
 
@@ -142,7 +142,7 @@ def test_nothing_is_written_if_the_read_fails():
 
 @pytest.mark.parametrize("mode", WITHOUT_LEADER)
 def test_plain_puts_are_logged_once_and_the_advice_works(mode, caplog, monkeypatch):
-    monkeypatch.setattr(ignored_options, "_keyspaces_with_siblings", set())
+    monkeypatch.setattr(added_siblings, "_keyspaces_with_siblings", set())
     caplog.set_level(logging.WARNING, "kvstore.client.siblings")
     with SimCluster(1, mode=mode) as cluster:
         db = cluster.client()
