@@ -132,7 +132,8 @@ def test_each_attempt_of_a_transaction_has_a_span(db, recorder):
     def work(tx):
         tx.get("account")
         if rivals:
-            db.swap("account", rivals.pop())
+            with kvstore.independent():
+                db.swap("account", rivals.pop())
         tx.put("account", b"1")
 
     db.run_transaction(work, strategy="optimistic")

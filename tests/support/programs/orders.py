@@ -115,10 +115,9 @@ class _Order:
             result = self._observed.results.get(part.number)
             if isinstance(part, Transaction) or part.via == "bypassing":
                 expect(result == "InvalidRequest")
-            elif part.via == "failing":  # it leaves nothing behind
-                expect(result in ("Abort", "cancelled", "WrongType"))
             else:
-                list(self._call(part, state, in_transaction=True))  # no other call runs in between
+                affected = state.copy() if part.via == "failing" else state
+                list(self._call(part, affected, in_transaction=True))  # no other call runs in between
 
     def _transaction(self, transaction, state):
         result = self._observed.results[transaction.number]

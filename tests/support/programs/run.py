@@ -69,6 +69,10 @@ def _finish(coroutine):
     raise AssertionError("a synchronous call has suspended its caller")
 
 
+class _Refusal(Exception):
+    """What a failing function raises, with the result of its call."""
+
+
 class _Run:
     def __init__(self, program, testbed, prefix):
         self.kind = testbed.world.kind
@@ -198,8 +202,7 @@ class _Run:
 
     async def _call(self, call, tx):
         async def fail(tx):
-            await make(call, tx, self)
-            raise Abort
+            raise _Refusal(await make(call, tx, self))
 
         db = self._spaces[call.client]
         try:
@@ -210,6 +213,8 @@ class _Run:
             if call.via == "joined":
                 return await done(db.transactional(self._function(lambda tx: make(call, tx, self)))(tx))
             return await make(call, tx or (self._session_at(call.client) if call.via == "session" else db), self)
+        except _Refusal as refusal:
+            return refusal.args[0]
         except (Abort, KvError) as error:
             is_harmless = call.via == "bypassing" or (call.name == "update" and type(error) is InvalidRequest)
             if tx and not is_harmless and isinstance(error, TransactionError | InvalidRequest):
