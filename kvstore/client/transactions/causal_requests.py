@@ -17,7 +17,16 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.transactions.requests import SharedCall
-from kvstore.core.errors import Corruption, KvError, MalformedFrame, NoLeader, NotConnected, OutcomeUnknown, StorageFull
+from kvstore.core.errors import (
+    Corruption,
+    KvError,
+    MalformedFrame,
+    NoLeader,
+    NotConnected,
+    NotReady,
+    OutcomeUnknown,
+    StorageFull,
+)
 from kvstore.core.ids import OperationId, PartitionId
 from kvstore.data_model.commands import Command, Kind, decode_results, encode
 from kvstore.transactions.causal_commits import CausalCommit, CausalCommits
@@ -26,7 +35,9 @@ from kvstore.v1 import kv_pb2 as pb
 T = TypeVar("T")
 _RECORDS = msgspec.msgpack.Decoder(list[bytes | None])
 FIRST_LEADER_WAIT_S: Final = 2.0
-"""Seconds for which a call insists on a silent first leader. The nodes usually notice its failure earlier."""
+"""Seconds for which a call insists on a first leader that is silent or not ready. The nodes usually notice its
+failure earlier.
+"""
 
 
 class Path(NamedTuple):
@@ -107,14 +118,15 @@ class CausalCall(SharedCall[T]):
             self.mode.session.add_requirements(self, body)
 
     def _insists_on_first_leader(self) -> bool:
-        """Return False if the program has chosen a node, or if that leader has refused the call or stays silent."""
+        """Return False if the program has chosen a node, or if that leader has refused the call or takes too long."""
         if self._runtime.cluster_map.only_node:
             return False
         if not self.avoid or not self.first_sent:
             return True
         wait_s = min(FIRST_LEADER_WAIT_S, (self.deadline - self.first_sent) / 2)
-        is_silence = isinstance(self.last_error, NotConnected | NoLeader | OutcomeUnknown)
-        return is_silence and self._runtime.clock() < self.first_sent + wait_s
+        # A leader that has just started refuses calls for a moment, and then serves those of other clients.
+        may_serve_soon = isinstance(self.last_error, NotConnected | NoLeader | NotReady | OutcomeUnknown)
+        return may_serve_soon and self._runtime.clock() < self.first_sent + wait_s
 
     def _finish(self, results: Sequence[Any], receipt: pb.Receipt) -> None:
         if self.mode.session is not None:
