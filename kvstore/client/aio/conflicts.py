@@ -85,7 +85,7 @@ class AsyncConflicts(ViewHolder[V]):
 
         The result also names nodes that did not respond.
         """
-        check_limit(limit)
+        check_limit(limit, may_be_zero=True)
         deadline = self._view.deadline(timeout)
         request = pb.ListConflictsRequest(
             keyspace=self._view.keyspace, prefix=self._view.prefix + encode_key_part(prefix)

@@ -5,7 +5,7 @@ from contextlib import aclosing
 from typing import Final
 
 from kvstore.access.rights import Right
-from kvstore.client.options import ReadMode, check_positive_limit
+from kvstore.client.options import ReadMode, check_limit
 from kvstore.client.records import Record, Verdict
 from kvstore.client.rpc.scan import Range
 from kvstore.core.errors import InvalidRequest, RequestTooLarge
@@ -91,7 +91,7 @@ def _check_reply_size(request: pb.GetManyRequest, size: int) -> None:
 def limit_of(request: pb.ScanRequest | pb.HistoryRequest | TransactionScanRequest) -> int | None:
     """Return the largest number of results; None if the request has no limit. Raises InvalidRequest."""
     limit = request.limit if request.HasField("limit") else None
-    check_positive_limit(limit)
+    check_limit(limit)
     return limit
 
 

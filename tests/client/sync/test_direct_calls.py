@@ -93,7 +93,7 @@ def test_single_requests_need_no_event_loop(client, mode):
     def calls(space):
         space.put("key", b"1", ttl=600)
         assert space.get("key") == b"1" and space.read("key").expires is not None
-        assert space.update("key", lambda value: value + b"2") == b"12"
+        assert space.update("key", lambda value: value + b"2", keep_ttl=True) == b"12"
         assert space.write("key", b"3").receipt.node
         assert space.delete("key") and not space.exists("key")
 
