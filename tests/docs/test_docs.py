@@ -116,6 +116,17 @@ def test_released_page(empty: ExampleRunner, page: str, examples: list[CodeBlock
     run(empty, f"docs/{page}.md of the last release", examples, upgrade_steps(f"docs/{page}.md"))
 
 
+def test_a_listed_example_must_fail_with_its_upgrade_step(tmp_path: Path) -> None:
+    shell = ExampleRunner(tmp_path)
+    broken, working = examples_of("```bash\necho pass tx; false\n```\n```bash\ntrue\n```")
+    run(shell, "page", [broken, working], {broken.line: "pass tx"})
+
+    with pytest.raises(pytest.fail.Exception, match="exit status 1"):
+        run(shell, "page", [broken], {broken.line: "pass ttl"})
+    with pytest.raises(AssertionError, match="works"):
+        run(shell, "page", [working], {working.line: "pass tx"})
+
+
 def test_long_runs_have_the_options_that_pages_name() -> None:
     """Commands that would take minutes are not run, but their options are checked."""
     text = "".join(page.read_text(encoding="utf-8") for page in files_in(ROOT / "docs"))
