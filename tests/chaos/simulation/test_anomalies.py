@@ -26,7 +26,11 @@ ON_CALL = Scenario(
         ScenarioStep("A", "commit"),
         ScenarioStep("B", "commit"),
     ],
-    anomaly_when=AnomalyCondition(committed=["A", "B"], final_any_of=[{"ann": 0, "bob": 0}]),
+    anomaly_when=AnomalyCondition(
+        committed=["A", "B"],
+        all_reads_equal={"bob stays": 1, "ann stays": 1},  # a delayed read may follow the other commit
+        final_any_of=[{"ann": 0, "bob": 0}],
+    ),
     expected={"strict-serializable": "prevented", "snapshot-isolation": "allowed"},
 )
 

@@ -19,7 +19,7 @@ SCRIPT = """
 import sys
 from chaos.simulation.run import run_seed
 for mode in sys.argv[1:]:
-    print(mode, run_seed(1000, 1, mode=mode).digest)
+    print(mode, run_seed(1007, 1, mode=mode).digest)
 """
 
 
