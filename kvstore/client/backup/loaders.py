@@ -16,7 +16,7 @@ from kvstore.clocks import encoding
 from kvstore.clocks.causality import Versions
 from kvstore.core.errors import KvError, PreconditionFailed, Unavailable
 from kvstore.core.ids import PartitionId
-from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
+from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.data_model.commands import Condition, Kind
 from kvstore.partitioning.keyspaces import majority_of
 from kvstore.v1 import admin_pb2 as pb
@@ -41,14 +41,11 @@ class Loader:
         rows = [row for row in rows if len(row) == 3 or not 0 < expiry_of(row) <= wall]
 
         # A plain put would give a permanent key the default ttl of a keyspace that is in service.
-        is_plain = not (self.is_in_service and self._route.info.ttl_ms)
         condition = int(Condition.ABSENT) if self.is_in_service else 0
         fields = {}
         for at, row in enumerate(rows):
-            if expires := expiry_of(row):
-                fields[at] = (int(Kind.PUT), condition, 0, b"", min(TTL_MS_MAX, expires - wall))
-            elif self.is_in_service:
-                fields[at] = (int(Kind.PUT if is_plain else Kind.PUT_UNTIL), condition, 0, b"", 0)
+            if (expires := expiry_of(row)) or self.is_in_service:
+                fields[at] = (int(Kind.PUT_UNTIL), condition, 0, b"", expires)
 
         columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], fields, {})
         bulk = Bulk(runtime, self._route, runtime.clock() + self._calls.patience_s)
