@@ -1,57 +1,51 @@
-"""Databases that earlier revisions wrote are opened by today's code, and everything is there.
+"""Embedded databases of all releases are opened by today's code, and equal what was stored."""
 
-The oldest is of the first revision whose data can be read: before it, log entries had no tag for their form.
-"""
-
-import json
-import shutil
-import tarfile
-from collections.abc import Iterator
-from pathlib import Path
-from typing import Any
+import lzma
+import re
 
 import pytest
 
 import kvstore
-from chaos.mixed_versions.revisions import extract
 from kvstore.core.errors import VersionSkew
-from tests.upgrade.fixtures import FACTS, FEATURES
-from tests.upgrade.make_fixture import DATA, ENDS
+from kvstore.core.format_levels import NEWEST_LEVEL
+from tests.upgrade.archives import DATA, ENDS, RELEASES, facts_in
+from tests.upgrade.fixtures import FEATURES, content_of, differences, find_features, is_at_least
 
-FIXTURES = sorted(DATA.glob("*.tar.xz"))
-
-
-@pytest.fixture(scope="module", params=FIXTURES, ids=lambda file: file.name.partition(".")[0])
-def unpacked(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    folder = tmp_path_factory.mktemp("earlier")
-    with tarfile.open(request.param) as packed:
-        extract(packed, folder)
-    yield folder
-    shutil.rmtree(folder)
+EARLY_REVISIONS = ("94954c0", "d08f55f", "8bd3eba")
+"""Revisions before 0.1. Before the first of them, log entries had no tag for their form."""
 
 
 @pytest.mark.parametrize("end", ENDS)
-def test_everything_is_there(unpacked: Path, end: str) -> None:
-    facts: dict[str, Any] = json.loads((unpacked / end / FACTS).read_text(encoding="utf-8"))
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_database_of_a_release_rises_and_equals_what_was_stored(release, end, unpacked):
+    folder = unpacked(f"releases/{release}") / end
+    facts = facts_in(folder)
+    assert facts["features"].keys() == {name for name, each in FEATURES.items() if is_at_least(release, each.since)}
+
+    with kvstore.open(folder / "db") as db:
+        assert not differences(content_of(db), facts["content"])
+        find_features(db, facts["features"], release)
+        assert db.status().nodes[0]["format_level"]["level"] == NEWEST_LEVEL
+
+
+@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize("revision", EARLY_REVISIONS)
+def test_a_database_from_before_the_first_release_opens(revision, end, unpacked):
+    folder = unpacked(f"revisions/{revision}") / end
+    facts = facts_in(folder)
     assert "values" in facts
-    with kvstore.open(unpacked / end / "db") as db:
-        for name, reported in facts.items():
-            FEATURES[name][1](db, reported)
+    with kvstore.open(folder / "db") as db:
+        find_features(db, facts, "0.0")
 
 
-def test_what_cannot_be_read_is_refused(tmp_path: Path) -> None:
+def test_what_cannot_be_read_is_refused(unpacked):
     """A revision before the oldest one. Its log is read a moment after the database was opened."""
-    with tarfile.open(DATA / "refused" / "d4cf7b9.tar.xz") as packed:
-        extract(packed, tmp_path)
-    with pytest.raises(VersionSkew, match="start the version"), kvstore.open(tmp_path / "killed" / "db") as db:
+    folder = unpacked("revisions/d4cf7b9")
+    with pytest.raises(VersionSkew, match="start the version"), kvstore.open(folder / "killed" / "db") as db:
         db.get_many(f"row:{i:03}" for i in range(200))
 
 
-def test_every_feature_was_written_by_some_revision() -> None:
-    done = set()
-    for file in FIXTURES:
-        with tarfile.open(file) as packed:
-            facts = packed.extractfile(f"./{ENDS[0]}/{FACTS}")
-            assert facts is not None
-            done |= json.loads(facts.read()).keys()
-    assert done == FEATURES.keys()
+def test_no_archive_has_a_path_of_a_machine():
+    archives = sorted(DATA.glob("*/*.tar.xz"))
+    path = re.compile(rb"/(tmp|home|root|run|var|work|dev)/")
+    assert archives and [file.name for file in archives if path.search(lzma.decompress(file.read_bytes()))] == []
