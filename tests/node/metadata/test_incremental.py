@@ -7,6 +7,7 @@ import pytest
 
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import NotConnected, UnknownKeyspace
+from kvstore.core.format_levels import SERVED_LEVEL
 from kvstore.data_model.log_entries import Entry
 from kvstore.node.metadata.commands.apply import apply_command, encode_command
 from kvstore.node.metadata.commands.cluster import RaiseLevel
@@ -65,7 +66,7 @@ def test_a_restart_reads_the_flushed_state_and_a_flush_writes_only_changes(seed)
     for index, change in enumerate(changes, 1):
         assert state.apply(Entry(1, index, encode_command(change))) is None
         if rng.random() < 0.2:
-            unflushed, was_raised = index - state.flushed.index, states[state.flushed.index].level == 2
+            unflushed, was_raised = index - state.flushed.index, states[state.flushed.index].level > 1
             assert flush(state, engine) <= 1 + unflushed or not was_raised
             reopened = MetadataState(engine, 5)
             assert reopened.now == states[index]
@@ -92,8 +93,8 @@ def leaders(ring, term):
 
 
 def test_deltas_from_several_nodes_give_a_client_what_the_newest_whole_ring_gives(seed):
-    rng, rings = Random(seed), [state.ring() for state in history(seed)[1][1:]]
-    client, feeds, positions = ClusterMap(), [RingFeed(wants_deltas=True) for _ in NAMES], [0, 0, 0]
+    rng, rings = Random(seed), [state.ring() for state in history(seed)[1] if state.level == SERVED_LEVEL]
+    client, feeds, positions = ClusterMap(), [RingFeed() for _ in NAMES], [0, 0, 0]
     routes, term = {}, 0
     while min(positions) < len(rings) - 1:
         node, term = rng.randrange(3), term + (rng.random() < 0.2)
@@ -125,7 +126,7 @@ def test_a_delta_has_one_keyspace_and_is_refused_if_an_earlier_one_is_missing(se
 
 
 def test_late_answers_to_create_and_drop_leave_no_wrong_keyspace_behind(seed):
-    client, state = ClusterMap(), history(seed, 50)[1][-1]
+    client, state = ClusterMap(), apply_command(history(seed, 50)[1][-1], RaiseLevel(SERVED_LEVEL))
     create = CreateKeyspace(Settings("late", partitions=1), (NAMES,))
     created = apply_command(state, create)
     dropped = apply_command(created, DropKeyspace("late"))
@@ -142,7 +143,7 @@ def test_late_answers_to_create_and_drop_leave_no_wrong_keyspace_behind(seed):
 
 
 def test_a_delta_has_a_partition_that_went_to_another_group_and_back(seed):
-    state = apply_command(history(seed, 1)[1][-1], RaiseLevel(2))
+    state = apply_command(history(seed, 1)[1][-1], RaiseLevel(SERVED_LEVEL))
     first = apply_command(state, plan_in_groups(state, Settings("k"), if_absent=False))
     partition = first.keyspaces.get("k").partitions[seed]
     away = handed_over(first, partition.id, partition.shared_group + 1)

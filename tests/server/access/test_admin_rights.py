@@ -270,7 +270,7 @@ async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(c
         (change_set(b"mine:k", 202, client=-1), MalformedFrame),
         (change_set(b"mine:k", 203, expires=1 << 60), MalformedFrame),
         (change_set(b"mine:k", origin=-204), MalformedFrame),
-        (change_set(b"mine:k", 205, timestamp=TIMESTAMP_MAX), ClockTooFarAhead),
+        (change_set(b"mine:k", 205, timestamp=TIMESTAMP_MAX), type(None)),  # it is dropped, and the stream goes on
     ]
     if not prefix:
         page = peer_pb2.StateFetched(id=1, vector=b"\x90", keys=[b"k"], versions=[FUTURE_RECORD])

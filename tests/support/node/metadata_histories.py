@@ -2,6 +2,7 @@
 
 from random import Random
 
+from kvstore.core.format_levels import SERVED_LEVEL
 from kvstore.core.ids import ClusterId, NodeId, TimelineId
 from kvstore.data_model.log_entries import Seal
 from kvstore.node.metadata.commands.apply import apply_command
@@ -42,13 +43,13 @@ def history(seed, length=400):
 
 def _next_change(rng, state, name):
     if state.level == 1 and rng.random() < 0.05:
-        return RaiseLevel(2)
+        return RaiseLevel(SERVED_LEVEL)
     if state.hand_over is not None and rng.random() < 0.8:
         return _next_stage(state)
     keyspace = state.keyspaces.get(name)
     if keyspace is None:
         settings = Settings(name, rng.choice(["leader"] * 5 + ["leaderless"]), partitions=rng.choice([1, 2, 8]))
-        if state.level == 2 and settings.mode == "leader":
+        if state.level > 1 and settings.mode == "leader":
             return plan_in_groups(state, settings, if_absent=False)
         return CreateKeyspace(settings, tuple(tuple(rng.sample(NAMES, 3)) for _ in range(settings.partitions)))
     if keyspace.settings.mode == "leader" and state.groups and state.hand_over is None and rng.random() < 0.5:
