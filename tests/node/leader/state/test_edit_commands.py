@@ -8,6 +8,7 @@ from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import InvalidRequest, OperationExpired
 from kvstore.core.limits import OUTCOME_WINDOW_MS, VALUE_BYTES_DEFAULT
 from kvstore.crdt.updates import Type, Update, Verb, encode_keeping_expiry
+from kvstore.crdt.updates import encode as encode_update
 from kvstore.data_model import edits
 from kvstore.data_model.commands import Command, CommandBatch, EntryPayload, Kind, encode
 from kvstore.data_model.log_entries import Entry
@@ -90,7 +91,8 @@ def test_each_edit_applies_once_and_retries_get_its_reply_whatever_crashes(histo
 @pytest.mark.parametrize("history", [(0, 0), (3, 60)])
 def test_crdt_updates_leave_the_same_expiry_whatever_crashes(history):
     updates = [Update(Type.SET, verb, (element,)) for verb in (Verb.ADD, Verb.REMOVE) for element in "xy"]
-    writes = [(Kind.UPDATE, encode_keeping_expiry(each, level)) for each in updates for level in (3, 4, 4)]
+    forms = (encode_update, encode_keeping_expiry, encode_keeping_expiry)
+    writes = [(Kind.UPDATE, form(each)) for each in updates for form in forms]
     writes += [(Kind.EDIT, edits.encode(edits.Expire(ttl_ms=ms))) for ms in (10, 30, 60, 90)]
     for seed in range(10):
         rng = Random(seed)
