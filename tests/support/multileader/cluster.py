@@ -152,7 +152,10 @@ class MultileaderCluster:
     def crash(self, name: NodeId) -> None:
         """Unsynced entries are lost; no other leader may have received them."""
         actor, disk = self.replicas.pop(name).state.actor, self.disks[name]
-        kept = decode_step(disk.entries[disk.synced]).vector if disk.synced else {}
+        kept = {}
+        if disk.synced:  # an entry may store only what differs from the vector of its base
+            step = decode_step(disk.entries[disk.synced])
+            kept = (decode_step(disk.entries[step.base]).vector if step.base else {}) | step.vector
         for dot in [dot for dot in self.writes if dot.actor == actor and not covers(kept, dot)]:
             for other, replica in self.replicas.items():
                 assert not covers(replica.state.vector, dot), f"{other} has {dot}, which {name} has lost"
@@ -243,7 +246,7 @@ class MultileaderCluster:
         disk.rows, disk.operations = dict(self.tables[name].rows), dict(self.tables[name].operations)
         disk.flushed = disk.readable = disk.last
         disk.is_recovering = replica.state.is_recovering
-        disk.begins = log_needed_from(replica.state, Index(disk.flushed))
+        disk.begins = replica.state.log.base_of(log_needed_from(replica.state, Index(disk.flushed)))
         replica.state.log.truncate(Index(disk.begins))
         for index in [index for index in disk.entries if index < disk.begins]:
             del disk.entries[index]
