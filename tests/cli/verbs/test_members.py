@@ -141,7 +141,7 @@ def test_hash_tags(kvstore):
     for words in (["keyspace", "list"], ["keyspace", "describe", "shop"], ["explain", "shop"]):
         assert "hash tags" in kvstore(*words, "-o", "table").text.lower()
     assert "hash tags yes → no" in kvstore("keyspace", "alter", "shop", "--no-hash-tags", "-o", "table").text
-    assert "are now refused" in kvstore("keyspace", "alter", "shop", "--hash-tags", "-o", "table").err
+    assert "hash tags no → yes" in kvstore("keyspace", "alter", "shop", "--hash-tags", "-o", "table").text
     assert kvstore("keyspace", "alter", "shop", "--hash-tags", "--no-hash-tags").code == 2
     assert "one partition, and default has 2" in kvstore("keyspace", "alter", "default", "--hash-tags").err
 

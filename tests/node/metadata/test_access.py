@@ -15,8 +15,8 @@ from tests.support.node.three_nodes import SteppedCluster
 LOCK = AccessRequest(SetRoot(PasswordHash(b"salt", b"digest", 2, 8, 1), locks=True))
 
 
-def started():
-    cluster = SteppedCluster()
+def started(**options):
+    cluster = SteppedCluster(**options)
     cluster.run(2_000)
     return cluster, next(name for name, node in cluster.nodes.items() if node.leader_of(METADATA_GROUP) != name)
 
