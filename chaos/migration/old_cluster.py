@@ -28,6 +28,8 @@ from kvstore.core.errors import KvError
 from kvstore.testing import SimCluster
 
 SIZES: Final = (1, 3, 3, 4, 4, 4, 4, 5)
+EARLY_FLUSHES: Final = {"storage": {"flush_interval_ms": 200}}
+"""With the default interval, a cluster of this age has flushed almost nothing, and a start replays all its logs."""
 MOVES_LEVEL: Final = 2
 SPLITS_LEVEL: Final = 3
 EXPIRING_CRDTS_LEVEL: Final = 5
@@ -181,7 +183,9 @@ def write_old_cluster(level: int, seed: int) -> OldCluster:
     name = f"old cluster {level}/{seed}"
     rng = Random(name)
     set_newest_level(rng.choice((1, level, level)))
-    with SimCluster(rng.choice(SIZES), seed=name, partitions=2) as cluster:
+    nodes = rng.choice(SIZES)
+    settings = EARLY_FLUSHES if seed % 2 == 0 else {}
+    with SimCluster(nodes, seed=name, settings=settings, partitions=2) as cluster:
         return _OldRun(cluster, level, rng).execute()
 
 
