@@ -122,6 +122,10 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """Whether the sender is so slow that others should serve in its place."""
     shortest_round_trip_ms: int = 0
     """The shortest one to the receiver that the sender remembers; 0 if it has none."""
+    hold_left_ms: int = 0
+    """The healthy time after which the sender's hold of the format level ends; 0 if it has no end."""
+    needed_level: int = 0
+    """The format level to which the sender lets the cluster rise despite holds (`metadata/level_raise.py`)."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

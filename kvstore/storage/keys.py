@@ -26,7 +26,7 @@
     f                            the recovery index of a node that once lost its disk (see `node/metadata/group.py`)
     j                            the last journal record that this file contains (see `journal.py`)
     p, ps                        the disk's write sequence, and the starts that wrote it (see `disk_history.py`)
-    u                            present while the format level is held back here (see `node/metadata/level_raise.py`)
+    u                            the hold of the format level (see `node/metadata/level_hold.py`)
     pp                           the last known disk states of the peers (see `node/storage/peer_disks.py`)
     pc                           commit positions of Raft groups (see `node/storage/commit_record.py`)
     pl                           lost writes that no operator has acknowledged (see `node/storage/lost_writes.py`)

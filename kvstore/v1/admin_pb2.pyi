@@ -343,12 +343,14 @@ class ForgetLeaderReply(_message.Message):
     def __init__(self) -> None: ...
 
 class HoldLevelRequest(_message.Message):
-    __slots__ = ("held", "expires_at")
+    __slots__ = ("held", "ends_after_ms", "expires_at")
     HELD_FIELD_NUMBER: _ClassVar[int]
+    ENDS_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
     held: bool
+    ends_after_ms: int
     expires_at: int
-    def __init__(self, held: _Optional[bool] = ..., expires_at: _Optional[int] = ...) -> None: ...
+    def __init__(self, held: _Optional[bool] = ..., ends_after_ms: _Optional[int] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class HoldLevelReply(_message.Message):
     __slots__ = ("silent",)

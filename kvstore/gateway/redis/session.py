@@ -10,7 +10,7 @@ from kvstore.core.ids import PartitionId
 from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.replies import NO_AUTH, RedisError, Reply
-from kvstore.server.access.authentication import NO_METADATA, Credentials
+from kvstore.server.access.authentication import Credentials
 from kvstore.server.access.caller import Caller
 from kvstore.server.tls.origin import origin_of
 
@@ -76,7 +76,7 @@ class Session:
 
     def refusal(self) -> RedisError:
         """Return the error for a connection that is not admitted."""
-        return RedisError(NO_AUTH if self.caller.is_refused else f"LOADING {NO_METADATA}")
+        return RedisError(NO_AUTH if self.caller.is_refused else f"LOADING {self.caller.not_ready()}")
 
     async def client(self) -> AsyncClient:
         """Return the client with the rights of this connection."""

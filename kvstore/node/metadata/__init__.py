@@ -15,7 +15,8 @@ What the leader decides:
     request_planning.py   the command for a request about keyspaces or users
     keyspace_planning.py  the partitions of a new keyspace
     abandoned_drops.py    when the flag of an unfinished drop is removed
-    level_raise.py        when the format level of the cluster rises
+    level_raise.py        when the format level of the cluster rises, and what a migration waits for
+    level_hold.py         the hold that keeps the level back
     hand_over.py          when a partition moves to another group
     replica_changes.py    when a change of replicas advances
     splits/               when a keyspace gets more partitions

@@ -385,11 +385,13 @@ class StatusRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class HoldLevelRequest(msgspec.Struct, frozen=True, gc=False):
-    """Let `node` keep the cluster from using newer data formats, or end that (`metadata/level_raise.py`)."""
+    """Let `node` keep the cluster from using newer data formats, or end that (`metadata/level_hold.py`)."""
 
     node: str
     held: bool
     group: RaftGroupId = METADATA_GROUP
+    ends_after_ms: int = 0
+    """The healthy time after which the hold ends by itself; 0 for a hold without an end."""
 
 
 LEADERS_EPOCH = 0

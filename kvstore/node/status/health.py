@@ -14,6 +14,7 @@ from kvstore.node.members.clock_guard import ClockGuard
 from kvstore.node.members.identity import Identity
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.member_tracker import MemberTracker
+from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.metadata.state import is_being_founded
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
@@ -52,6 +53,7 @@ class Health:
         lost_writes: LostWrites,
         splits: SplitObserver,
         damage: DamageReports,
+        level_raise: LevelRaise,
         refused_peers: dict[NodeId, str],
     ) -> None:
         self._me = me
@@ -68,6 +70,7 @@ class Health:
         self._lost_writes = lost_writes
         self._splits = splits
         self._damage = damage
+        self._level_raise = level_raise
         self._refused_peers = refused_peers
         self.expired_certificates: list[str] = []
         """A problem for each. The server updates them."""
@@ -91,6 +94,8 @@ class Health:
             yield for_last_replicas(down, keyspaces)
 
     def _incidents(self) -> Iterator[str]:
+        if migration := self._level_raise.migration_problem:
+            yield migration
         yield from map(str, self._lost_writes.losses)
         yield from self._damage.problems()
         if stuck := self._splits.problem:

@@ -123,8 +123,12 @@ class Authenticator:
 
     def _present_access(self) -> Access:
         if (access := self.access) is None:
-            raise NotReady(NO_METADATA)
+            raise self.not_ready()
         return access
+
+    def not_ready(self) -> NotReady:
+        """Return the error for a client while there is no `access`."""
+        return self._runtime.node.level_raise.refusal() or NotReady(NO_METADATA)
 
     async def _find_login(self, access: Access, credentials: Credentials, host: str) -> Login | None:
         if credentials.method == "token":

@@ -11,7 +11,7 @@ from kvstore.core.errors import NotReady, PermissionDenied, Unauthenticated
 from kvstore.core.ids import Millis
 from kvstore.core.ranges import range_after
 from kvstore.core.text_format import quoted
-from kvstore.server.access.authentication import NO_METADATA, Authenticator
+from kvstore.server.access.authentication import Authenticator
 
 NO_LIMITS: Final = UserLimits()
 
@@ -81,7 +81,11 @@ class Caller:
         if self.is_refused:
             raise self.refusal()
         if self._access is None:
-            raise NotReady(NO_METADATA)
+            raise self.not_ready()
+
+    def not_ready(self) -> NotReady:
+        """Return the error for any caller of a node that does not know the users."""
+        return self._authenticator.not_ready()
 
     def refusal(self) -> Unauthenticated:
         """Return the error for a caller that `is_refused`."""

@@ -249,7 +249,12 @@ async def hold_level(
     handle: NodeHandle, ring: Ring, request: pb.HoldLevelRequest, deadline_ms: int
 ) -> pb.HoldLevelReply:
     """Let all nodes hold the format level back, or release it. The reply names those that did not answer in time."""
-    silent = await _store_on_all(handle, ring, lambda name: HoldLevelRequest(name, request.held), deadline_ms)
+    silent = await _store_on_all(
+        handle,
+        ring,
+        lambda name: HoldLevelRequest(name, request.held, ends_after_ms=request.ends_after_ms),
+        deadline_ms,
+    )
     return pb.HoldLevelReply(silent=silent)
 
 

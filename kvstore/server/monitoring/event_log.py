@@ -1,6 +1,6 @@
 """Logs each change of the cluster once, and keeps the latest in memory for the web page.
 
-It covers peers, leaderships, keyspaces, moves, disks, damage, and keys with many siblings.
+It covers peers, leaderships, keyspaces, moves, disks, damage, the format level, and keys with many siblings.
 """
 
 import logging
@@ -80,6 +80,8 @@ class ClusterEventLog:
         self._lost: set[str] = set()
         self._damage_count = 0
         self._metadata_damage = ""
+        self._migration = ""
+        self._has_hold_expired = False
 
         self._keyspaces: KeyspaceTable | None = None
         self._split: Split | None = None
@@ -262,6 +264,20 @@ class ClusterEventLog:
         if damage != self._metadata_damage:
             self._metadata_damage = damage
             self._log(WARNING, "%s", damage or "the damaged metadata was replaced by a copy")
+
+    def log_level(self, node: "Node") -> None:
+        """Log what a migration waits for, its end, and the end of a hold that was set for a time."""
+        migration = node.level_raise.migration_problem
+        if migration and migration != self._migration:
+            self._log(INFO if node.config.is_embedded else WARNING, "%s", migration)  # a folder waits for no other node
+        elif self._migration and not migration:
+            self._log(INFO, "the cluster was migrated to format level %d", node.replicas.metadata.level)
+        self._migration = migration
+
+        has_expired = node.level_raise.hold.has_expired
+        if has_expired and not self._has_hold_expired:
+            self._log(WARNING, "this node's hold of the format level has run out; the rise ends the way back")
+        self._has_hold_expired = has_expired
 
     def log_siblings(self, node: "Node") -> None:
         """Log keys that have reached the warning level of siblings, each once."""

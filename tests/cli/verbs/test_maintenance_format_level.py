@@ -57,6 +57,14 @@ def test_a_release_says_that_the_level_rises_by_itself(kvstore: CommandLine) -> 
     assert "rises" not in kvstore("cluster", "level", "release", "-o", "table").text
 
 
+def test_the_end_of_a_hold_is_shown_if_every_hold_has_one(kvstore: CommandLine) -> None:
+    holds = [level(held=True, hold_left_ms=days * 86_400_000) for days in (2, 3)]
+    kvstore.client.store.reports = [report("n1", format_level=holds[0]), report("n2", format_level=holds[1])]
+    assert "healthy for another 3 d" in kvstore("cluster", "level", "-o", "table").text
+    kvstore.client.store.reports.append(report("n3", format_level=level(held=True)))
+    assert "ends by itself" not in kvstore("cluster", "level", "-o", "table").text
+
+
 def test_the_progress_of_the_migration(kvstore: CommandLine) -> None:
     moving = level(level=2, single_groups=7, hand_over="partition 2 from group 2 to 9: sealing")
     kvstore.client.store.reports = [report("n1", format_level=moving), DOWN]
