@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from contextlib import suppress
+from datetime import timedelta
 from typing import Final
 
 from kvstore.client.sync.client import Client, connect
@@ -15,6 +16,8 @@ from kvstore.partitioning.nodes import MembershipState
 from kvstore.planning.cluster_plan import Member
 
 CALL_S_MAX: Final = 15
+HOLD_DAYS: Final = 7
+"""The healthy time after which the hold of an upgrade ends, because fixes wait behind the next format level."""
 _REMOVED: Final = (MembershipState.DEAD, MembershipState.GONE)
 
 
@@ -55,9 +58,14 @@ class LiveCluster:
             raise Unavailable("no node has reported its format level")
         return int(max(levels))
 
+    def has_hold_without_end(self) -> bool:
+        """Return whether a node holds the format level until an operator releases it."""
+        levels = (report.get("format_level", {}) for report in self._client.status().nodes)
+        return any(level.get("held") and not level.get("hold_left_ms") for level in levels)
+
     def hold_level(self) -> None:
-        """Keep the cluster from raising its format level, so that an upgrade can be rolled back."""
-        silent = self._client.hold_level(True)
+        """Keep the cluster from raising its format level for `HOLD_DAYS`, so that an upgrade can be rolled back."""
+        silent = self._client.hold_level(ends_after=timedelta(days=HOLD_DAYS))
         if not any(report.get("format_level", {}).get("held") for report in self._client.status().nodes):
             raise Unavailable(f"the format level could not be held: no answer from {', '.join(silent)}")
 

@@ -10,12 +10,17 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final
 
+from kvstore.core import format_levels
 from kvstore.core.errors import ConfigError, KvError
 from kvstore.deploy.change import Change, Sources, naming_host
 from kvstore.deploy.live_cluster import LiveCluster
 
 POLL_S: Final = 0.5
 REPORT_WAIT_S_MAX: Final = 30
+_MIGRATION_STEPS: Final = (
+    "stop the nodes of all hosts (`kvstore node stop`), copy their data directories, and repeat this command with "
+    "--force: the nodes migrate the data when all have started"
+)
 
 
 def wait_for(problem_now: Callable[[], str], seconds: float) -> str:
@@ -38,11 +43,14 @@ class Rollout:
     note: Callable[[str], None]
     held_level: int = 0
     """The cluster's format level, if the new build would raise it and so prevent a rollback; otherwise 0."""
+    is_held_by_operator: bool = False
+    """Whether that level has a hold without an end already, which the rollout leaves as it is."""
     _removed: set[str] = field(default_factory=set)
 
     def review(self) -> None:
         """Refuse changes that the cluster cannot take. This changes nothing."""
         if any(change.changes_kvstore for change in self.changes):
+            self._review_releases()
             with self._asking_cluster():
                 self._review_level()
         for change in self.changes:
@@ -64,6 +72,7 @@ class Rollout:
         for change in sorted(running, key=self._is_ready):
             with naming_host(change.folder.host):
                 self._update(change)
+        self._give_hold_an_end()
 
     @contextmanager
     def _asking_cluster(self) -> Iterator[None]:
@@ -77,8 +86,31 @@ class Rollout:
                 raise ConfigError(f"the cluster does not answer: {error}\n--force goes on without it.") from error
             self.note(f"warning: the members and the format level are neither checked nor held: {error}")
 
+    @property
+    def _rolling_upgrades(self) -> list[Change]:
+        """The running hosts that get this version."""
+        is_upgrade = self.sources is not None
+        return [change for change in self.changes if is_upgrade and change.changes_kvstore and change.state.is_running]
+
+    def _review_releases(self) -> None:
+        """A node of this version does not serve beside such a host, so each restart would take one more node away."""
+        for change in self._rolling_upgrades:
+            present = change.state.build
+            if present is not None and present.newest_level < format_levels.SERVED_LEVEL:
+                raise ConfigError(
+                    f"{change.folder.host} runs kvstore {present.version}, and a rolling upgrade to this version needs "
+                    f"0.9; no node was changed. Upgrade to 0.9 and release the format level, or {_MIGRATION_STEPS}"
+                )
+
     def _review_level(self) -> None:
         level = self.cluster.level()
+        if level < format_levels.SERVED_LEVEL and self._rolling_upgrades:
+            raise ConfigError(
+                f"the cluster has format level {level}, and this version serves only from level "
+                f"{format_levels.SERVED_LEVEL} on; no node was changed. Run `kvstore cluster level release`, and wait "
+                f"until `kvstore cluster level` shows the rise; or {_MIGRATION_STEPS}"
+            )
+
         for build in (change.build for change in self.changes if change.changes_kvstore and change.build):
             if build.newest_level < level:
                 raise ConfigError(
@@ -87,6 +119,7 @@ class Rollout:
                 )
             if build.newest_level > level:
                 self.held_level = level
+        self.is_held_by_operator = bool(self.held_level) and self.cluster.has_hold_without_end()
 
     def _review_processes(self, change: Change) -> None:
         staying = {node.id for node in change.folder.nodes}
@@ -105,12 +138,22 @@ class Rollout:
 
     def _keep_way_back(self) -> None:
         """All hosts note their build now, so that a rollback of half an upgrade leaves the other half alone."""
-        if self.held_level:
+        if self.held_level and not self.is_held_by_operator:
             self.cluster.hold_level()
         for change in self.changes:
             if self.sources is not None and change.changes_kvstore:
                 with naming_host(change.folder.host):
                     change.host.begin_upgrade(change.target.build)
+
+    def _give_hold_an_end(self) -> None:
+        """Repeat the hold if nodes of 0.9 have stored it, which know no hold with an end."""
+        if not self.held_level or self.is_held_by_operator:
+            return
+        try:
+            if self.cluster.has_hold_without_end():
+                self.cluster.hold_level()
+        except KvError as error:
+            self.note(f"warning: the hold of the format level may last until `kvstore cluster level release`: {error}")
 
     def _start(self, changes: Sequence[Change]) -> None:
         """Stopped nodes may need each other to become ready, so all start before the first is awaited."""

@@ -43,3 +43,11 @@ def test_single_nodes_are_asked_only_if_the_machine_may_stop(cluster, client):
     assert cluster.stop_obstacles(HOST) == ["would have 0"]
     answers["db1"] = []
     assert cluster.stop_obstacles(HOST) == ["would have 1"]
+
+
+def test_a_hold_of_an_older_node_has_no_end(cluster, client):
+    timed, free = {"held": True, "hold_left_ms": 5}, {"held": False, "hold_left_ms": 0}
+    client.status.return_value.nodes = [{"format_level": timed}, {"format_level": free}, {"node": "db3"}]
+    assert not cluster.has_hold_without_end()
+    client.status.return_value.nodes.append({"format_level": {"held": True}})
+    assert cluster.has_hold_without_end()

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvstore.core import format_levels
 from kvstore.core.errors import ConfigError, Unavailable
-from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.deploy import live_cluster, rollout, wheel
 from kvstore.deploy.host import builds, installation
 from kvstore.deploy.host.builds import Build, Builds
@@ -59,8 +59,12 @@ class FakeService:
         return "its log"
 
 
+LEVELS = {"ancient": 7, "old": 8}
+"""The newest format level of each code. The tests pretend that all others read level 9."""
+
+
 class World:
-    """Also stands in for LiveCluster. Only the code "old" lacks the newest level."""
+    """Also stands in for LiveCluster."""
 
     def __init__(self):
         self.services = {name: FakeService(self, name) for name in HOSTS}
@@ -74,11 +78,12 @@ class World:
         self.visited = []
         self.may_all_stop = False
         self.is_held = False
-        self.format_level = NEWEST_LEVEL - 1
+        self.has_hold_end = False
+        self.format_level = format_levels.NEWEST_LEVEL - 1
 
     def step(self):
         if not self.is_held and "old" not in self.codes() and all(self.codes()):
-            self.format_level = NEWEST_LEVEL
+            self.format_level = format_levels.NEWEST_LEVEL
         self.steps_left -= 1
         if self.steps_left == 0:
             raise Killed
@@ -118,6 +123,10 @@ class World:
 
     def hold_level(self):
         self.is_held = True
+        self.has_hold_end = "old" not in self.codes()
+
+    def has_hold_without_end(self):
+        return self.is_held and not self.has_hold_end
 
     def removed_nodes(self):
         return self.removed
@@ -152,7 +161,7 @@ def add_package(environment, name):
 
 def probe(self, name):
     python = Path(self.python(name))
-    return Build(name, python.read_text(), NEWEST_LEVEL - (python.read_text() == "old")) if python.exists() else None
+    return Build(name, python.read_text(), LEVELS.get(python.read_text(), 9)) if python.exists() else None
 
 
 def check_config(layout, python, folder, **variables):
@@ -179,6 +188,7 @@ def world(initialized, tmp_path, monkeypatch):
     """Three running hosts, whose environments are folders and not yet links."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 9)
     world = World()
     monkeypatch.setattr(Ssh, "connect", world.connect)
     monkeypatch.setattr(Builds, "probe", probe)
@@ -204,9 +214,39 @@ def test_an_upgrade_can_be_taken_back_until_the_level_rises(world):
         assert world.starts == HOSTS
         assert "nothing to change" in world.apply(options).text
         assert world.codes() == [code] * 3
-    world.format_level = NEWEST_LEVEL
+    world.format_level = format_levels.NEWEST_LEVEL
     assert "the way back is a backup" in world.apply("--rollback --force").err
     assert not world.starts
+
+
+def test_the_hold_of_an_upgrade_has_an_end_although_the_old_nodes_know_none(world):
+    assert "ends by itself after 7 healthy days" in world.apply().text
+    assert world.is_held and world.has_hold_end
+
+
+def test_the_hold_of_an_operator_gets_no_end(world):
+    world.is_held = True
+    assert "was there before, and has no end" in world.apply().text
+    assert world.codes() == ["new"] * 3 and not world.has_hold_end
+
+
+@pytest.mark.parametrize("options", ["", "--force"])
+@pytest.mark.parametrize(("code", "step"), [("old", "cluster level release"), ("ancient", "Upgrade to 0.9")])
+def test_a_rolling_upgrade_that_would_stop_the_cluster_is_refused(world, options, code, step):
+    world.format_level, world.is_held = 7, True
+    for host in HOSTS:
+        Path(host, "venv/bin/python").write_text(code)
+    before = world.files()
+
+    refused = world.apply(options)
+    assert refused.code == 1 and step in refused.err and "stop the nodes of all hosts" in refused.err
+    assert not world.starts and world.files() == before and not list(Path().glob("db*/builds/*/bin"))
+
+    world.may_all_stop = True
+    for service in world.services.values():
+        service.stop()
+    assert world.apply("--force").code == 0
+    assert world.codes() == ["new"] * 3
 
 
 def test_a_rollback_of_half_an_upgrade_leaves_the_other_half(world):
@@ -313,11 +353,9 @@ def test_unused_cores_and_space_are_named(world, monkeypatch):
     Path("shop/settings.toml").write_text(f"storage.map_bytes_max = {64 << 30}")
     notes = world.apply().err
     assert "2 of 16 cores" in notes
-    assert "128 of 1024 GiB: storage.map_bytes_max = 0 allows all; set it after `cluster level release`" in notes
+    assert "128 of 1024 GiB: storage.map_bytes_max = 0 allows all" in notes
 
-    rollback = world.apply("--rollback")
-    assert "map_bytes_max = 0" not in rollback.err
-    assert "Keep giving --rollback" in rollback.text
+    assert "Keep giving --rollback" in world.apply("--rollback").text
 
 
 @pytest.mark.parametrize("command", ["apply shop --yes --wait 10ms", "install shop", "renew shop --install"])

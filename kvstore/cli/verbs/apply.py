@@ -43,7 +43,7 @@ UNREACHABLE = (
 
 
 def apply(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.deploy.live_cluster import LiveCluster
+    from kvstore.deploy.live_cluster import HOLD_DAYS, LiveCluster
     from kvstore.deploy.rollout import Rollout
 
     cluster = cluster_folder(parsed.word("dir"))
@@ -78,10 +78,13 @@ def apply(context: Context, parsed: Parsed) -> CliResult:
     if parsed.flag("rollback"):
         text += f"""
 Keep giving --rollback to stay on this version: without it, `cluster apply` upgrades again.
-If the upgrade has held the format level, it stays held until: {release}"""
+If the upgrade has held the format level, it stays held on this version until: {release}"""
     elif rollout.held_level:
+        end = f"The hold ends by itself after {HOLD_DAYS} healthy days, unless you run `cluster level hold`."
         text += f"""
-Format level {rollout.held_level} is held, so --rollback can take this back. To end that and get all new features:
+Format level {rollout.held_level} is held, so --rollback can take this back.
+{"The hold was there before, and has no end." if rollout.is_held_by_operator else end}
+To end it now and get all new features:
   {release}"""
     return report(text, nodes=nodes, held_level=rollout.held_level or None)
 
@@ -109,7 +112,7 @@ def _confirm_plan(context: Context, rollout: "Rollout") -> None:
         return
 
     context.note("The plan:")
-    if rollout.held_level:
+    if rollout.held_level and not rollout.is_held_by_operator:
         context.note(f"  hold format level {rollout.held_level}")
     for change in rollout.changes:
         context.note(f"  {change.folder.host}: {'; '.join(change.steps())}")
@@ -132,7 +135,7 @@ COMMANDS = deployment_commands(
         examples=(Example("cluster apply shop --sudo"), Example("cluster apply shop --sudo --rollback")),
         about="Shows a plan, and checks the build and the files on all hosts. Then each host restarts when it may\n"
         "stop. One that does not become ready is put back, and the command exits with code 1. It can be\n"
-        "interrupted and repeated. An upgrade holds the format level until `cluster level release`.\n"
+        "interrupted and repeated. An upgrade holds the format level for a healthy week (`cluster level`).\n"
         "Hosts whose nodes the cluster has removed are left out.",
     ),
 )
