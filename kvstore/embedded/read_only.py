@@ -34,4 +34,5 @@ def open_copy(folder: Path) -> Iterator[Database]:
         database = Database(copy)
         stack.callback(database.close)
         database.embedded.may_sync = False
+        database.embedded.may_migrate = True  # the folder itself keeps its level
         yield database.connect(timeout=OPEN_S_MAX)
