@@ -37,7 +37,7 @@ CATALOG = b"indexes"
 ENTRY_BYTES = len(ENTRIES) + 16 + 32  # with the id of the index and a term
 OBJECT_TYPES = StructType, DataclassType, TypedDictType, DictType
 PATHS_PREFIX = "p"
-"""Begins the id of an index whose entries cover nested fields. Released clients read a path as one name."""
+"""Begins the id of an index whose entries cover nested fields. An older id means that a path is one name."""
 
 
 class Index(Struct, forbid_unknown_fields=True):

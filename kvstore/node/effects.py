@@ -86,7 +86,7 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     write_sequence: int = 0
     """The number of batches that the sender's disk has written (`storage/disk_history.py`)."""
     starts: list[tuple[int, int]] = []
-    """The boot and the first write sequence of the sender's latest starts; empty if its release keeps no history."""
+    """The boot and the first write sequence of the sender's latest starts."""
     seen: DiskSeen | None = None
     """Last state of the receiver's disk that the sender knows; None if it knows none."""
     extra: bool = False
@@ -105,7 +105,7 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """The id of the history of the sender's cluster, which a disaster recovery changes; 0 if it is not known."""
     disk_condition: DiskCondition = DiskCondition.GOOD
     monotonic: int = 0
-    """The sender's monotonic clock, on which forwarded writes expire; 0 if its release does not send it."""
+    """The sender's monotonic clock, on which forwarded writes expire."""
     echo: int = 0
     """The receiver's monotonic clock as the sender knows it (`members/round_trip.py`); 0 if it does not."""
     leader_zone: str = ""
@@ -139,7 +139,7 @@ class Forward(msgspec.Struct, frozen=True, gc=False):
 
 
 class RepeatedForward(msgspec.Struct, frozen=True, gc=False):
-    """An admin request or a poll whose first copy or answer may be lost. Releases before 0.9 skip it."""
+    """An admin request or a poll whose first copy or answer may be lost."""
 
     forward: Forward
     boot: int

@@ -4,10 +4,10 @@
     g replica_set                its metadata: storage id, log start, voter status (see `replica_metadata.py`)
     l replica_set index          one log entry
     s group partition            a partition that its group carries together with others (see `replica_metadata.py`)
-    y partition                  the split of the partition, at format level 3 (see `split_records.py`)
+    y partition                  the split of the partition (see `split_records.py`)
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
     m storage                    a state's applied index, and the data that must change with it
-    m storage e                  the latest expiry of a value whose row was removed, at format level 2
+    m storage e                  the latest expiry of a value whose row was removed
     m storage f                  present if the change feed is retained (see `node/leader/group/log_retention.py`)
     m storage i [page]           the older part of a change feed (see `node/feeds/inherited_feed.py`)
     m storage r                  the log rounds of a leaderless state (see `node/leaderless/state.py`)
@@ -17,8 +17,8 @@
     e storage instant key        empty: the current version of the key expires then (milliseconds since 1970)
     x storage client sequence    an open transaction (see `node/leader/state/transactions.py`)
     o storage client sequence    outcomes of one client's writes (see `node/storage/client_table.py`)
-    q storage client sequence    the same for runs of successful writes, at format level 2
-    r storage timestamp          the reply to an edit, at format level 2 (see `node/leader/state/edit_replies.py`)
+    q storage client sequence    the same for runs of successful writes
+    r storage timestamp          the reply to an edit (see `node/leader/state/edit_replies.py`)
     d storage                    the storage id is being deleted; with a value: it belongs to an incomplete snapshot
     c ledger timestamp operation a value that was dropped then (see `node/causal/conflict_ledger.py`)
     i ledger operation           the timestamp of that row

@@ -113,20 +113,18 @@ class AlterKeyspaceRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., id: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., feed_retention_ms: _Optional[int] = ..., feed_bytes_max: _Optional[int] = ..., is_fenced: _Optional[bool] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class SplitKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "partitions", "hash_tags", "dry_run", "force", "request_id")
+    __slots__ = ("name", "partitions", "hash_tags", "dry_run", "request_id")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
-    FORCE_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: int
     hash_tags: bool
     dry_run: bool
-    force: bool
     request_id: int
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., dry_run: _Optional[bool] = ..., force: _Optional[bool] = ..., request_id: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., hash_tags: _Optional[bool] = ..., dry_run: _Optional[bool] = ..., request_id: _Optional[int] = ...) -> None: ...
 
 class ShowSplitRequest(_message.Message):
     __slots__ = ("name", "number")

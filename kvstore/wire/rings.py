@@ -26,8 +26,7 @@ _COMPACT_PAGES: WeakKeyDictionary[KeyspacePage, bytes] = WeakKeyDictionary()
 class RingFeed:
     """Encodes the rings for one session."""
 
-    def __init__(self, *, wants_deltas: bool) -> None:
-        self.wants_deltas = wants_deltas
+    def __init__(self) -> None:
         self._sent: Ring | None = None
 
     def encode(self, ring: Ring, leader_of: LeaderOf, only: Collection[str] | None = None) -> pb.Ring:
@@ -35,8 +34,6 @@ class RingFeed:
 
         A whole ring has `only` the keyspaces with these names. A delta has all that have changed.
         """
-        if not self.wants_deltas:
-            return encode_ring(ring, leader_of, only)
         base = self._sent
         self._sent = ring
         return encode_compact(ring, leader_of, only) if base is None else _encode_delta(base, ring, leader_of)

@@ -50,11 +50,9 @@ def test_the_leader_hints_of_the_sender_are_included(ring: Ring, leader: NodeId 
         assert decode_keyspace(wire) == keyspace
 
 
-@given(rings(), st.booleans())
-def test_a_feed_encodes_only_the_named_keyspaces(ring: Ring, wants_deltas: bool) -> None:
+@given(rings())
+def test_a_feed_encodes_only_the_named_keyspaces(ring: Ring) -> None:
     names = {keyspace.name for keyspace in list(ring.keyspaces)[::2]} | {"no-such"}
-    whole, part = (
-        RingFeed(wants_deltas=wants_deltas).encode(ring, lambda group: NodeId("n1"), only) for only in (None, names)
-    )
+    whole, part = (RingFeed().encode(ring, lambda group: NodeId("n1"), only) for only in (None, names))
     assert list(part.keyspaces) == [keyspace for keyspace in whole.keyspaces if keyspace.name in names]
     assert (part.nodes, part.raft_groups) == (whole.nodes, whole.raft_groups)

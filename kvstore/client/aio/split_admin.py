@@ -36,8 +36,8 @@ class AsyncSplitAdmin:
         async for progress in db.splits.follow(started):
             print(progress.rows_copied, "of", progress.rows_total)
 
-    The cluster runs one split at a time. Methods may be repeated. They raise NotYetAvailable until an upgrade is
-    complete, and Unavailable while the metadata group has no majority.
+    The cluster runs one split at a time. Methods may be repeated. They raise Unavailable while the metadata group
+    has no majority.
     """
 
     def __init__(self, runtime: ClientRuntime, deadline: Callable[[Duration | None], float]) -> None:
@@ -50,14 +50,13 @@ class AsyncSplitAdmin:
         partitions: int,
         *,
         hash_tags: bool | None = None,
-        force: bool = False,
         timeout: Duration | None = None,
     ) -> SplitPlan:
         """Return what `start` would do, and why it would be refused now. Changes nothing.
 
         Raises UnknownKeyspace, or InvalidRequest if the keyspace can never have that many partitions.
         """
-        request = _split_request(name, partitions, hash_tags, force)
+        request = _split_request(name, partitions, hash_tags)
         request.dry_run = True
         view = await self._request(request, BEGIN_TIMEOUT_S if timeout is None else timeout)
         assert view.plan is not None, "the answer to a dry run"
@@ -73,14 +72,13 @@ class AsyncSplitAdmin:
         partitions: int,
         *,
         hash_tags: bool | None = None,
-        force: bool = False,
         timeout: Duration | None = None,
     ) -> SplitProgress | None:
         """Start a split unless the same one is running, and return it; None if the keyspace has that many partitions.
 
         The arguments are those of `alter_keyspace`. Raises InvalidRequest with the reasons of a refusal.
         """
-        request = _split_request(name, partitions, hash_tags, force)
+        request = _split_request(name, partitions, hash_tags)
         request.request_id = self._runtime.rng.getrandbits(53)  # JSON readers keep this many bits
         view = await self._request(request, BEGIN_TIMEOUT_S if timeout is None else timeout)
         if view.last is not None and view.last.split.request_id == request.request_id:  # it ended before a retry
@@ -157,9 +155,9 @@ class AsyncSplitAdmin:
         return _VIEWS.decode(reply.view_json)
 
 
-def _split_request(name: str, partitions: int, hash_tags: bool | None, force: bool) -> pb.SplitKeyspaceRequest:
+def _split_request(name: str, partitions: int, hash_tags: bool | None) -> pb.SplitKeyspaceRequest:
     count = check_count("partitions", partitions)
-    return build_message(pb.SplitKeyspaceRequest, name=name, partitions=count, hash_tags=hash_tags, force=force)
+    return build_message(pb.SplitKeyspaceRequest, name=name, partitions=count, hash_tags=hash_tags)
 
 
 def _check_switched(ended: EndedSplit) -> None:

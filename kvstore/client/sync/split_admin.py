@@ -18,41 +18,29 @@ class SplitAdmin(Handle):
         for progress in db.splits.follow(started):
             print(progress.rows_copied, "of", progress.rows_total)
 
-    The cluster runs one split at a time. Methods may be repeated. They raise NotYetAvailable until an upgrade is
-    complete, and Unavailable while the metadata group has no majority.
+    The cluster runs one split at a time. Methods may be repeated. They raise Unavailable while the metadata group
+    has no majority.
     """
 
     _inner: AsyncSplitAdmin
 
     def plan(
-        self,
-        name: str,
-        partitions: int,
-        *,
-        hash_tags: bool | None = None,
-        force: bool = False,
-        timeout: Duration | None = None,
+        self, name: str, partitions: int, *, hash_tags: bool | None = None, timeout: Duration | None = None
     ) -> SplitPlan:
         """Return what `start` would do, and why it would be refused now. Changes nothing.
 
         Raises UnknownKeyspace, or InvalidRequest if the keyspace can never have that many partitions.
         """
-        return self._thread.run(self._inner.plan(name, partitions, hash_tags=hash_tags, force=force, timeout=timeout))
+        return self._thread.run(self._inner.plan(name, partitions, hash_tags=hash_tags, timeout=timeout))
 
     def start(
-        self,
-        name: str,
-        partitions: int,
-        *,
-        hash_tags: bool | None = None,
-        force: bool = False,
-        timeout: Duration | None = None,
+        self, name: str, partitions: int, *, hash_tags: bool | None = None, timeout: Duration | None = None
     ) -> SplitProgress | None:
         """Start a split unless the same one is running, and return it; None if the keyspace has that many partitions.
 
         The arguments are those of `alter_keyspace`. Raises InvalidRequest with the reasons of a refusal.
         """
-        return self._thread.run(self._inner.start(name, partitions, hash_tags=hash_tags, force=force, timeout=timeout))
+        return self._thread.run(self._inner.start(name, partitions, hash_tags=hash_tags, timeout=timeout))
 
     def follow(self, progress: SplitProgress | None, *, timeout: Duration | None = None) -> Iterator[SplitProgress]:
         """Yield the progress of a split four times a second until its switch; without `timeout`, for any time.

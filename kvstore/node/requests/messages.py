@@ -232,7 +232,7 @@ class FeedRequest(msgspec.Struct, frozen=True, gc=False):
     expirations: bool = False
     """Leader mode: whether values that expire count as changes."""
     peek: bool = False
-    """Whether only the first change is wanted, and no log is held for the reader. Nodes before 0.8 ignore it."""
+    """Whether only the first change is wanted, and no log is held for the reader."""
 
 
 class CreateKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
@@ -395,7 +395,7 @@ class HoldLevelRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 LEADERS_EPOCH = 0
-"""Asks the leader of group 0 for its epoch, which the answer has as a decimal number. Nodes of level 1 leave it out."""
+"""Asks the leader of group 0 for its epoch, which the answer has as a decimal number."""
 
 
 class RingRequest(msgspec.Struct, frozen=True, gc=False):
@@ -405,7 +405,7 @@ class RingRequest(msgspec.Struct, frozen=True, gc=False):
     epoch: int
     group: RaftGroupId = METADATA_GROUP
     is_stored: bool = False
-    """Wait until the ring is in its rows on disk. Needs format level 2."""
+    """Wait until the ring is in its rows on disk."""
 
 
 DataRequest = WriteRequest | ReadRequest | PageRequest | HistoryRequest | OutcomeRequest | FeedRequest

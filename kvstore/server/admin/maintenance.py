@@ -78,7 +78,7 @@ def now() -> float:
 PARTITIONS_AT_ONCE = 4
 """Number of partitions that are compared at the same time."""
 STORE_MS_MAX = 1_500
-"""Milliseconds for nodes to store a hold of the format level, or an acknowledgement. Older versions never answer."""
+"""Milliseconds for nodes to store a hold of the format level, or an acknowledgement."""
 REPLY_RESERVE_MS = 100
 """Milliseconds of the caller's deadline that are reserved for the reply."""
 _PEERS = msgspec.json.Decoder(list[ComparedPeer])

@@ -44,12 +44,6 @@ def test_hold_and_release_name_the_nodes_that_did_not_answer(kvstore: CommandLin
     assert document == "n3" and kvstore.client.store.holds_level == [True, False]
 
 
-def test_nodes_of_an_older_version_do_not_fail_a_hold(kvstore: CommandLine) -> None:
-    kvstore.client.store.reports = [report("n1", format_level=level(held=True)), report("n3", incarnation="01")]
-    run = kvstore("cluster", "level", "hold", "-o", "table")
-    assert run.code == 0 and "no answer" not in run.text
-
-
 def test_a_release_says_that_the_level_rises_by_itself(kvstore: CommandLine) -> None:
     kvstore.client.store.reports = [report("n1", format_level=level())]
     assert "rises by itself" in kvstore("cluster", "level", "release", "-o", "table").text

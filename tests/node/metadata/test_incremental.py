@@ -117,7 +117,7 @@ def test_deltas_from_several_nodes_give_a_client_what_the_newest_whole_ring_give
 
 
 def test_a_delta_has_one_keyspace_and_is_refused_if_an_earlier_one_is_missing(seed):
-    client, feed, rings = ClusterMap(), RingFeed(wants_deltas=True), [state.ring() for state in history(seed)[1][1:]]
+    client, feed, rings = ClusterMap(), RingFeed(), [state.ring() for state in history(seed)[1][1:]]
     sent = [feed.encode(ring, leaders(ring, 0)) for ring in rings]
     assert all(len(delta.keyspaces) + len(delta.dropped) <= 1 for delta in sent[1:])
     client.update(sent[0])
@@ -148,7 +148,7 @@ def test_a_delta_has_a_partition_that_went_to_another_group_and_back(seed):
     partition = first.keyspaces.get("k").partitions[seed]
     away = handed_over(first, partition.id, partition.shared_group + 1)
     back = handed_over(away, partition.id, partition.shared_group)
-    client, feed = ClusterMap(), RingFeed(wants_deltas=True)
-    for state, sender in ((first, feed), (away, RingFeed(wants_deltas=True)), (back, feed)):
+    client, feed = ClusterMap(), RingFeed()
+    for state, sender in ((first, feed), (away, RingFeed()), (back, feed)):
         client.update(sender.encode(state.ring(), lambda _: None))
     assert client.partitions("k")[seed].replicas == partition.replicas
