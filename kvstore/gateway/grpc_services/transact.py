@@ -162,7 +162,7 @@ class _Transaction:
         keyspaces = {each.keyspace: self.call.versions_of(each.keyspace) for each in self._operations()}
         branches: dict[PartitionId, PrepareRequest] = {}
 
-        fingerprint = fingerprint_for(self.call, request)
+        fingerprint = fingerprint_for(request)
         new_branch: Callable[..., PrepareRequest] = PrepareRequest
         if valid_until := leaderless.valid_until:
             new_branch = partial(ExpiringBranch, fingerprint=fingerprint, valid_until=valid_until)

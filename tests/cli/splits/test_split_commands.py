@@ -112,6 +112,11 @@ def test_the_advised_command_keeps_the_hash_tags_after_a_cancellation(cluster, k
     assert "keyspace copy" in kvstore(*SPLIT, "--no-hash-tags").err
 
 
+def test_a_split_cannot_be_forced(kvstore):
+    refused = kvstore(*SPLIT, "--yes", "--force")
+    assert refused.code and "leave out --force" in refused.err
+
+
 def test_other_changes_are_refused_at_once_during_a_split(cluster, kvstore):
     kvstore(*SPLIT, "--yes", "--no-wait")
     cluster.kill("n4")

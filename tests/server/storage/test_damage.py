@@ -13,6 +13,8 @@ import pytest
 
 import kvstore
 from kvstore.core.errors import Corruption, KvError
+from kvstore.local.cluster import NODE_COMMAND
+from kvstore.local.cluster_files import config_file
 from kvstore.local.process import wait_until
 from kvstore.server.storage.verify import verify_directory
 from kvstore.storage.engine import DiskBatch
@@ -136,6 +138,8 @@ def test_a_damaged_node_ends_with_advice_that_restores_it(damage, tmp_path):
         assert wait_until(lambda: cluster.state("n1") != "up", 60)
         with pytest.raises(KvError, match=r"the data file is damaged.*away and start this node again"):
             cluster.start("n1")
+        start = [*NODE_COMMAND, config_file(cluster.processes.folder, "n1")]
+        assert subprocess.run(start, capture_output=True, check=False).returncode == 11
 
         shutil.move(folder, tmp_path / "damaged")
         cluster.start("n1")
