@@ -37,7 +37,7 @@ def call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]") -> str:
     # A handle such as `Counter` comes from the method of the same name.
     handle = "" if owner.endswith(_SPACES) else owner.lower()
     call = _SUBSTITUTES.get(handle or method, f"{handle}(…).{method}(…)" if handle else f"{method}(…)")
-    if not hasattr(AsyncTransactionSpace, call.partition("(")[0]):
+    if method.endswith("_index") or not hasattr(AsyncTransactionSpace, call.partition("(")[0]):
         return ""
 
     space = "tx"

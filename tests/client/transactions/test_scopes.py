@@ -60,6 +60,7 @@ REFUSED = {
     "hash": (lambda db: db.hash("a").value(), "tx.hash(…).value(…)"),
     "members": (lambda db: db.members("a").add("x"), "tx.members(…).add(…)"),
     "documents": (lambda db: db.documents("d/", dict).put("a", {}), "tx.documents('d/', …).put(…)"),
+    "index": (lambda db: db.documents("d/", dict).create_index("a"), ELSEWHERE),
     "space": (lambda db: db.space("p:").get("a"), "tx.space('p:').get(…)"),
     "codec": (lambda db: db.space(codec=codecs.json).get("a"), "tx.space('', codec=…).get(…)"),
     "keyspace": (lambda db: db.keyspace("log").put("a", b"1"), "tx.keyspace('log').put(…)"),
