@@ -77,7 +77,8 @@ class _OldRun:
         for name in PLAIN_KEYSPACES:
             db.keyspace(name).put_many(dict.fromkeys(SETTLED_KEYS, SETTLED_VALUE))
             db.keyspace(name).put("expiring", b"7", ttl="1d")
-            ledger.values[name] = {key: [SETTLED_VALUE] for key in SETTLED_KEYS} | {"expiring": [b"7"]}
+            ledger.values[name] = {key: [SETTLED_VALUE] for key in SETTLED_KEYS}
+            ledger.values[name]["expiring"] = [b"7"]
             ledger.expiries[name] = str(db.keyspace(name).read("expiring").expires)
         for name in CRDT_KEYSPACES if self._node.ring.level >= EXPIRING_CRDTS_LEVEL else ():
             db.keyspace(name).increment("expiring", 7, ttl="1d")

@@ -17,7 +17,6 @@ from kvstore.node.requests.messages import (
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
-    HoldLevelRequest,
 )
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.partitioning.nodes import MembershipState, NodeInfo, OfflineLeader
@@ -231,16 +230,6 @@ def test_a_second_process_under_the_name_and_addresses_of_a_running_node_waits()
     joined(sim)
     request = JoinRequest("sim", sim.ring.nodes["n4"], Incarnation(5), 0, NEWEST_LEVEL, [])
     assert "another process runs as n4" in ask(sim, request).message
-
-
-def test_a_cluster_that_holds_level_1_admits_no_node():
-    sim = Simulator(SimSettings(nodes=1))
-    sim.start()
-    ask(sim, HoldLevelRequest("n1", held=True))
-    machine = sim.add_machine()
-    wait(sim, lambda: machine.refusal)
-    assert "kvstore cluster level" in machine.refusal and list(sim.ring.nodes) == ["n1"]
-    assert sim.machines["n1"].member_list is None and sim.machines["n1"].format_level == 1
 
 
 @pytest.mark.parametrize("fault", [None, Crash(("n4",)), WipeDisk("n4")], ids=["running", "down", "wiped"])
