@@ -11,7 +11,7 @@ from chaos.runner.sim_run import run_simulated
 
 
 @pytest.mark.parametrize("answer", [Answer.VALID, Answer.INVALID])
-@pytest.mark.parametrize(("workload", "seed"), [("append", 2), ("checkout", 1)])
+@pytest.mark.parametrize(("workload", "seed"), [("append", 1), ("checkout", 1)])
 def test_a_history_is_valid_only_with_the_check_of_intents(workload, seed, answer):
     with RULES["commits-notice-deleted-intents"].broken() if answer is Answer.INVALID else nullcontext():
         recording, _ = run_simulated(RunPlan("sim", "leaderless", workload, "kill", seconds=4.0, seed=seed, nodes=3))
