@@ -6,6 +6,7 @@ have several forms: a `Decimal` keeps its zeros, and a document may be older tha
 Begin at `stored_forms`.
 """
 
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from decimal import MAX_PREC, Context, Decimal, InvalidOperation
@@ -15,7 +16,6 @@ from typing import Any, Final
 from msgspec.inspect import CollectionType, DecimalType, Metadata, Type, UnionType
 
 from kvstore.client.document_format import Field, as_json, indexed_form
-from kvstore.client.ignored_options import warn_once
 from kvstore.client.pydantic_models import STORED_FORM, declared_fields, is_model, json_text_of, json_value_of
 from kvstore.core.errors import CodecError, InvalidRequest
 
@@ -134,10 +134,7 @@ class _ModelField:
             return as_stored + as_held
 
         # With a serializer that scales numbers, the two meanings together would often match unrelated documents.
-        warn_once(
-            f"find takes an argument for {self._name!r} as its stored form, although the field could hold it, too: "
-            "pass what the field's serializer returns"
-        )
+        _report_stored_form(self._name)
         return as_stored
 
     def _forms_of_input(self, value: Any) -> list[Any]:
@@ -227,3 +224,12 @@ def _single(value: Any) -> list[Any]:
 def _is_same(read: Any, given: Any) -> bool:
     has_same_types = type(read) is type(given) and [*map(type, _single(read))] == [*map(type, _single(given))]
     return has_same_types and bool(read == given)
+
+
+@lru_cache
+def _report_stored_form(field: str) -> None:
+    """Warn once for a field."""
+    logging.getLogger("kvstore.client").warning(
+        "find takes an argument for %r as its stored form, although the field could hold it, too: "
+        "pass what the field's serializer returns", field,
+    )  # fmt: skip

@@ -22,10 +22,12 @@ class JoinedCall(Handle):
                 self._thread.run_direct(self._inner._end_turn(False))
             raise
         current_savepoint.set(self._inner._savepoint)
+        self._inner._scope.enter()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        self._inner._scope.leave(has_failed=kind is not None)
         current_savepoint.set(self._inner._around)
         with suppress(ClientClosed):
             self._thread.run_direct(self._inner._end_turn(kind is not None))

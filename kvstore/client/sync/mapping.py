@@ -46,11 +46,12 @@ class SpaceMapping(MutableMapping[Key, V]):
         if not self._space.delete(key):
             raise NotFound(f"there is no key {key!r}", key=encode_key(key))
 
-    def __contains__(self, key: object) -> bool:
+    def __contains__(self, key: Any) -> bool:
         try:
-            return self._space.exists(key)  # type: ignore[arg-type]  # anything may be asked for; what is no key is not in it
-        except InvalidRequest:
+            self._space._inner._view.stored_key(key)
+        except InvalidRequest:  # anything may be asked for, and what is no key is not in it
             return False
+        return self._space.exists(key)
 
     def __iter__(self) -> Iterator[bytes]:
         return self._space.scan(keys_only=True)

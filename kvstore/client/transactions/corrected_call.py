@@ -40,6 +40,10 @@ def call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]") -> str:
     if method.endswith("_index") or not hasattr(AsyncTransactionSpace, call.partition("(")[0]):
         return ""
 
+    route = used.known_route()
+    if used.keyspace != of_tx.keyspace and route and route.is_causal and not route.info.has_intents:
+        return ""  # that keyspace cannot take part
+
     space = "tx"
     if used.keyspace != of_tx.keyspace or not used.prefix.startswith(of_tx.prefix):
         space = f"tx.keyspace({used.keyspace!r})"

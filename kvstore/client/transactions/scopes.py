@@ -21,7 +21,7 @@ _OR_INDEPENDENT: Final = "If it should take effect by itself, put it into `with 
 
 
 class Scope:
-    """The `with` block or the function that runs one attempt. The tasks that it starts keep it in their contexts."""
+    """A `with` block or a function that uses one attempt. The tasks that it starts keep it in their contexts."""
 
     def __init__(self, view: "KeyspaceView[Any]", *, is_function: bool = False, has_retries: bool = False) -> None:
         self.view = view

@@ -1,6 +1,7 @@
 """A transactional function reaches data only through its `tx`."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from inspect import getattr_static, isfunction
 
@@ -35,6 +36,8 @@ REFUSED = {
     "get": (lambda db: db.get("a"), "tx.get(…)"),
     "read": (lambda db: db.read("a"), "tx.read(…)"),
     "exists": (lambda db: db.exists("a"), "tx.read(…).exists"),
+    "in": (lambda db: "a" in db, "tx.read(…).exists"),
+    "no transactions": (lambda db: db.keyspace("carts").get("a"), ELSEWHERE),
     "get_many": (lambda db: db.get_many(["a"]), "tx.get_many(…)"),
     "read_many": (lambda db: db.read_many(["a"]), "tx.get_many(…)"),
     "scan": (lambda db: list(db.scan()), "tx.scan(…)"),
@@ -90,6 +93,8 @@ def test_each_method_of_a_space_is_decided():
 @pytest.mark.detects("function-uses-only-tx")
 def test_a_call_without_tx_is_refused_and_the_error_shows_the_corrected_one(db):
     db.create_keyspace("log")
+    db.create_keyspace("carts", mode="leaderless")
+    db.keyspace("carts").get("a")
     wrong = {}
     for name, (call, corrected) in REFUSED.items():
         with pytest.raises(InvalidRequest, match=r"nothing was sent.*kvstore\.independent") as refused:
@@ -135,6 +140,18 @@ def test_a_block_allows_plain_calls_but_no_function_without_tx(db):
     assert add() == 2
 
 
+def test_a_joined_function_has_the_rule_for_its_own_keys_also_in_a_block_or_a_thread_pool(tmp_path):
+    with kvstore.open(tmp_path) as db, ThreadPoolExecutor(1) as pool:
+        users = db.space("user:")
+        register = users.transactional(lambda tx: users.put("ada", b"1"))
+
+        with pytest.raises(InvalidRequest, match=r"write tx\.put\("), db.transaction() as tx:
+            register(tx)
+        with pytest.raises(InvalidRequest, match=r"write tx\.put\("):
+            db.run_transaction(lambda tx: pool.submit(register, tx).result())
+        assert pool.submit(db.get, "user:ada").result() is None
+
+
 def test_the_change_of_a_plain_update_may_use_the_client(db):
     db.put("name", b"Ada")
     assert db.update("copy", lambda old: db.get("name")) == b"Ada"
@@ -145,6 +162,7 @@ def test_a_function_may_make_administrative_calls(db):
     @db.transactional
     def inspect(tx):
         db.create_keyspace("log", if_absent=True)
+        db.cluster.consumer_groups()
         return db.info().mode, db.where("a").partition >= 0, len(db.nodes()), len(db.replicas("a").copies)
 
     assert inspect() == ("leader", True, 1, 1)
