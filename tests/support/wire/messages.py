@@ -216,6 +216,7 @@ BY_KIND: dict[type, st.SearchStrategy[Any]] = {
         NodeHeartbeat,
         disk_condition=st.sampled_from(DiskCondition),
         newest_level=st.integers(1, 9),
+        needed_level=st.integers(0, 9),
         pause_ms=U32,
         starts=st.lists(st.tuples(U64, U64), max_size=3),
         member_list=st.none() | drawn(MemberList, nodes=st.lists(drawn(ListedNode), max_size=2).map(tuple)),
