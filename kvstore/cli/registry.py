@@ -53,10 +53,6 @@ class Parsed:
         value = self._read(name)
         return value is not None and value is not False and value != ()
 
-    def is_empty(self, name: str) -> bool:
-        """Return whether the argument is an empty word. This does not count as reading it."""
-        return self._values.get(name) == ""
-
     def words(self, name: str) -> tuple[Word, ...]:
         """Return the words of an argument: none, one or several."""
         value = self._read(name)

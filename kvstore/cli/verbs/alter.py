@@ -42,8 +42,9 @@ HELP = {
 OPPOSITES = {
     "hints_count": Option("strict", kind=ArgumentType.FLAG, group="sloppy", help="leaderless: hints do not count"),
     "hash_tags": Option("no_hash_tags", kind=ArgumentType.FLAG, group="hash_tags", help="turn hash tags off"),
+    "hub": Option("no_hub", kind=ArgumentType.FLAG, group="hub", help="the first replica of each partition is its hub"),
 }
-"""For each flag of `keyspace create`, the option that turns it off."""
+"""For some options of `keyspace create`, the flag that turns it off."""
 PLAN_OPTIONS = (
     Option("dry_run", kind=ArgumentType.FLAG, help="--partitions: only show the plan"),
     Option("stage", kind=ArgumentType.FLAG, help="-n: only stage the change; cluster commit begins all staged ones"),
@@ -64,6 +65,8 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
     settings = keyspaces.given_settings(context, parsed) | levels
     if parsed.flag("no_hash_tags"):
         settings["hash_tags"] = False
+    if parsed.flag("no_hub"):
+        settings["hub"] = ""
     for fixed in FIXED:
         if fixed in parsed:
             raise CommandRefused(f"the {fixed} of a keyspace cannot change: {alteration.FIXED[fixed]}")

@@ -5,8 +5,8 @@ first takes its *turn*: the lock of a transaction on a key beside the lock's, wh
 turns in the order of arrival (`transactions/lock_queue.py`). The client keeps the turn until it releases the lock, so
 that the next one need not poll. A turn that is not renewed ends after a second.
 
-The queue only decides the order; the lock's key excludes other holders. So it may fail in any way: older clients ignore
-it, and a new leader or the child of a split begins with an empty one.
+The queue only decides the order; the lock's key excludes other holders. So it may fail in any way: a new leader or the
+child of a split begins with an empty one.
 """
 
 import asyncio

@@ -136,6 +136,12 @@ def test_pause_resume_drain_and_balance(kvstore):
     assert [kvstore("cluster", "balance", *words).text for words in ([], ["off"], [])] == ["on\n", "off\n", "off\n"]
 
 
+def test_the_hub_can_be_unset(kvstore):
+    assert document(kvstore, "keyspace", "create", "logs", "--topology", "star", "--hub", "n1")["hub"] == "n1"
+    assert kvstore("keyspace", "alter", "logs", "--hub", "").code == 2
+    assert not document(kvstore, "keyspace", "alter", "logs", "--no-hub")["hub"]
+
+
 def test_hash_tags(kvstore):
     assert document(kvstore, "keyspace", "create", "shop", "--partitions", "1", "--hash-tags")["hash_tags"]
     for words in (["keyspace", "list"], ["keyspace", "describe", "shop"], ["explain", "shop"]):
