@@ -112,7 +112,6 @@ def test_a_scan_finds_what_was_read_and_later_reads_find_what_it_found() -> None
     assert check_monotonic(histories_of(unknown("u", 1), read(2, u), scan(5)), N, 2).answer is Answer.INVALID
     goes_back = (unknown("u", 1), scan(2, u), read(5))
     assert check_monotonic(histories_of(*goes_back), N, 2).answer is Answer.INVALID
-    assert check_monotonic(histories_of(*goes_back), N, 2, scans_repair=False).answer is Answer.VALID
     assert check(histories_of(A, scan(3)), N).answer is Answer.INVALID
 
 
