@@ -1,21 +1,27 @@
 """Whole leaderless runs: a few seeds, every kind of call."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from click.testing import CliRunner
 from msgspec.msgpack import encode
 
 from chaos.__main__ import main
-from chaos.shrinking.case import Case
+from chaos.mutations.rules import RULES
 from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
+from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.leaderless_config import LEADERLESS_FAULT_KINDS, QUORUMS, draw_leaderless_config
 from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
+from chaos.simulation.driver import Driver
 from chaos.simulation.run import Report, SimulationRun, run_seed
+from chaos.simulation.traffic import QUIET_KEYS, Traffic
 from kvstore.core.ids import OperationId
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Command, CommandBatch, Kind
+from kvstore.faults import Mend, Partition
+from kvstore.faults.units import MILLI, SECOND
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.requests.messages import Receipt, WriteRequest, Written
 from kvstore.partitioning.keyspaces import Settings
@@ -100,9 +106,58 @@ def test_the_command_runs_leaderless_seeds() -> None:
     assert result.exit_code == 0 and " -> " in result.output
 
 
+def lose_a_repair_and_collect_its_key() -> Violation | None:
+    """Lose the repair of a value, and collect the tombstone of that value before the repair is repeated."""
+    leaderless = LeaderlessConfig(hints_max=0, collect_after_ms=0, exchange_interval_ms=500)
+    settings = SimSettings(seed="late repair", leaderless=leaderless)
+    drawn = draw_leaderless_config(1_000)
+    load = replace(drawn.load, clients=0, reader_pause_ms=0, behavior=ClientBehavior())
+    config = replace(drawn, cluster=settings, keyspace=Settings(KEYSPACE, mode="leaderless", partitions=1), load=load)
+    driver = Driver(settings, "leaderless")
+    cluster, testbed = driver.cluster, driver.testbed
+    traffic = Traffic(testbed, config, driver.invariants.placement)
+    on_next_repair = partial(driver.invariants.events.subscribe_once, lambda event: event.name == "repair sent")
+    key = QUIET_KEYS[0]
+
+    def holders() -> set[str]:
+        partition_id = traffic.partition_id_of(key)
+        hosts = {name: each.node.replicas.leaderless_partition(partition_id) for name, each in cluster.machines.items()}
+        return {name for name, host in hosts.items() if host.state.record(key.encode())}
+
+    def script() -> None:
+        traffic.begin()
+        assert testbed.run_for(60 * SECOND, lambda: traffic.is_set_up)
+
+        # n3 misses the value, so that anti-entropy has to send it.
+        cut = Partition("one-way", (("n1", "n3"), ("n2", "n3")), holds=False)
+        cluster.inject(cut)
+        traffic.perform("write", "n1", key, 2)
+        testbed.run_for(3 * SECOND // 2)  # until the coordinator stops sending it
+        cluster.inject(Mend(cut))
+
+        # The links fail again in the step that sends the repair, and only for a moment.
+        repairs = []
+        on_next_repair(repairs.append)
+        on_next_repair(lambda _: cluster.inject(cut))
+        assert testbed.run_for(10 * SECOND, lambda: bool(repairs))
+        testbed.run_for(10 * MILLI)
+        cluster.inject(Mend(cut))
+        assert holders() == {"n1", "n2"}, "the repair was not lost"
+
+        traffic.perform("sweep", "n1", key, 3)
+        assert testbed.run_for(3 * SECOND, lambda: not holders()), "the tombstone was not collected"
+
+        on_next_repair(repairs.append)
+        assert testbed.run_for(3 * SECOND, lambda: len(repairs) == 2), "the repair was not repeated"
+        testbed.run_for(SECOND)
+        assert not holders()
+
+    with forbid_nondeterminism():
+        return driver.execute(script)
+
+
 def test_a_repair_that_outlasts_a_tombstone_is_noticed() -> None:
-    assert draw_leaderless_config(22).scenarios == ("late-repair",)
-    assert play(22, 8).valid
-    broken = Case(mode="leaderless", seed=22, seconds=8, rule="repeated-repairs-are-checked")
-    runs = (replace(broken, random_stream=stream).run(ending=False) for stream in range(6, 40))
-    assert any(run.report.check == "deleted values stay deleted" for run in runs), "only some timings lose the message"
+    assert lose_a_repair_and_collect_its_key() is None
+    with RULES["repeated-repairs-are-checked"].broken():
+        violation = lose_a_repair_and_collect_its_key()
+    assert violation is not None and violation.check == "deleted values stay deleted", violation
