@@ -7,12 +7,13 @@ import pytest
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.clocks.causality import merged
+from kvstore.clocks.encoding import decode
 from kvstore.core.errors import InvalidRequest, KvError, NotConnected, NotReady, OutcomeUnknown, QuorumNotMet
 from kvstore.data_model.commands import Kind, decode_batch
 from kvstore.v1 import kv_pb2 as pb
-from tests.support.client.fake_cluster import Answer, FakeCluster
+from tests.support.client.fake_cluster import Answer, FakeCluster, FakeNode
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster
-from tests.support.client.virtual_client import play
+from tests.support.client.virtual_client import client_of, play
 from tests.support.client.virtual_time import now
 
 KEY = b"k"
@@ -35,32 +36,78 @@ def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[
     return serve
 
 
-@pytest.mark.detects("counts-are-not-repeated")
-def test_an_increment_that_may_have_been_applied_is_not_retried() -> None:
+def attempts(cluster: FakeLeaderlessCluster) -> list[tuple[str, str]]:
+    """Return for each write the node that received it, and the only node that may execute it."""
+    calls = [(name, call) for name in cluster.nodes for call in cluster.calls(name)]
+    return [(name, call.write.only_node) for name, call in calls if call.HasField("write")]
+
+
+@pytest.mark.parametrize("happens", [True, False])
+def test_an_increment_that_may_have_been_applied_is_retried_on_the_same_replica(happens: bool) -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         visits = db.counter(KEY)
         await visits.add(1)
         node = cluster.coordinator_of(KEY)
-        node.before = [lost(cluster, node.name)]
-        with pytest.raises(OutcomeUnknown) as caught:
-            await visits.add(10)
-        assert caught.value.maybe_applied and (await db.outcome(caught.value)).written
+        node.before = [lost(cluster, node.name, happens=happens)]
+        await visits.add(10)
+        assert attempts(cluster) == [(node.name, node.name)] * 3
         assert await visits.value() == 11 and len(cluster.partition(KEY).executed) == 2
 
     played(scenario)
 
 
-@pytest.mark.parametrize(("error", "again"), [(NotReady(), True), (QuorumNotMet(needed=2, got=1), False)])
-def test_an_increment_is_retried_only_after_a_definite_failure(error: KvError, again: bool) -> None:
+def test_an_increment_that_may_have_been_applied_goes_to_no_other_replica() -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
+        visits = db.counter(KEY)
+        await visits.add(1)
+        node = cluster.coordinator_of(KEY)
+
+        def crash(call: pb.Call) -> Answer:
+            cluster.execute(node, cluster.partitions[call.group], call)
+            cluster.kill(node.name)
+            return None
+
+        node.before = [crash]
+        with pytest.raises(KvError) as caught:
+            await visits.add(10)
+        assert attempts(cluster) == [(node.name, node.name)] * 2
+        assert caught.value.maybe_applied and (await db.outcome(caught.value)).written
+        assert await visits.value() == 11
+
+    played(scenario)
+
+
+@pytest.mark.detects("counts-are-not-repeated")
+def test_a_forwarded_increment_that_may_have_been_applied_is_not_retried() -> None:
+    """The client does not know which replica has received it."""
+
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
+        replicas = cluster.requested(KEY)
+        gateway = cluster.nodes["n4"] = FakeNode("n4", "10.0.0.4:7401")
+        for name in replicas:
+            cluster.kill(name)
+
+        async with client_of(cluster) as remote:
+            visits = remote.counter(KEY)
+            await visits.add(1)
+            gateway.before = [lost(cluster, gateway.name)]
+            with pytest.raises(OutcomeUnknown) as caught:
+                await visits.add(10)
+            assert attempts(cluster) == [(gateway.name, "")] * 2
+            assert caught.value.maybe_applied and await visits.value() == 11
+
+    played(scenario)
+
+
+@pytest.mark.parametrize(("error", "may_move"), [(NotReady(), True), (QuorumNotMet(needed=2, got=1), False)])
+def test_an_increment_changes_its_replica_only_after_a_definite_failure(error: KvError, may_move: bool) -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).add(1)
-        cluster.coordinator_of(KEY).before = [lambda call: error]
-        if again:
-            await db.counter(KEY).add(10)
-        else:
-            with pytest.raises(type(error)):
-                await db.counter(KEY).add(10)
-        assert len(cluster.partition(KEY).executed) == 1 + again
+        node = cluster.coordinator_of(KEY)
+        node.before = [lambda call: error]
+        await db.counter(KEY).add(10)
+        assert any(name != node.name for name, _ in attempts(cluster)) == may_move
+        assert await db.counter(KEY).value() == 11
 
     played(scenario)
 
@@ -120,8 +167,10 @@ def test_several_siblings_are_one_value() -> None:
         received, partition.known = partition.known, lone
         cluster.starts += 1  # an actor that has not seen the tea
         await db.set(KEY).add("salt")
-        partition.known = {KEY: merged(received[KEY], partition.known[KEY])}
-        assert len(partition.known[KEY].siblings) == 2
+        # A node leaves the merge to the client only if the records have no metadata, as those of early releases.
+        records = [decode(partition.for_reader(known[KEY], "crdt")) for known in (received, partition.known)]
+        partition.known = {KEY: merged(*records)}
+        assert len(decode(partition.for_reader(partition.known[KEY], "crdt")).siblings) == 2
         record = await db.read(KEY)
         assert record.value == b'["milk","salt","tea"]' == await db.get(KEY) and len(record.siblings) == 1
         assert [pair async for pair in db.scan()] == [(KEY, b'["milk","salt","tea"]')]

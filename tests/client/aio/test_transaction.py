@@ -20,7 +20,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
-from kvstore.transactions.messages import CommitRequest, PrepareRequest, Release
+from kvstore.transactions.messages import Release
 from tests.support.client.fake_store import TransactionalCluster
 from tests.support.client.virtual_client import play
 
@@ -101,8 +101,8 @@ def test_keyspaces_prefixes_and_codecs_in_one_transaction() -> None:
             assert [key async for key in users.scan(keys_only=True)] == [b"1"]
             assert await tx.get("17") is None
         assert await db.get("user:1") == b'{"name":"Ada"}' and await db.keyspace("orders").get("17") == b"tea"
-        (end,) = cluster.ended
-        assert isinstance(end, CommitRequest) and len(end.branches) == len(dict(end.branches))
+        (branches,) = cluster.ended
+        assert {cluster.partition_of(b"user:1").number, cluster.partition_of(b"17", "orders").number} <= set(branches)
 
     run_scenario(scenario)
 
@@ -113,8 +113,9 @@ def test_one_partition_is_one_branch_and_nothing_is_sent_if_the_block_raises() -
             await tx.put("a", b"1")
             await tx.put("a", b"2")
             await tx.delete("b")
-        (end,) = cluster.ended
-        assert isinstance(end, PrepareRequest) and [command.value for command in end.commands] == [b"2", b""]
+        (branches,) = cluster.ended
+        (branch,) = branches.values()
+        assert [command.value for command in branch.commands] == [b"2", b""]
         with pytest.raises(KeyError):
             async with db.transaction() as tx:
                 await tx.put("a", b"3")

@@ -16,7 +16,7 @@ from tests.support.client.fake_cluster import FakeCluster
 
 def known(cluster: FakeCluster) -> ClusterMap:
     directory = ClusterMap()
-    directory.update(cluster.ring())
+    directory.update(cluster.ring(compact=False))
     return directory
 
 
@@ -40,7 +40,7 @@ def test_the_order_is_leader_then_replicas_then_other_nodes() -> None:
     directory = known(cluster)
     partition = cluster.partitions[1]
     partition.leader = partition.replicas[2]
-    directory.update(cluster.ring())
+    directory.update(cluster.ring(compact=False))
     assert order(directory, 1) == ["n3", "n1", "n2", "n4", "n5"]
     assert order(directory, 1, "n3") == ["n1", "n2", "n4", "n5", "n3"]
     assert order(directory, 1, "n3", "n1") == ["n2", "n4", "n5", "n3", "n1"]
@@ -101,8 +101,8 @@ def test_a_ring_update_reports_what_moved() -> None:
     cluster = FakeCluster()
     directory = known(cluster)
     cluster.partitions[2].leader = "n3"
-    assert directory.update(cluster.ring()).new_leaders == [2]
-    assert directory.update(cluster.ring()).new_leaders == []
+    assert directory.update(cluster.ring(compact=False)).new_leaders == [2]
+    assert directory.update(cluster.ring(compact=False)).new_leaders == []
 
 
 def test_a_new_ring_keeps_hints_it_does_not_contradict() -> None:
@@ -111,17 +111,17 @@ def test_a_new_ring_keeps_hints_it_does_not_contradict() -> None:
     directory.set_leader(1, "n3")
     cluster.partitions[1].leader = ""
     cluster.epoch += 1
-    directory.update(cluster.ring())
+    directory.update(cluster.ring(compact=False))
     assert directory.leader_of(1) == "n3"
 
 
 def test_an_older_ring_is_ignored() -> None:
     cluster = FakeCluster()
-    old = cluster.ring()
+    old = cluster.ring(compact=False)
     cluster.add_keyspace("carts")
     directory = known(cluster)
     cluster.partitions[1].leader = "n2"
-    directory.update(cluster.ring())
+    directory.update(cluster.ring(compact=False))
     assert directory.update(old).new_leaders == []
     assert directory.leader_of(1) == "n2" and directory.names == ["carts", "default"]
 
@@ -133,7 +133,7 @@ def test_routes_live_until_their_keyspace_is_dropped_or_made_anew() -> None:
     carts, default = directory.route("carts"), directory.route("default")
     cluster.drop_keyspace("carts")
     cluster.add_keyspace("carts")
-    change = directory.update(cluster.ring())
+    change = directory.update(cluster.ring(compact=False))
     assert change.dropped == [carts] and directory.route("carts") is not carts
     assert directory.route("default") is default
 
@@ -159,10 +159,10 @@ def test_other_clusters_and_timelines_are_refused() -> None:
     directory = known(cluster)
     cluster.timeline += 1
     with pytest.raises(WrongTimeline, match="restored"):
-        directory.update(cluster.ring())
+        directory.update(cluster.ring(compact=False))
     cluster.cluster = "other"
     with pytest.raises(WrongCluster, match="other"):
-        directory.update(cluster.ring())
+        directory.update(cluster.ring(compact=False))
 
 
 def test_where_and_partitions_return_readable_records() -> None:
@@ -180,7 +180,7 @@ def test_replicas_in_the_zone_of_the_client_come_first() -> None:
     notes = cluster.add_keyspace("notes")
     notes.mode = "multileader"
     first, second, _ = order(known(cluster), notes.partitions[0].group)
-    ring = cluster.ring()
+    ring = cluster.ring(compact=False)
     for node in ring.nodes:
         node.zone = "here" if node.id == second else "there"
     directory = ClusterMap()

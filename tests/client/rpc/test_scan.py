@@ -28,15 +28,13 @@ def pages(cluster: FakeCluster) -> list[pb.Page]:
     return [call.page for call in calls if call.HasField("page")]
 
 
-@given(KEYS, st.binary(max_size=2), st.integers(0, 9), st.sampled_from([1, 4, 16]))
-def test_a_prefix_scan_is_the_sorted_rest(keys: list[bytes], prefix: bytes, limit: int, partitions: int) -> None:
+@given(KEYS, st.binary(max_size=2), st.none() | st.integers(1, 9), st.sampled_from([1, 4, 16]))
+def test_a_prefix_scan_is_the_sorted_rest(keys: list[bytes], prefix: bytes, limit: int | None, partitions: int) -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for key in keys:
             put(cluster, key, b"v" + key)
         expected = [(key, b"v" + key) for key in sorted(keys) if key.startswith(prefix)]
-        if limit:
-            expected = expected[:limit]
-        assert [pair async for pair in db.scan(prefix, limit=limit)] == expected
+        assert [pair async for pair in db.scan(prefix, limit=limit)] == expected[:limit]
 
     play(scenario, FakeCluster(partitions=partitions))
 

@@ -9,9 +9,21 @@ import msgspec
 
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.write_status import Status
-from kvstore.data_model.commands import Command, Kind, Result, encode
+from kvstore.data_model.commands import Command, Kind, Result, StoredValue, encode
 from kvstore.replication.crdt.ordered_updates import value_after
-from kvstore.transactions.messages import CommitRequest, LockRequest, PrepareRequest, Release, decode_any, digest_of
+from kvstore.transactions.messages import (
+    Branches,
+    CommitBatch,
+    CommitRequest,
+    LockGrant,
+    LockRequest,
+    PrepareRequest,
+    Release,
+    decode_any,
+    decode_lock_batch,
+    decode_lock_request,
+    digest_of,
+)
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client.fake_cluster import Answer, FakeCluster, FakeNode, FakePartition, page_of
 
@@ -55,7 +67,7 @@ class TransactionalCluster(FakeCluster):
     def __init__(self, partitions: int = 4) -> None:
         self.now = 1_000
         self.locks = FakeLockTable()
-        self.ended: list[PrepareRequest | CommitRequest | Release] = []
+        self.ended: list[Branches | Release] = []
         """The commits and releases that transactions sent, in order."""
         super().__init__(partitions=partitions)
 
@@ -78,11 +90,14 @@ class TransactionalCluster(FakeCluster):
             return self._write(node, partition, call)
         reply = super().execute(node, partition, call)
         reply.receipt.stamp = self.now
+        if call.read.lock and call.read.spans:
+            requests = zip(call.read.keys, decode_lock_batch(call.read.lock), strict=True)
+            reply.versions = encode([self._grant(partition, key, request) for key, request in requests])
         return reply
 
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
-        if call.read.lock:
-            request = msgspec.msgpack.decode(call.read.lock, type=LockRequest)
+        if call.read.lock and not call.read.spans:
+            request = decode_lock_request(call.read.lock)
             try:
                 for key in call.read.keys:
                     self.locks.take(key, request, request.started or self.now)
@@ -90,26 +105,45 @@ class TransactionalCluster(FakeCluster):
                 return error
         return super().serve(node, call)
 
+    def _grant(self, partition: FakePartition, key: bytes, request: LockRequest) -> LockGrant | None:
+        """Take one lock of a batch; None makes the client ask for it alone."""
+        started = request.started or self.now
+        try:
+            self.locks.take(key, request, started)
+        except TransactionConflict:
+            return None
+        return LockGrant(started, StoredValue(*partition.rows[key]) if key in partition.rows else None)
+
     def _write(self, node: FakeNode, partition: FakePartition, call: pb.Call) -> pb.Reply:
-        batch = decode_any(call.write.commands)
-        if not isinstance(batch, PrepareRequest | CommitRequest | Release):
-            partition.timestamp = self.now
-            reply = super().execute(node, partition, call)
-            self.now = partition.timestamp
-            return reply
-        name = (batch.client, batch.sequence)
-        self.ended.append(batch)
-        self.locks.release(name)
         reply = pb.Reply(receipt=pb.Receipt(mode="leader", group=partition.number, node=node.name, stamp=self.now))
-        if isinstance(batch, Release):
-            return reply
-        if name not in partition.answers:
-            partition.answers[name] = self._end(partition, batch)
-        reply.results = encode([partition.answers[name]])
+        match batch := decode_any(call.write.commands):
+            case Release():
+                self.ended.append(batch)
+                self.locks.release((batch.client, batch.sequence))
+            case PrepareRequest():
+                reply.results = encode([self._commit({partition.number: batch})])
+            case CommitRequest():
+                branches = {number: decode_any(data) for number, data in batch.branches}
+                reply.results = encode([self._commit(branches)])
+            case CommitBatch():
+                reply.results = encode([self._commit(branches) for branches in batch.transactions])
+            case _:
+                partition.timestamp = self.now
+                reply = super().execute(node, partition, call)
+                self.now = partition.timestamp
         return reply
 
-    def _end(self, partition: FakePartition, batch: PrepareRequest | CommitRequest) -> Result:
-        branches = [(partition, batch)] if isinstance(batch, PrepareRequest) else self._branches(batch)
+    def _commit(self, branches: Branches) -> Result:
+        placed = [(self.partitions[number], branch) for number, branch in branches.items()]
+        primary, first = placed[0]
+        name = (first.client, first.sequence)
+        self.ended.append(branches)
+        self.locks.release(name)
+        if name not in primary.answers:
+            primary.answers[name] = self._end(placed)
+        return primary.answers[name]
+
+    def _end(self, branches: list[tuple[FakePartition, PrepareRequest]]) -> Result:
         for place, branch in branches:
             found = judged(place, branch)
             if found is not None:
@@ -121,12 +155,6 @@ class TransactionalCluster(FakeCluster):
                 if refusal is not None:
                     return refusal
         return Result(Status.WRITTEN, self.now)
-
-    def _branches(self, commit: CommitRequest) -> list[tuple[FakePartition, PrepareRequest]]:
-        return [
-            (self.partitions[partition_id], msgspec.msgpack.decode(data, type=PrepareRequest))
-            for partition_id, data in commit.branches
-        ]
 
     def _apply(self, partition: FakePartition, command: Command) -> Result | None:
         if command.kind == Kind.DELETE:
