@@ -137,7 +137,8 @@ def test_pause_resume_drain_and_balance(kvstore):
 
 
 def test_the_hub_can_be_unset(kvstore):
-    assert document(kvstore, "keyspace", "create", "logs", "--topology", "star", "--hub", "n1")["hub"] == "n1"
+    star = ("--mode", "multileader", "--topology", "star", "--hub", "n1")
+    assert document(kvstore, "keyspace", "create", "logs", *star)["hub"] == "n1"
     assert kvstore("keyspace", "alter", "logs", "--hub", "").code == 2
     assert not document(kvstore, "keyspace", "alter", "logs", "--no-hub")["hub"]
 
