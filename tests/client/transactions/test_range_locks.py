@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 
+from kvstore import independent
 from kvstore.client.transactions.attempt import LOCKED_RANGES_MAX
 from kvstore.errors import DeadlineExceeded, TransactionConflict
 from kvstore.testing import SimCluster
@@ -176,7 +177,8 @@ def test_the_release_of_a_range_retries_only_the_requests_of_each_partition(monk
 
         async def scan(tx):
             await keys_of(tx, "a:")
-            waiting = [space.transaction(strategy="pessimistic") for _ in range(partitions)]
+            with independent():
+                waiting = [space.transaction(strategy="pessimistic") for _ in range(partitions)]
             puts = asyncio.gather(*[each.put(f"a:{number}", b"") for number, each in enumerate(waiting)])
             await asyncio.sleep(0.1)
             monkeypatch.setattr(LockTable, "acquire", counted)
