@@ -66,7 +66,7 @@ REMEDIES = {
     "ConfigError": "kvstore local ls lists the clusters of this machine; help options explains how one is chosen",
     "StorageFull": "delete keys (this still works), free disk space, or increase storage.map_bytes_max and restart",
     "Corruption": "try again, another replica may have the data; then check the node with: kvstore node verify DIR",
-    "VersionSkew": "use the newer version of kvstore",
+    "VersionSkew": "kvstore version shows what is installed here",
     "ForeignData": "check node.data and node.id in the node's configuration",
     "BackupError": "kvstore backup list TARGET shows all backups; kvstore backup verify TARGET checks them",
     "ClockTooFarAhead": "check the clocks of the nodes (timedatectl, chronyc tracking)",

@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from kvstore.core.errors import KvError
+from kvstore.node.effects import CpuMeasured
 from kvstore.testing import SimCluster
 
 
@@ -29,6 +30,18 @@ def test_early_calls_wait_for_the_default_keyspace(cluster):
 
     cluster.run(main())
     assert {each.name for each in cluster.client().list_keyspaces()} == {"default", "mine"}
+
+
+def test_a_founder_waits_for_the_others_while_it_measures_its_cpu(cluster):
+    cluster.kill(2, 3)
+    for _ in range(3):
+        cluster.sleep(5)
+        cluster._machine("n1").receive(CpuMeasured(5_000, 0.1, 1.0))
+
+    for late in (2, 3):
+        cluster.start(late)
+    cluster.client(timeout=20).put("key", b"")
+    assert len(cluster._cluster.up()) == 3
 
 
 def test_a_node_is_not_healthy_before_the_default_keyspace_exists(cluster):

@@ -20,6 +20,9 @@ class ReportSender:
         self._metadata_leader = metadata_leader
 
     def send(self, out: StepOutput, report: Report) -> None:
+        if self._replicas.get(METADATA_GROUP) is None:  # a node with an empty disk waits for its peers
+            return
+
         group = self._replicas.metadata_group
         if group.raft.is_leader:
             self._replicas.touch(METADATA_GROUP)
