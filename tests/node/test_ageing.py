@@ -118,7 +118,7 @@ def test_an_embedded_database_that_is_open_briefly_applies_no_earlier_writes_at_
     for number in range(2):
         with kvstore.open(tmp_path) as db:
             groups = db.embedded.transport._runtime.node.replicas.all()
-            assert not any(getattr(group.state, "dirty_rows", 0) for group in groups if group.group)
+            assert not any(getattr(group.state, "dirty_rows", 0) for group in groups if group.id)
             assert db.get("k0") == (b"v" if number else None)
             db.put_many({f"k{number}": b"v" for number in range(3_000)})
 

@@ -21,6 +21,7 @@ def test_each_child_gets_exactly_its_keys_in_repeated_splits(mode, nodes):
             assert cluster.metadata.last_split.split.attempt == 1
             cluster.check()
             cluster.put(b"after %d" % partitions, b"v")
+        cluster.sleep(0.3)  # the put has waited only for a quorum, and the check is of every replica
         cluster.restart(*cluster.nodes)
         cluster.check()
 
