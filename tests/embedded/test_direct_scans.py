@@ -40,8 +40,9 @@ def db(tmp_path):
 def small_flushes(monkeypatch):
     open_runtime = database.open_runtime
 
-    def open_with_small_flushes(config):
-        return open_runtime(replace(config, storage=replace(config.storage, flush_rows_max=300, flush_slice_rows=100)))
+    def open_with_small_flushes(config, **options):
+        storage = replace(config.storage, flush_rows_max=300, flush_slice_rows=100)
+        return open_runtime(replace(config, storage=storage), **options)
 
     monkeypatch.setattr(database, "open_runtime", open_with_small_flushes)
 

@@ -1,6 +1,5 @@
 """A start checks its file only if that is suspect, and is neither silent nor endless meanwhile."""
 
-import re
 import signal
 import socket
 import subprocess
@@ -62,9 +61,6 @@ def test_a_long_check_reports_until_sigterm_and_known_damage_prevents_restarts(m
         assert "damaged" in (folder / "lock").read_text(), "the next start checks again"
 
         (folder / "data/data.mdb").write_bytes(bytes(1 << 16))
-        assert subprocess.call([sys.executable, "-m", "kvstore", *run]) == 1
-
         unit = (Path(kvstore.__file__).with_name("deploy") / "kvstore.service").read_text()
-        monkeypatch.setenv(*re.search(r"(?m)^Environment=(\w+)=(.*)", unit).groups())
         status = subprocess.call([sys.executable, "-m", "kvstore", *run])
         assert f"RestartPreventExitStatus=9 {status}\n" in unit

@@ -12,6 +12,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc import framed_transport, grpc_transport
 from kvstore.client.rpc.framed_transport import FramedTransport
 from kvstore.core.errors import MalformedFrame, NotConnected, RequestTooLarge
+from kvstore.core.format_levels import CLIENT_LEVEL
 from kvstore.node import config
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import testing_pb2
@@ -38,7 +39,7 @@ def client_of(address: str) -> tuple[AsyncClient, list[FramedTransport]]:
 
 async def moved(cluster: InProcessCluster) -> tuple[FramedTransport, RecordingListener]:
     transport, received = FramedTransport(cluster.members[0].client), RecordingListener()
-    transport.open(pb.SessionHello(), received)
+    transport.open(pb.SessionHello(level=CLIENT_LEVEL), received)
     await received.replies.get()
     await until(lambda: b"framed_sessions_total 1" in cluster.one.metrics.text(), "the session did not move")
     return transport, received

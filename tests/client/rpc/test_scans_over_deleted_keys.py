@@ -50,7 +50,7 @@ def test_a_transaction_validates_empty_pages(cluster, writes, is_changed):
     def work(tx):
         attempts.append(list(tx.scan("k", keys_only=True)))
         if is_changed and len(attempts) == 1:
-            db.put(KEYS[50], b"phantom")
+            cluster.client().put(KEYS[50], b"phantom")
         if writes:
             tx.put("other", b"v")
         else:
