@@ -26,10 +26,8 @@ _SUBSTITUTES: Final = {
 """By method or handle, the replacements for what a transaction lacks."""
 
 
-def call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]") -> str:
+def call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]", tx_class: type | None) -> str:
     """Return the application's present call as a call on `tx`; empty if a transaction has no such method."""
-    from kvstore.client.aio.transaction import AsyncTransactionSpace  # it imports this module, through scopes.py
-
     owner, method = _public_method()
     if method in ("transaction", "run_transaction"):
         return "function(tx, …) instead of beginning another transaction"
@@ -37,7 +35,7 @@ def call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]") -> str:
     # A handle such as `Counter` comes from the method of the same name.
     handle = "" if owner.endswith(_SPACES) else owner.lower()
     call = _SUBSTITUTES.get(handle or method, f"{handle}(…).{method}(…)" if handle else f"{method}(…)")
-    if method.endswith("_index") or not hasattr(AsyncTransactionSpace, call.partition("(")[0]):
+    if method.endswith("_index") or not hasattr(tx_class, call.partition("(")[0]):
         return ""
 
     route = used.known_route()

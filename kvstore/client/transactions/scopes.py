@@ -6,27 +6,27 @@ So its client refuses both before it sends anything, unless the application has 
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
+from kvstore.client.transactions.callers import open_scopes
 from kvstore.client.transactions.corrected_call import call_with_tx
 from kvstore.core.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from kvstore.client.aio.view import KeyspaceView
 
-open_scopes: ContextVar[tuple["Scope | None", ...]] = ContextVar("kvstore_transactions", default=())
-"""The transactions around a call, the innermost last. None stands for an `independent` block."""
 _OR_INDEPENDENT: Final = "If it should take effect by itself, put it into `with kvstore.independent():`"
 
 
 class Scope:
     """A `with` block or a function that uses one attempt. The tasks that it starts keep it in their contexts."""
 
-    def __init__(self, view: "KeyspaceView[Any]", *, is_function: bool = False, has_retries: bool = False) -> None:
+    def __init__(self, view: "KeyspaceView[Any]", tx_class: type | None = None, *, has_retries: bool = False) -> None:
+        """`tx_class` is that of the transaction which a function gets. A block has none."""
         self.view = view
+        self.tx_class = tx_class
         self.is_open = True
-        self.refuses_plain_calls = is_function
+        self.refuses_plain_calls = tx_class is not None
         self._has_retries = has_retries
         self._has_independent_calls = False
 
@@ -84,7 +84,7 @@ def check_plain_call(view: "KeyspaceView[Any]", corrected: str | None = None) ->
                 "start it after the function has returned, or in `with kvstore.independent():`"
             )
 
-        corrected = call_with_tx(view, scope.view) if corrected is None else corrected
+        corrected = call_with_tx(view, scope.view, scope.tx_class) if corrected is None else corrected
         step = f"write {corrected}" if corrected else "make this call before or after the function"
         raise InvalidRequest(
             f"a transactional function may run again, so it reaches data only through its tx; nothing was sent: "

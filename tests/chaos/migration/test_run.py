@@ -46,7 +46,6 @@ def test_the_verdict_misses_writes_that_the_disks_do_not_have(write, monkeypatch
     assert "never written is None" in value and "the counter is" in counter and "account:eve has 0 and 0" in account
 
 
-@pytest.mark.detects("expired-crdts-are-fetched")
 def test_a_coordinator_that_has_missed_a_renewal_at_level_6_keeps_the_content(tmp_path):
     file = tmp_path / "cluster.json"
     program = f"""
