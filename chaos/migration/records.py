@@ -13,7 +13,7 @@ class Tally(Struct):
 
 
 class Ledger(Struct):
-    """What the clients were told, before the migration and during it."""
+    """The results that the clients have received, before the migration and during it."""
 
     values: dict[str, dict[str, list[bytes | None]]] = {}
     """By keyspace and key: the values that the key may have. None stands for a missing key."""

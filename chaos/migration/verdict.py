@@ -32,7 +32,7 @@ def unfinished_work(cluster: Simulator) -> Iterator[str]:
 
 
 async def wrong_data(db: AsyncClient, ledger: Ledger) -> AsyncIterator[str]:
-    """Yield the differences between the keyspaces and what the clients were told."""
+    """Yield the differences between the keyspaces and the results that the clients have received."""
     for name, allowed in ledger.values.items():
         records = db.keyspace(name).scan_records()
         found = {record.key.decode(): record.value async for record in records if record.key.decode() in allowed}
