@@ -130,4 +130,9 @@ RULES = (
         "A mirror removes a key that has expired, although its watch has no event for that.",
         replace_with(MirrorState, "pop_due", lambda self, wall, limit: []),
     ),
+    Rule(
+        "mirrors-refuse-overdue-keys",
+        "A mirror that is cut off does not serve a value after its expiry time, unless the program has chosen that.",
+        replace_with(MirrorState, "is_due", lambda self, key, wall: False),
+    ),
 )

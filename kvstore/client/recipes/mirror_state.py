@@ -156,6 +156,11 @@ class MirrorState[V]:
             self._expiries = [(expiry, key) for key, each in self.records.items() if (expiry := _first_expiry(each))]
             heapify(self._expiries)
 
+    def is_due(self, key: bytes, wall: float) -> bool:
+        """Return whether a key has a value whose expiry time has come."""
+        record = self.records.get(key)
+        return record is not None and 0 < _first_expiry(record) <= wall
+
     def pop_due(self, wall: float, limit: int) -> list[Record[bytes]]:
         """Return records with a value whose expiry time has come. Each must be passed to `expire` or `postpone`."""
         due: dict[bytes, Record[bytes]] = {}

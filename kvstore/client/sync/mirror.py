@@ -17,9 +17,9 @@ from kvstore.core.errors import KvError
 class Mirror[V](Handle, Mapping[bytes, V]):
     """A read-only mapping of keys that stays current. Created by `mirror()` and used as a context manager.
 
-        with db.mirror("service/") as services:
-            print(services.copy())
-            for change in services.changes():
+        with db.mirror("config/") as config:
+            print(config.copy())
+            for change in config.changes():
                 print(change.kind, change.key, change.value)
 
     The block begins when all keys are loaded. Reads are local, and keys may be given as text. While the cluster is
@@ -29,9 +29,11 @@ class Mirror[V](Handle, Mapping[bytes, V]):
     or CodecError, as `get` does, and so do `copy`, `items` and `values`. A space with `resolver="lww"` takes the newest
     sibling.
 
-    `is_cut_off` can take 12 seconds to become true. The mirror also serves old values while it reloads. It can show the
-    key of an expired lease for five seconds after an outage, and for a minute after a restore. To be sure, read the key
-    from the cluster.
+    If a key's expiry time passes in an outage, the mirror cannot know whether it was renewed. Reading that key raises
+    Unavailable, and so does each call on all keys, unless `mirror` was given `local_expiry`.
+
+    `is_cut_off` can take 12 seconds to become true, and an expiry three to be noticed in an outage. The mirror also
+    serves old values while it reloads. To be sure, read the key from the cluster.
     """
 
     _inner: AsyncMirror[V]

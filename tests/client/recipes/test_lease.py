@@ -117,7 +117,7 @@ def test_an_outage_delays_closing_only_briefly(cluster):
 def test_a_lease_registers_again_after_an_outage_and_a_mirror_never_loses_its_key(cluster, outage_s):
     with cluster.client().lease(10, reregister=True) as lease:
         lease.put("api", b"host")
-        with cluster.client().mirror() as servers:
+        with cluster.client().mirror(local_expiry=False) as servers:
             cluster.kill("n1")
             assert not lease.wait_lost(outage_s)
             assert lease.error is not None and servers.is_cut_off
@@ -141,7 +141,7 @@ def test_discovery_keeps_a_live_server_through_a_restore(cluster, tmp_path, is_i
         db.put("dead", b"host", ttl=8)
         db.put("cached", b"", ttl=3600)
 
-        with cluster.client().mirror() as servers:
+        with cluster.client().mirror(local_expiry=False) as servers:
             db.restore(tmp_path, replace=True)
             cluster.sleep(5)
             assert lease.error is None

@@ -6,7 +6,14 @@ from kvstore import codecs
 from kvstore.client.deadlines import clocks
 from kvstore.client.recipes.mirror import AsyncMirror
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.core.errors import CodecError, ConflictError, DeadlineExceeded, InvalidRequest, UnknownKeyspace
+from kvstore.core.errors import (
+    CodecError,
+    ConflictError,
+    DeadlineExceeded,
+    InvalidRequest,
+    Unavailable,
+    UnknownKeyspace,
+)
 from kvstore.testing import SimCluster
 
 
@@ -71,11 +78,11 @@ def test_a_key_stays_until_it_expires_even_if_the_local_clock_is_ahead(cluster):
 
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("outage_s", [15, 90])
-def test_it_keeps_its_keys_in_an_outage_unless_the_local_clock_is_to_decide(cluster, outage_s):
+def test_it_keeps_or_drops_expired_keys_in_an_outage_as_chosen(cluster, outage_s):
     db = cluster.client()
     db.put_many({"stays": b"1", "goes": b"1"})
     db.put("expires", b"1", ttl=5)
-    with db.mirror() as mirror, db.mirror("exp", local_expiry=True) as strict:
+    with db.mirror(local_expiry=False) as mirror, db.mirror("exp", local_expiry=True) as strict:
         cluster.kill(*cluster.nodes)
         assert next(strict.changes()).kind == "expire" and strict.is_cut_off
         cluster.sleep(outage_s)
@@ -86,6 +93,29 @@ def test_it_keeps_its_keys_in_an_outage_unless_the_local_clock_is_to_decide(clus
         cluster.client().delete("goes")
         assert sorted(change[:2] for change in unread(mirror, 8)) == [("delete", b"goes"), ("expire", b"expires")]
         assert not mirror.is_cut_off and mirror.error is None
+
+
+@pytest.mark.detects("mirrors-refuse-overdue-keys")
+def test_it_does_not_guess_in_an_outage_whether_a_key_has_expired(cluster):
+    db = cluster.client()
+    db.put("stays", b"1")
+    db.put("later", b"1", ttl=3600)
+    db.put("session", b"1", ttl=5)
+    with db.mirror() as mirror:
+        cluster.kill(*cluster.nodes)
+        cluster.sleep(9)
+        assert (mirror["stays"], mirror["later"], "other" in mirror) == (b"1", b"1", False)
+        for read in (lambda: mirror.get("session"), lambda: "session" in mirror, mirror.copy, mirror.__len__):
+            with pytest.raises(Unavailable, match="local_expiry=False"):
+                read()
+        with pytest.raises(Unavailable):
+            next(iter(mirror))
+
+        for node in cluster.nodes:
+            cluster.start(node, wait=False)
+        assert next(mirror.changes(timeout=30)).kind == "expire"
+        cluster.sleep(2)
+        assert set(mirror) == {b"stays", b"later"}
 
 
 def test_it_is_cut_off_beside_a_node_in_the_minority(cluster):
@@ -207,7 +237,7 @@ def test_with_last_writer_wins_it_hides_the_siblings_that_get_hides():
 def test_leases_that_end_just_before_an_outage_does_can_register_again(outage_s):
     with SimCluster(seed=1) as cluster:
         cluster.client().lease(ttl=10, reregister=True).put("server", b"address")
-        with cluster.client().mirror("server") as mirror:
+        with cluster.client().mirror("server", local_expiry=False) as mirror:
             cluster.sleep(1)
             cluster.partition([1], [2], [3])
             cluster.sleep(outage_s)
