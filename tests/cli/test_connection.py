@@ -74,13 +74,10 @@ def test_of_several_local_clusters_the_one_that_is_taken_is_named(monkeypatch: p
     def running(name: str) -> RunningCluster:
         return RunningCluster(name, f"kv://127.0.0.1:{len(name)}", 1, "somewhere", 0.0)
 
-    found = [running("newer"), running("demo")]
+    found = [running("newer"), RunningCluster("demo", "kv://127.0.0.1:4", 0, "somewhere", 0.0)]
     monkeypatch.setattr(discovery, "registered", lambda: found)
-    output = "2 local clusters are running; using the newest, newer; -c NAME selects another"
-    assert describe_automatic_choice(GlobalOptions(), ("127.0.0.1:5",)) == output
     assert describe_automatic_choice(GlobalOptions(), ("127.0.0.1:4",)) == "", "a profile chose"
     assert describe_automatic_choice(GlobalOptions(cluster="newer"), ("127.0.0.1:5",)) == ""
-    found[1] = RunningCluster("demo", "kv://127.0.0.1:4", 0, "somewhere", 0.0)
     output = "the local cluster demo is down; using newer; `kvstore local start -c demo` starts its nodes again, with"
     assert describe_automatic_choice(GlobalOptions(), ("127.0.0.1:5",)).startswith(output)
     found.pop()

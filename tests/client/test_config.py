@@ -88,6 +88,17 @@ def test_a_running_cluster_is_found(home: Path) -> None:
         configured_target("dmeo", environment=nothing)
 
 
+def test_one_of_several_running_clusters_must_be_named(home: Path) -> None:
+    start(home, "mine")
+    start(home, "demo")
+    nothing = {"XDG_CONFIG_HOME": str(home)}
+    with pytest.raises(ConfigError, match=r"several local clusters are running \(demo, mine\).*KVSTORE_URL"):
+        configured_target(environment=nothing)
+    assert configured_target("mine", environment=nothing).endpoints == ("mine:1",)
+    assert configured_target(environment={**nothing, "KVSTORE_URL": "mine"}).endpoints == ("mine:1",)
+    assert configured_target(environment=configure(home, PROFILES)).endpoints == ("work:7401",)
+
+
 def test_a_local_cluster_that_is_down_is_not_exchanged_for_the_default_address(home: Path) -> None:
     """Another cluster may be there. A running one comes first, and a name finds one that is down, too."""
     nothing = {"XDG_CONFIG_HOME": str(home)}

@@ -147,12 +147,12 @@ def connect(
             print(db.get("user:1"))
 
     `cluster` is a kv:// or kvs:// URL, or the name of a cluster running on this machine. Without it: KVSTORE_URL, then
-    the profile in ~/.config/kvstore/config.toml, then the newest cluster running on this machine, then
+    the profile in ~/.config/kvstore/config.toml, then the only cluster running on this machine, then
     kv://127.0.0.1:7401. The `tls_` arguments are PEM files for a kvs:// URL, and `transport="grpc"` keeps the client on
     the gRPC ports, as in `AsyncClient`.
     Raises NotConnected if no node can be reached, WrongCluster if another cluster has the addresses of the local one,
-    ConfigError if the configuration makes no sense, Unauthenticated if the cluster refuses the credentials (see
-    `AsyncClient`).
+    ConfigError if the configuration makes no sense or names none of several running clusters, Unauthenticated if the
+    cluster refuses the credentials (see `AsyncClient`).
     """
     if unknown:
         raise unknown_argument("connect", unknown)
