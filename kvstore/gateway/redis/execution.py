@@ -150,11 +150,17 @@ def keys_to_read(commands: Sequence[tuple[Command, list[bytes]]]) -> list[bytes]
     return [key for key in is_read if is_read[key]]
 
 
-async def read_all[T](keys: Keys, names: Sequence[bytes], part_of: Callable[[StoredValue | None], T]) -> list[T]:
-    """Read many keys with few round trips. Return only a part of each row, because all rows may not fit in memory."""
+async def read_all[T](
+    keys: Keys, names: Sequence[bytes], part_of: Callable[[StoredValue | None], T], *, describes: bool = False
+) -> list[T]:
+    """Read many keys with few round trips. Return only a part of each row, because all rows may not fit in memory.
+
+    With `describes`, the rows are those of `Keys.describe`.
+    """
+    row_of = keys.describe if describes else keys.read
 
     async def read(name: bytes) -> T:
-        return part_of(await keys.read(name))
+        return part_of(await row_of(name))
 
     if len(names) == 1 or keys.expect(names):
         return [await read(name) for name in names]
@@ -169,7 +175,7 @@ async def read_all[T](keys: Keys, names: Sequence[bytes], part_of: Callable[[Sto
 
 async def count_existing(keys: Keys, names: Sequence[bytes]) -> int:
     """Return the number of keys that exist."""
-    return sum(await read_all(keys, names, lambda row: row is not None))
+    return sum(await read_all(keys, names, lambda row: row is not None, describes=True))
 
 
 async def prefetch(keys: Keys, names: Sequence[bytes]) -> None:

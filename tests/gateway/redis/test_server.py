@@ -77,6 +77,19 @@ def test_other_modes_refuse_by_name_what_they_cannot_keep(nodes, redis, mode):
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_only_commands_that_return_a_value_fail_on_siblings(nodes, redis, mode):
+    nodes.client().create_keyspace(f"{mode}-carts", mode=mode, partitions=1)
+    carts = nodes.client().keyspace(f"{mode}-carts")
+    carts.put("cart", b"milk", ttl=900, write="all")
+    carts.put("cart", b"tea", ttl=100, write="all")
+
+    redis(f"SELECT {mode}-carts")
+    assert redis.pipeline(["EXISTS cart", "TYPE cart", "SCAN 0 TYPE string"]) == [1, b"string", [b"0", [b"cart"]]]
+    assert 100 < redis("TTL cart") <= 900
+    assert all("concurrent values" in reply for reply in redis.pipeline(["GET cart", "MGET cart"]))
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_other_modes_expire_count_and_flush(nodes, redis, mode):
     nodes.client().create_keyspace(f"{mode}-plain", mode=mode)
     assert redis.pipeline([f"SELECT {mode}-plain", "SET a 1", "EXPIRE a 900", "EXPIRE a 5 GT"])[2:] == [1, 0]

@@ -62,7 +62,7 @@ def _add_expire(name: str, unit: bytes) -> None:
 def _add_time_to_live(name: str, unit: bytes) -> None:
     @command(name, Flag.READ)
     async def time_to_live(call: Call, key: bytes) -> Reply:
-        row = await call.keys.read(key)
+        row = await call.keys.describe(key)
         if row is None or not row.expires:
             return -2 if row is None else -1
         millis = row.expires if unit.endswith(b"AT") else max(0, row.expires - _now_ms(call))

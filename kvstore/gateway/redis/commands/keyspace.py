@@ -57,7 +57,7 @@ def type_name(row: StoredValue | None) -> str:
 
 @command("TYPE", Flag.READ)
 async def type_(call: Call, key: bytes) -> Reply:
-    return type_name(await call.keys.read(key))
+    return type_name(await call.keys.describe(key))
 
 
 @command("SELECT", Flag.NOT_NESTED)

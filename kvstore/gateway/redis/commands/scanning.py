@@ -72,7 +72,7 @@ async def scan(call: Call, cursor: bytes, *words: bytes) -> Reply:
     following = _keep_cursor(call, keys.pop()) if len(keys) > count else 0
     keys = await filter_names(pattern, keys)
     if b"TYPE" in options:
-        types = zip(keys, await read_all(call.keys, keys, type_name), strict=True)
+        types = zip(keys, await read_all(call.keys, keys, type_name, describes=True), strict=True)
         keys = [key for key, name in types if name.encode() == options[b"TYPE"].lower()]
     return [b"%d" % following, keys]
 
