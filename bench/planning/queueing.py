@@ -117,6 +117,16 @@ class _SharedStation(_Station, ciw.PSNode):  # type: ignore[misc]
             customer.service_end_date = max(customer.service_end_date, self.now)
 
 
+class _OnlyAtTheStart(ciw.dists.Distribution):  # type: ignore[misc]
+    """The gaps between arrivals. Ciw copies its distributions, and Python cannot copy the iterator of `Sequential`."""
+
+    _next_gap = 0.0
+
+    def sample(self, t: float | None = None, ind: Any = None) -> float:
+        gap, self._next_gap = self._next_gap, inf
+        return gap
+
+
 def simulate(servers: Sequence[Server], cores: int) -> None:
     """Run the servers until none has work. The same servers give the same result."""
 
@@ -127,7 +137,7 @@ def simulate(servers: Sequence[Server], cores: int) -> None:
         return customer
 
     network = ciw.create_network(
-        arrival_distributions=[ciw.dists.Sequential([0.0, inf]), None, None],
+        arrival_distributions=[_OnlyAtTheStart(), None, None],
         batching_distributions=[ciw.dists.Deterministic(len(servers))] * 3,
         service_distributions=[ciw.dists.Deterministic(0.0)] * 3,
         routing=[[0.0] * 3] * 3,
