@@ -191,7 +191,7 @@ async def demonstrate(url: str, cluster: LocalCluster | None, photo_count: int, 
     events, offline = arrivals(photo_count)
     async with kvstore.AsyncClient(url, timeout=30) as db, AsyncExitStack() as cleanup:
         await db.create_keyspace(TAGS, mode=mode, partitions=4)  # refused if it exists
-        cleanup.push_async_callback(db.drop_keyspace, TAGS)
+        cleanup.push_async_callback(db.drop_keyspace, TAGS, force=True)  # the killed node cannot confirm it
         await db.create_keyspace(SERVING, partitions=4)
         cleanup.push_async_callback(db.drop_keyspace, SERVING)
         demo = Demo(db, url, Path(cleanup.enter_context(TemporaryDirectory())), cleanup)
