@@ -109,7 +109,7 @@ def test_whole_rows_of_engines(db, line, tmp_path, engine):
     table, path = pa.table({"id": [1], "tags": [["cat"]], "ttl": [3600]}), str(tmp_path / "rows")
     module = pytest.importorskip(engine)
     module.from_arrow(table).write_parquet(path)
-    assert line("import", path, "--key-column", "id", "--whole-rows").code == 0
+    assert line("import", path, "--key-column", "id", "--whole-rows", "--expiry-column", "ttl").code == 0
     assert db.get("1") == b'{"id":1,"tags":["cat"],"ttl":3600}' and db.read("1").expires is not None
 
 
