@@ -15,7 +15,7 @@ from kvstore.cli.error_messages import describe_error, remedy_for
 from kvstore.client.backup.copies import check_replaceable, find_write_after, replace_by_copy, set_fence
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.results import settings_of
-from kvstore.core.errors import KvError, PermissionDenied
+from kvstore.core.errors import KvError
 from kvstore.core.text_format import format_names
 from kvstore.partitioning.keyspaces import PUBLIC_SETTINGS
 
@@ -106,13 +106,15 @@ class Replacement:
         self._refuse_if_written(key)
 
     def _check_groups(self) -> None:
-        """Refuse to delete the events that a consumer group has yet to handle."""
-        try:
-            groups = self._context.client.cluster.consumer_groups()
-        except PermissionDenied:
-            return  # the switch warns of that
+        """Refuse to delete the events that a consumer group may have yet to handle. Also raises KvError."""
         name = self._source.name
-        if behind := [each.name for each in groups if each.keyspace == name and (each.lag_s or each.has_gap)]:
+        groups = [each for each in self._context.client.cluster.consumer_groups() if each.keyspace == name]
+        if unknown := next((each for each in groups if each.error), None):
+            raise CommandRefused(
+                f"nothing was replaced: the lag of the consumer group {unknown.name} is unknown: {unknown.error}",
+                "run the copy again when `kvstore consumers` shows it",
+            )
+        if behind := [each.name for each in groups if each.lag_s or each.has_gap]:
             raise CommandRefused(
                 f"nothing was replaced: the consumer groups {format_names(behind)} have unhandled events of {name}",
                 "let them catch up (`kvstore consumers`), or delete a group that is no longer used "

@@ -3,11 +3,13 @@
 import asyncio
 from contextlib import suppress
 from itertools import permutations
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kvstore.cli.copying import replacing
 from kvstore.cli.copying.copier import Copier
+from kvstore.client.aio import group_lag
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.errors import DeadlineExceeded, InvalidRequest, KvError, PermissionDenied, Unavailable, UnknownKeyspace
 from kvstore.local.process import wait_until
@@ -282,6 +284,15 @@ def test_a_group_handles_its_events_first(cluster, mode):
     assert consume(carts) == [b"next"]
 
 
+def test_a_group_whose_lag_is_unknown_counts_as_behind(cluster, monkeypatch):
+    carts = fill(db := cluster.client())
+    consume(carts)
+    carts.put("waiting", b"milk")
+    monkeypatch.setattr(group_lag, "_backlog", AsyncMock(side_effect=Unavailable("no replica answers")))
+    assert "the lag of the consumer group mailer is unknown: no replica answers" in replace(db).err
+    assert consume(carts) == [b"waiting"]
+
+
 def test_nothing_is_replaced_while_a_leader_has_unsent_writes(cluster):
     fill(db := cluster.client(near="n1"), mode="multileader", replicas=3)
     db.create_keyspace("carts2", replicas=1)
@@ -333,6 +344,27 @@ def test_the_rights_stay_with_the_name():
         for name in "carts", "carts2":
             with pytest.raises((PermissionDenied, UnknownKeyspace)):
                 tester.keyspace(name).get("next")
+
+
+@pytest.mark.cluster
+def test_a_user_who_cannot_see_the_groups_deletes_none_of_their_events():
+    with LocalCluster(1) as cluster:
+        carts = fill(db := cluster.client(timeout=30), partitions=1)
+        consume(carts)
+        carts.put("waiting", b"milk")
+        password = "a long enough password"
+        db.access.add_user("root", password=password, roles=["root"])
+        db.access.add_role("owner")
+        db.access.add_user("owner", password=password, roles=["owner"])
+        for keyspace in "carts", "carts2":
+            db.access.grant("owner", ["admin"], keyspace)
+        db.access.enable()
+        owner = cluster.client(timeout=30, user="owner", password=password)
+
+        refused = replace(owner)
+
+        assert "carts was not replaced" in refused.err and "watch-groups" in refused.err
+        assert consume(owner.keyspace("carts")) == [b"waiting"]
 
 
 def test_values_that_keep_expiring_in_a_multileader_source_are_no_writers(cluster, monkeypatch):
