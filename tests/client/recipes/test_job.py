@@ -210,7 +210,7 @@ def test_stop_ends_waiting_workers_at_once_even_in_an_outage(cluster):
 
 
 WORKER = """
-import os, signal, sys
+import os, select, signal, sys
 import kvstore
 
 db = kvstore.connect(sys.argv[1])
@@ -224,7 +224,8 @@ for job in queue:
             sys.exit()
         os.wait()
         print(job.attempt, queue.counts().running, flush=True)
-        sys.stdin.readline()
+        while not select.select([sys.stdin], [], [], 0.05)[0]:
+            pass  # Python would not handle a signal that arrives just before an endless wait
     print("finished", flush=True)
 """
 
