@@ -34,7 +34,7 @@ The global options stand before or after the verb. Each has an environment varia
 first of these that has it: its option, the URL of -c, its variable, the URL in a variable, the profile of that cluster.
 
 The cluster to connect to is the first of these that is set: -c, KVSTORE_CLUSTER, KVSTORE_URL, the configuration file
-~/.config/kvstore/config.toml, a running local cluster, kv://127.0.0.1:7401. See: kvstore help
+~/.config/kvstore/config.toml, the only running local cluster, kv://127.0.0.1:7401. See: kvstore help
 
 A command line is checked before anything runs. An empty option, name or bound is refused, because it mostly comes from
 a shell variable that is not set. A value, the prefix of a read and --after may be empty, and an empty KVSTORE_ variable
