@@ -59,7 +59,7 @@ class DeferredWork:
         if self._queue.spent:
             self._queue.renew_budget(now)
         if self._replication.deferred:
-            self._queue.yield_to_replication(now)
+            self._queue.yield_to_replication(now, has_multileader_writes=self._replication.has_multileader_writes)
 
     def begin_queued(self, out: StepOutput) -> None:
         """After the events: begin the requests that have waited for the CPU."""

@@ -83,11 +83,15 @@ class ReplicationBacklog:
         """Return the replicas to which each peer should send no more for now (`requests/busy_replicas.py`)."""
         busy: dict[NodeId, list[ReplicaSetId]] = {}
         for source, waiting in self.deferred.items():
-            # A multi-leader replica limits by itself the few writes that need other replicas.
+            # A multi-leader write must not wait for a replica that catches up, so this node begins fewer instead.
             may_hold_writes = not isinstance(waiting[0].message, Commits)
             if may_hold_writes and waiting[-1].arrived_at - waiting[0].arrived_at >= BUSY_MS:
                 busy.setdefault(source.sender, []).append(source.replica_set_id)
         return busy
+
+    @property
+    def has_multileader_writes(self) -> bool:
+        return any(type(waiting[0].message) is Commits for waiting in self.deferred.values())
 
     def has_messages_of(self, sender: NodeId, channel: Channel) -> bool:
         return any(
