@@ -194,9 +194,10 @@ class LeaderlessInvariants(Invariants):
                 operation = (batch.client, command.sequence, result.timestamp)
                 for replicas in _read_later(history[-1]):
                     needed = min(request.write_quorum or own, len(replicas)) or majority(len(replicas))
-                    self._check_on_disks(
-                        request.group, replicas, operation, command.key, receipt.node, needed, asked_at
-                    )
+                    # A node whose replica was rebuilt delivers its writes later, but belongs to no larger quorum.
+                    is_kept_alone = needed == 1 and receipt.node in history[-1].lineage.missed
+                    disks = (NodeId(receipt.node), *replicas) if is_kept_alone else replicas
+                    self._check_on_disks(request.group, disks, operation, command.key, receipt.node, needed, asked_at)
 
     def _check_on_disks(
         self,

@@ -356,9 +356,12 @@ class MultileaderInvariants(Invariants):
         if receipt.on_disk < needed:
             raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
 
+        # A node that is cut off does not know that its replica was rebuilt. It keeps it, and delivers its writes later.
+        holders = {*sets[-1].nodes, *sets[-1].lineage.missed}
+        vectors = {name: self._applied_on_disk(self.machines[name], partition_id) for name in holders}
+
         # A disk that was lost since the request began may have had the write.
         lost = {name for each in sets for name in each.nodes if self.losses.overlaps(self.machines[name], asked_at)}
-        vectors = {name: self._applied_on_disk(self.machines[name], partition_id) for name in sets[-1].nodes}
         promised = min(receipt.on_disk, len(sets[-1].replicas))
         for command, result in zip(batch.commands, results, strict=True):
             dots = change_sets.operations.get((batch.client, command.sequence, result.timestamp), [])

@@ -1,15 +1,21 @@
 """Named workloads run under the same invariants as drawn seeds."""
 
+import asyncio
+from itertools import permutations
+
 import pytest
 
 from chaos.checkers.verdict import Answer
 from chaos.runner import run
 from chaos.runner.run_config import RunPlan
+from chaos.runner.sim_cluster import PinnedTransport
 from chaos.runner.sim_run import run_simulated
 from chaos.simulation.checks import intent_invariants
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.driver import CHECK_INVARIANTS, Driver
 from chaos.workloads.registry import WORKLOADS
+from kvstore.faults import Partition
+from kvstore.node.config import ReplacementConfig
 from kvstore.sim.cluster import SimSettings
 
 QUICK = {"leader counter", "leader edit", "leader seats", "leaderless append", "multileader causal"}
@@ -45,6 +51,27 @@ def test_a_weak_publication_is_found_and_the_run_goes_on():
     verdicts = next(each for each in runs if intent_invariants.CHECK in each)
     assert verdicts[intent_invariants.CHECK].answer is Answer.INVALID
     assert verdicts[run.CHECK_SERVING].answer is Answer.VALID
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_write_counts_as_stored_at_a_cut_off_node_whose_replica_was_rebuilt(mode):
+    driver = Driver(SimSettings(nodes=4, replacement=ReplacementConfig(after_s=1)), mode)
+
+    async def write_after_the_rebuild():
+        await driver.testbed.wait_ready()
+        db = driver.testbed.client()
+        await db.create_keyspace("notes", mode=mode, replicas=3, partitions=1)
+        victim = (await db.keyspace("notes").write("first", b"", write="all")).receipt.node
+        lonely = driver.testbed.new_client(victim, transport=PinnedTransport).keyspace("notes")
+        await lonely.get("first")
+
+        cut = [link for link in permutations(driver.testbed.nodes, 2) if victim in link]
+        await driver.testbed.inject(Partition("isolated", tuple(cut)))
+        await asyncio.sleep(15)
+        receipt = (await lonely.write("second", b"", write=1)).receipt
+        assert receipt.node == victim and victim not in driver.cluster.ring.replica_set(receipt.group).nodes
+
+    assert driver.execute(lambda: driver.testbed.run(write_after_the_rebuild(), patience_s=60)) is None
 
 
 def test_a_violation_in_a_task_keeps_its_name():
