@@ -2,11 +2,14 @@
 
 import asyncio
 from collections import Counter
+from contextlib import nullcontext
+from contextvars import Context
 from itertools import count
 
 import pytest
 
 from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS
+from kvstore.core.errors import DeadlineExceeded
 from kvstore.testing import SimCluster
 from tests.support.client.steady_load import steadily
 
@@ -118,6 +121,22 @@ def test_an_update_in_a_session_takes_no_lock(cluster):
     db, other = cluster.client(), cluster.client()
     with db.session() as session:
         assert session.update("n", disturbed(other, plus_one)) == b"5"
+
+
+@pytest.mark.parametrize("in_session", [False, True])
+def test_an_update_ends_at_its_deadline_under_constant_conflicts(cluster, in_session):
+    db, other, seen = cluster.client(), cluster.client(), []
+
+    def overtaken(value):
+        seen.append(value)
+        assert len(seen) < 200, "the update has outlasted its deadline"
+        Context().run(other.increment, "n")  # a context of its own, so that the deadline does not end this call
+        return b"lost"
+
+    with db.session() if in_session else nullcontext(db) as space, pytest.raises(DeadlineExceeded):
+        space.update("n", overtaken, timeout=2)
+    assert len(seen) > LOCK_AFTER_CONFLICTS
+    assert db.get("n") == b"%d" % len(seen)
 
 
 def test_the_default_retries_outlast_a_queue_of_older_transactions(cluster):
