@@ -14,7 +14,7 @@ from chaos.simulation.checks import intent_invariants
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.driver import CHECK_INVARIANTS, Driver
 from chaos.workloads.registry import WORKLOADS
-from kvstore.faults import Partition
+from kvstore.faults import Heal, Partition
 from kvstore.node.config import ReplacementConfig
 from kvstore.sim.cluster import SimSettings
 
@@ -68,10 +68,17 @@ def test_a_write_counts_as_stored_at_a_cut_off_node_whose_replica_was_rebuilt(mo
         cut = [link for link in permutations(driver.testbed.nodes, 2) if victim in link]
         await driver.testbed.inject(Partition("isolated", tuple(cut)))
         await asyncio.sleep(15)
-        receipt = (await lonely.write("second", b"", write=1)).receipt
+        receipt = (await lonely.write("second", b"kept", write=1)).receipt
         assert receipt.node == victim and victim not in driver.cluster.ring.replica_set(receipt.group).nodes
 
-    assert driver.execute(lambda: driver.testbed.run(write_after_the_rebuild(), patience_s=60)) is None
+        # The checkers may count that disk only because the node delivers its writes when it returns.
+        await driver.testbed.inject(Heal())
+        await asyncio.sleep(30)
+        replica = driver.cluster.ring.replica_set(receipt.group).nodes[0]
+        other = driver.testbed.new_client(replica, transport=PinnedTransport).keyspace("notes")
+        assert await other.get("second") == b"kept"
+
+    assert driver.execute(lambda: driver.testbed.run(write_after_the_rebuild(), patience_s=90)) is None
 
 
 def test_a_violation_in_a_task_keeps_its_name():
