@@ -1,7 +1,6 @@
 """Named workloads run under the same invariants as drawn seeds."""
 
 import asyncio
-from itertools import permutations
 
 import pytest
 
@@ -14,7 +13,7 @@ from chaos.simulation.checks import intent_invariants
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.driver import CHECK_INVARIANTS, Driver
 from chaos.workloads.registry import WORKLOADS
-from kvstore.faults import Heal, Partition
+from kvstore.faults import Heal, isolated
 from kvstore.node.config import ReplacementConfig
 from kvstore.sim.cluster import SimSettings
 
@@ -65,8 +64,7 @@ def test_a_write_counts_as_stored_at_a_cut_off_node_whose_replica_was_rebuilt(mo
         lonely = driver.testbed.new_client(victim, transport=PinnedTransport).keyspace("notes")
         await lonely.get("first")
 
-        cut = [link for link in permutations(driver.testbed.nodes, 2) if victim in link]
-        await driver.testbed.inject(Partition("isolated", tuple(cut)))
+        await driver.testbed.inject(isolated(victim, list(driver.testbed.nodes)))
         await asyncio.sleep(15)
         receipt = (await lonely.write("second", b"kept", write=1)).receipt
         assert receipt.node == victim and victim not in driver.cluster.ring.replica_set(receipt.group).nodes
