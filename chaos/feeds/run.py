@@ -148,6 +148,7 @@ class _Run:
                                 deliveries.receive(change)
                             handled += 1
                             if deliveries.is_complete or handled == events_max:
+                                events.confirm()
                                 return
                 except FeedCompacted as error:
                     deliveries.report_gap(str(error))

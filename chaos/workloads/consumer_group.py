@@ -81,6 +81,7 @@ class ConsumerGroups(Watches):
                         me.record_event("seen", event.key.decode(), value)
                         self._received[GROUP].add(value)
                     if me.calls.now() >= leaves_at or (self._is_finishing and leaves_at < inf):
+                        await events.confirm()
                         return
         except KvError as error:
             me.calls.errors[type(error).__name__] += 1

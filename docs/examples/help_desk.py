@@ -156,6 +156,7 @@ def send_mails(send: Callable[[str, Mail], None], should_stop: Callable[[], bool
                         send(event.key.decode(), event.value)
                         outbox.delete(event.key)
                     if should_stop():
+                        events.confirm()
                         return
         except errors.KvError as error:  # the group continues at the event that has failed
             logging.warning("the mailer begins again: %s", error)

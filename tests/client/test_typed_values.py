@@ -93,6 +93,7 @@ def test_a_blocked_group_gets_past_the_value_and_loses_no_other(db, jobs, way, k
         list(events)
     with jobs.watch(group="workers", undecodable=way) as events:
         assert [event.key for event in islice(events, len(keys))] == keys
+        events.confirm()
     jobs.put("d", Job(4))
     with jobs.watch(group="workers") as events:
         assert next(events).key == b"d"

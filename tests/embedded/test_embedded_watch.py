@@ -66,5 +66,6 @@ def test_a_group_resumes_after_the_last_handled_event(database: Client) -> None:
             for number in (first, first + 1):
                 database.put(f"mail:{number}", b"x")
                 assert next(events).key == b"mail:%d" % number
+            events.confirm()
     with pytest.raises(InvalidRequest, match="context manager"):
         next(database.watch(group="mailer"))

@@ -7,7 +7,6 @@ from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.aio import group_watch
 from kvstore.client.aio.group_progress import GroupProgress
 from kvstore.client.aio.group_watch import AsyncGroupWatch
-from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.backup import predecessor
 from kvstore.data_model.change_feed import Source
 from kvstore.node.feeds import group_holds
@@ -36,6 +35,14 @@ def _confirm_at_once(next_batch: Callable[..., Awaitable[Any]]) -> Callable[...,
         batch = await next_batch(self, size)
         self._mark_handled()
         return batch
+
+    return broken
+
+
+def _confirm_first(leave: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
+    async def broken(self: AsyncGroupWatch[Any], kind: object, error: object, traceback: object) -> None:
+        self._mark_handled()
+        await leave(self, kind, error, traceback)
 
     return broken
 
@@ -74,6 +81,11 @@ RULES = (
     Rule(
         "batches-are-confirmed-whole",
         "A batch of events counts as handled only when the next one is requested.",
-        wrap_with(AsyncWatch, "_next_batch", _confirm_at_once),
+        wrap_with(AsyncGroupWatch, "_next_batch", _confirm_at_once),
+    ),
+    Rule(
+        "leaving-confirms-nothing",
+        "A consumer that leaves its block gets its last event or batch again.",
+        wrap_with(AsyncGroupWatch, "__aexit__", _confirm_first),
     ),
 )

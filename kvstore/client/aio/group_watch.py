@@ -56,9 +56,9 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
                 await send(event.value)
 
     Each partition is assigned to one consumer at a time, and the cluster stores its position. An event counts as
-    handled when the next one is requested, or when the block ends without an exception. If a consumer fails, others
-    take over its partitions after about ten seconds. They receive unhandled events again, and possibly those handled in
-    the last few seconds.
+    handled when the next one is requested, or after `confirm`. The end of the block confirms nothing. If a consumer
+    fails, others take over its partitions after about ten seconds. They receive unhandled events again, and possibly
+    those handled in the last few seconds.
 
     The keyspace keeps the events that the group has not handled, up to its `feed_bytes_max`. If any are lost, also by a
     restore or a recovery, iterating raises FeedCompacted, unless the watch has `snapshot=True` or `skip_gaps=True`.
@@ -80,6 +80,8 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
         self._hold_lock = asyncio.Lock()
         self._last_handled: Event[V] | None = None
         """The last handled event; None: none since `_base_positions`."""
+        self._unconfirmed: list[Event[V]] = []
+        """The event or the batch that the application is working on."""
         self._restart_notice: tuple[Event[V], list[PartitionId]] | None = None
         """The last event about a recovery or a restore, and its partitions."""
         self._base_positions: Positions = {}
@@ -308,7 +310,7 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
 
     @property
     def _is_all_handled(self) -> bool:
-        return not self._events and self._last_event is None
+        return not (self._events or self._unconfirmed)
 
     def _handled_positions(self) -> ByPartition:
         """Return the handled positions of the owned partitions."""
@@ -438,14 +440,25 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
     def pop_event(self) -> Event[V] | None:
         """Return the next event and mark the previous one as handled."""
         self._mark_handled()
-        return super().pop_event()
+        if (event := super().pop_event()) is not None:
+            self._unconfirmed = [event]
+        return event
+
+    async def _next_batch(self, size: int) -> list[Event[V]]:
+        batch = await super()._next_batch(size)
+        self._unconfirmed = batch.copy()  # the application may empty its list
+        return batch
+
+    async def confirm(self) -> None:
+        self._runtime.check_loop()
+        if self._heartbeat is None or self._heartbeat.is_stopped:
+            raise InvalidRequest("this consumer is not in its group; nothing was confirmed: confirm inside the block")
+        self._mark_handled()
 
     def _mark_handled(self) -> None:
         """Record that the application is done with the event or the batch that it got last."""
-        if self._last_event is None:
-            return
-        self._last_handled = self._last_event
-        for event in (*self._earlier_in_batch, self._last_event):
+        for event in self._unconfirmed:
+            self._last_handled = event
             if (event.raw or event).kind == EventKind.SNAPSHOT:
                 key = self._view.prefix + event.key
                 if (partition_id := self._route_found.partition_id_of(key)) in self._scanned:
@@ -453,7 +466,7 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
             if self._restart_notice is not None and event is self._restart_notice[0] and self._assignment is not None:
                 for partition_id in self._restart_notice[1]:
                     self._assignment.unreported.pop(partition_id, None)
-        self._earlier_in_batch = []
+        self._unconfirmed = []
 
     async def __anext__(self) -> Event[V]:
         if self._assignment is None:
@@ -465,11 +478,16 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         """Leave the group. Errors are ignored: then others take over after the lease."""
-        if kind is None:
-            self._mark_handled()
-            self._last_event = None
         if self._client != self._runtime.operation_ids.client:
             return  # the parent of this process is still a member
+
+        # A program that takes one event and leaves would otherwise get that event at every start, without a sign.
+        if kind is None and any(event.kind not in NOTICES for event in self._unconfirmed):
+            log.warning(
+                "the group %s will get its last event or batch again; if that was handled, call events.confirm() "
+                "before the block ends",
+                self._group_name,
+            )
 
         self._stop_renewing()
         if self._assignment is not None:

@@ -17,15 +17,18 @@ class GroupWatch[V](Watch[V]):
                 send(event.value)
 
     Each partition is assigned to one consumer at a time, and the cluster stores its position. An event counts as
-    handled when the next one is requested, or when the block ends without an exception. If a consumer fails, others
-    take over its partitions after about ten seconds. They receive unhandled events again, and possibly those handled in
-    the last few seconds.
+    handled when the next one is requested, or after `confirm`. The end of the block confirms nothing. If a consumer
+    fails, others take over its partitions after about ten seconds. They receive unhandled events again, and possibly
+    those handled in the last few seconds.
 
     The keyspace keeps the events that the group has not handled, up to its `feed_bytes_max`. If any are lost, also by a
     restore or a recovery, iterating raises FeedCompacted, unless the watch has `snapshot=True` or `skip_gaps=True`.
     """
 
     _inner: AsyncGroupWatch[V]
+
+    def confirm(self) -> None:
+        self._thread.run(self._inner.confirm())
 
     def __next__(self) -> Event[V]:
         try:

@@ -56,11 +56,26 @@ class Watch[V](Handle):
             for batch in events.batches(100):
                 refresh({event.key for event in batch if event.key})
 
-        In a consumer group, a list counts as handled when the next one is requested, or when the block ends without an
-        exception. A list may end within a transaction, which `Event.more` shows.
+        In a consumer group, a list counts as handled when the next one is requested, or after `confirm`. A list may
+        end within a transaction, which `Event.more` shows.
         """
         while batch := self._thread.run(self._inner._next_batch(size)):
             yield batch
+
+    def confirm(self) -> None:
+        """Tell the consumer group that the last event or batch is handled. Requesting the next one does that, too.
+
+            for event in events:
+                send(event.value)
+                if is_stopped():
+                    events.confirm()
+                    break
+
+        Without it, the group gets that event or batch again, because a block may end before it has handled what it got.
+        The position is stored within seconds, and at the end of the block. Raises InvalidRequest without a group, and
+        outside the block.
+        """
+        self._thread.run(self._inner.confirm())
 
     def __enter__(self) -> Self:
         self._thread.run(self._inner.begin())

@@ -82,6 +82,7 @@ def test_children_wait_for_the_consumer_that_still_handles_their_parent():
             handled = next(busy)
             db.alter_keyspace("default", partitions=2)
             assert consume(cluster.client()) == []
+            busy.confirm()
         assert keys_of([handled, *consume(db)]) == list(BEFORE)
 
 

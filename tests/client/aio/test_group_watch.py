@@ -267,9 +267,10 @@ def test_an_event_whose_handling_failed_comes_again() -> None:
                 raise ZeroDivisionError
         async with db.watch("k", group="mailer") as events:
             assert (await anext(events)).value == b"2"
+            await events.confirm()
         async with db.watch("k", group="mailer") as events:
             cluster.write((b"k", b"3"))
-            assert (await anext(events)).value == b"3", "the block ended well: 2 is handled"
+            assert (await anext(events)).value == b"3"
 
     play(scenario)
 

@@ -50,17 +50,34 @@ def test_a_batch_whose_handler_fails_comes_again_and_earlier_ones_do_not(cluster
     assert remaining(db, snapshot=snapshot) == sorted(ROWS.keys() - handled)
 
 
-def test_the_end_of_the_block_confirms_the_last_batch(cluster):
+@pytest.mark.detects("leaving-confirms-nothing")
+@pytest.mark.parametrize("confirms", [False, True])
+def test_the_last_batch_comes_again_unless_it_is_confirmed(cluster, caplog, confirms):
     async def first_batch(db):
         async with db.watch(group="view") as events:
             async for batch in events.batches(5):
-                return keys_of(batch)
+                keys = keys_of(batch)
+                batch.clear()
+                if confirms:
+                    await events.confirm()
+                return keys
 
     db = cluster.client()
     remaining(db)
     db.put_many(ROWS)
-    handled = cluster.run(first_batch(cluster.async_client()))
-    assert len(handled) == 5 and remaining(db) == sorted(ROWS.keys() - handled)
+    received = cluster.run(first_batch(cluster.async_client()))
+    assert len(received) == 5 and remaining(db) == sorted(ROWS.keys() - (received if confirms else []))
+    assert ("call events.confirm()" in caplog.text) != confirms
+
+
+def test_only_a_member_of_a_group_can_confirm(cluster):
+    db = cluster.client()
+    with db.watch() as events, pytest.raises(InvalidRequest, match="watch with group="):
+        events.confirm()
+    with db.watch(group="view") as events:
+        events.confirm()  # there is nothing to confirm yet
+    with pytest.raises(InvalidRequest, match="confirm inside the block"):
+        events.confirm()
 
 
 def test_an_error_follows_the_events_before_it(cluster):

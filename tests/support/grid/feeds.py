@@ -87,6 +87,7 @@ def the_next_consumer_continues_the_snapshot_of_a_new_group(cell):
     cell.settle()
     with cell.here.watch(prefix="job:", group="workers", snapshot=True) as events:
         first = [next(events) for _ in range(5)]
+        events.confirm()
     rest = cell.follow(cell.home, prefix="job:", group="workers", snapshot=True)
     cell.until(lambda: len(rest) >= 15)
     assert sorted(event.key for event in first + rest) == sorted(jobs)
