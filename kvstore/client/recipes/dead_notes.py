@@ -40,7 +40,7 @@ def error_text(error: BaseException | str) -> str:
     "KeyError: 'to'"
     """
     if isinstance(error, BaseException):
-        error = "".join(format_exception_only(error)).rstrip()  # this also works if its `__str__` fails
+        error = "".join(format_exception_only(error, show_group=True)).rstrip()  # also if its `__str__` fails
     if not isinstance(error, str):
         raise InvalidRequest(f"error must be text or an exception, got {type(error).__name__}; nothing was written")
     return shortened(error.encode(errors="backslashreplace").decode(), ERROR_BYTES_MAX)

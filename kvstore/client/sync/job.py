@@ -22,8 +22,10 @@ class Job[V](Handle):
     After an exception, which is passed on, it calls `retry` with that error. If either fails, a warning is logged, and
     the job may be delivered again. If an outage prevents finishing it, the client keeps trying in the background.
 
-    A shutdown returns the job without counting the attempt: KeyboardInterrupt, SystemExit, the cancellation of the
-    task, or closing the client during the block.
+    A shutdown returns the job without counting the attempt: KeyboardInterrupt, the cancellation of the task, closing
+    the client during the block, or SystemExit with the status 0, 130 or 143. Every other exception counts. So does a
+    CancelledError from something that the block awaits. It is passed on as RuntimeError, or the worker would end as if
+    it had been cancelled.
 
     The methods raise LockLost if the job was already finished or given back, or if another worker has taken it after
     its visibility timeout.

@@ -129,15 +129,54 @@ def test_the_renewal_continues_after_a_transaction_has_failed(db, queue, rival):
         job.finish()
 
 
-@pytest.mark.parametrize("shutdown", [KeyboardInterrupt, SystemExit])
+@pytest.mark.parametrize("shutdown", [KeyboardInterrupt(), SystemExit(), SystemExit(128 + signal.SIGTERM)], ids=repr)
 def test_a_shutdown_returns_the_job_behind_the_due_ones_and_costs_no_attempt(queue, shutdown):
     queue.put(b"second")
     taken = []
     for _ in range(12):
-        with pytest.raises(shutdown), queue.take(timeout=0) as job:
+        with pytest.raises(type(shutdown)), queue.take(timeout=0) as job:
             taken.append((job.value, job.attempt))
             raise shutdown
     assert taken == [(b"first", 1), (b"second", 1)] * 6
+
+
+class GreenTimeout(BaseException):
+    """Like that of gevent."""
+
+
+@pytest.mark.parametrize(
+    ("error", "noted"),
+    [
+        (SystemExit(1), "SystemExit: 1"),
+        (GreenTimeout("too slow"), "too slow"),
+        (ExceptionGroup("tasks", [ExceptionGroup("inner", [LookupError("no mailbox")])]), "LookupError: no mailbox"),
+        (BaseExceptionGroup("tasks", [KeyboardInterrupt(), OSError("no disk")]), "OSError: no disk"),
+    ],
+)
+def test_each_failure_counts_and_its_dead_letter_names_it(db, error, noted):
+    queue = db.queue("q", attempts=1)
+    queue.put(b"")
+    with pytest.raises(type(error)), queue.take():
+        raise error
+    (letter,) = queue.list_dead_letters()
+    assert noted in letter.error
+
+
+def test_a_job_that_awaits_a_cancelled_task_fails_and_its_worker_goes_on(cluster):
+    async def work(db):
+        queue = db.queue("q", attempts=3, backoff=0)
+        await queue.put(b"")
+        attempts = []
+        while job := await queue.take(timeout=5):
+            with pytest.raises(RuntimeError, match="something that it awaited was cancelled"):
+                async with job:
+                    attempts.append(job.attempt)
+                    download = asyncio.create_task(asyncio.sleep(60))
+                    download.cancel()
+                    await download
+        return attempts, await queue.counts()
+
+    assert cluster.run(work(cluster.async_client())) == ([1, 2, 3], JobCounts(dead=1))
 
 
 def test_closing_the_client_returns_the_job_of_a_block(db, queue, rival):
