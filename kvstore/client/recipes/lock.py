@@ -45,6 +45,8 @@ from kvstore.core.errors import (
     WrongMode,
 )
 
+TTL_S: Final = 30.0
+"""Seconds for which a failed holder keeps a lock without a chosen ttl."""
 REQUEST_S_MIN: Final = 1.0
 """Seconds that the requests of an acquisition get at least, however short its wait for other holders is."""
 ATTEMPT_S: Final = 3600.0
@@ -104,7 +106,7 @@ class AsyncLock:
         self,
         location: Location[Any],
         name: Key,
-        ttl: Ttl,
+        ttl: Ttl | None,
         timeout: Duration | None,
         *,
         renew: bool | None = None,
@@ -118,10 +120,11 @@ class AsyncLock:
         self._rng = self._runtime.rng
 
         self._name = encode_key(name)
-        self._ttl_s = ttl_ms_of(ttl) / 1000
+        self._has_ttl = ttl is not None
+        self._ttl_s = TTL_S if ttl is None else ttl_ms_of(ttl) / 1000
         self._timeout = timeout
         self._renews = renew
-        """None: only `with` blocks renew it."""
+        """None: it is renewed, unless `acquire` is called with a chosen ttl outside a `with` block."""
         self._codec = location.view.codec
         self._value = None if value is None else self._codec.encode(value)
 
@@ -169,7 +172,8 @@ class AsyncLock:
     async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> int:
         """Wait for the lock and return its `fence`. With `blocking=False`, return 0 if it has another holder.
 
-        The lock ends with its ttl, unless you call `renew` or have passed `renew=True` to `lock()`.
+        If you have given `lock()` a `ttl`, the lock ends with it, unless you call `renew` or have passed `renew=True`.
+        Otherwise the client renews it until `release`.
 
         `timeout` replaces that of `lock()`: 0 tries once, and `math.inf` waits without a limit, also through outages.
 
@@ -191,7 +195,7 @@ class AsyncLock:
 
     def _new_acquisition(self) -> Acquisition:
         own = Acquisition(self._runtime.operation_ids.client, OwnedKey(self._location, self._name, b"", self._ttl_s))
-        own.renews = own.caller in self._entering if self._renews is None else self._renews
+        own.renews = (not self._has_ttl or own.caller in self._entering) if self._renews is None else self._renews
         return own
 
     def _new_key(self) -> OwnedKey:

@@ -56,7 +56,8 @@ class Lock(Handle):
     def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> int:
         """Wait for the lock and return its `fence`. With `blocking=False`, return 0 if it has another holder.
 
-        The lock ends with its ttl, unless you call `renew` or have passed `renew=True` to `lock()`.
+        If you have given `lock()` a `ttl`, the lock ends with it, unless you call `renew` or have passed `renew=True`.
+        Otherwise the client renews it until `release`.
 
         `timeout` replaces that of `lock()`: 0 tries once, and `math.inf` waits without a limit, also through outages.
 

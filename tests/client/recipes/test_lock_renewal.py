@@ -1,4 +1,4 @@
-"""A `with` block renews its lock, and `acquire()` does not, unless `renew` says otherwise."""
+"""A lock is renewed, except that of `acquire()` with a chosen ttl, unless `renew` says otherwise."""
 
 import asyncio
 
@@ -55,6 +55,20 @@ def test_a_bare_acquire_ends_with_its_ttl_even_after_a_block(cluster):
         lock.wait_lost(1)
     cluster.sleep(4)
     assert lock.lost and is_free(cluster)
+
+
+def test_a_lock_without_a_ttl_lasts_until_its_release_or_the_end_of_its_client(cluster):
+    db = cluster.client()
+    lock = db.lock("report")
+    lock.acquire()
+    cluster.sleep(100)
+    assert not (lock.lost or is_free(cluster))
+    lock.release()
+
+    assert db.lock("report").acquire(blocking=False)
+    db.close()
+    cluster.sleep(31)
+    assert is_free(cluster)
 
 
 def test_a_block_that_acquires_its_lock_again_still_renews_it(cluster):
