@@ -39,7 +39,7 @@ BEGUN_EARLY = {"AsyncWatch", "AsyncMirror"}
 """Classes whose objects begin when they are created, which only a blocking call can wait for."""
 BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}
 """Methods of sync/client.py: closing ends the thread, too."""
-FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
+FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock", ("AsyncMirror", "close"): "close_mirror"}
 """Methods that call a function of sync/loop_thread.py instead."""
 DIRECT = {
     "data_space": {
@@ -78,7 +78,7 @@ PROTOCOLS = BLOCKS | {name: name for name in ("__getitem__", "__contains__", "__
 IMPORTS = """
 from collections.abc import Iterator
 from contextlib import suppress
-from kvstore.client.sync.loop_thread import Handle, acquire_lock
+from kvstore.client.sync.loop_thread import Handle, acquire_lock, close_mirror
 from kvstore.client.sync.exclusive_runner import exclusive, inner_of, runner_of
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction_items import TransactionItems

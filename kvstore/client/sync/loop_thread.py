@@ -403,6 +403,7 @@ async def _end(last: Last) -> None:
 
 if TYPE_CHECKING:
     from kvstore.client.recipes.lock import AsyncLock
+    from kvstore.client.recipes.mirror import AsyncMirror
 
 
 class Handle:
@@ -426,3 +427,9 @@ def acquire_lock(lock: "AsyncLock", thread: Runner, blocking: bool, timeout: Dur
     except BaseException:
         thread.post(lambda: lock._abandon(own))
         raise
+
+
+def close_mirror(mirror: "AsyncMirror[Any]", thread: Runner) -> None:
+    """Close a mirror without waiting for the loop. The very next read is refused all the same."""
+    mirror._refuse_reads()
+    thread.post(mirror.close)

@@ -10,7 +10,7 @@ from kvstore.client.recipes.mirror import (
     AsyncMirror,
 )
 from kvstore.client.recipes.mirror_state import Change
-from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.sync.loop_thread import Handle, close_mirror
 from kvstore.core.errors import KvError
 
 
@@ -99,5 +99,5 @@ class Mirror[V](Handle, Mapping[bytes, V]):
         self.close()
 
     def close(self) -> None:
-        """Stop following the keys. The mirror keeps its last content."""
-        self._thread.post(self._inner.close)
+        """Stop following the keys. Reads raise InvalidRequest from now on, so call `copy` first to keep them."""
+        return close_mirror(self._inner, self._thread)

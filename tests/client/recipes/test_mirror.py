@@ -43,6 +43,20 @@ def test_it_begins_complete_and_reports_only_real_changes(cluster):
     assert list(mirror.changes()) == [] and mirror.is_cut_off
 
 
+def test_a_closed_mirror_refuses_reads_until_it_is_entered_again(cluster):
+    db = cluster.client()
+    db.put("session", b"ada", ttl=10)
+    with db.mirror() as mirror:
+        assert mirror["session"] == b"ada"
+    for read in (lambda: mirror.get("session"), lambda: "session" in mirror, mirror.copy, mirror.__len__):
+        with pytest.raises(InvalidRequest, match=r"closed.*copy\(\)"):
+            read()
+
+    cluster.sleep(20)
+    with mirror:
+        assert mirror.copy() == {}
+
+
 def test_it_soon_recovers_from_a_lost_response(cluster, monkeypatch):
     on_reply = NodeConnection.on_reply
 
