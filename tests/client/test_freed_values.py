@@ -5,6 +5,7 @@ import gc
 
 import pytest
 
+from kvstore import independent
 from kvstore.client.rpc.batching import READ_BATCHERS_MAX, Batcher
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.write_requests import SingleWrites
@@ -69,12 +70,13 @@ def test_a_denied_put_frees_its_value(monkeypatch):
 def test_writes_do_not_pile_up_behind_an_open_transaction():
     async def write(db):
         async with db.transaction(strategy="pessimistic") as transaction:
-            await transaction.get_for_update("locked")
-            for _ in range(200):
-                await db.put("k", b"v")
-            assert db._runtime.operation_ids.answered_below() == 1
-            gc.collect()
-            return sum(type(each) is SingleWrites and each.operation_ids is ids for each in gc.get_objects())
+            with independent():
+                await transaction.get_for_update("locked")
+                for _ in range(200):
+                    await db.put("k", b"v")
+                assert db._runtime.operation_ids.answered_below() == 1
+                gc.collect()
+                return sum(type(each) is SingleWrites and each.operation_ids is ids for each in gc.get_objects())
 
     with SimCluster(seed=1) as cluster:
         db = cluster.async_client()

@@ -14,7 +14,7 @@ class AsyncJoinedCall:
     def __init__(self, savepoint: Savepoint, scope: Scope) -> None:
         self._savepoint = savepoint
         self._scope = scope
-        """Its caller may be a block, which allows plain calls, or a thread that knows no scope."""
+        """Its caller may be a thread that knows no scope."""
         self._around = current_savepoint.get()
 
     async def __aenter__(self) -> None:

@@ -12,7 +12,7 @@
 `leases.py` renews its locks, and `read_ahead.py` fetches many of its keys together.
 `causal.py` and `causal_requests.py` have the attempts and requests of the level `causal`.
 `callers.py` identifies the task or thread that makes a call.
-`scopes.py` refuses the calls that bypass the transaction of a function, with the help of `corrected_call.py`.
+`scopes.py` refuses the calls that bypass a function's or block's transaction, with the help of `corrected_call.py`.
 `joining.py` finds the transaction that such a function is given, and `savepoints.py` makes that call atomic.
 
 Nothing is written before the commit, so a client that stops in the middle leaves no partial writes. The transaction

@@ -92,7 +92,6 @@ class TransactionScan(_CommittedRows):
         """Extend the recorded range to the last of these rows, or to the end if the range has no further key."""
         attempt = self.attempt
         attempt.check()  # a commit that has begun meanwhile does not validate these rows
-        attempt.read_until = max(attempt.read_until, attempt.runtime.latest_timestamp)
 
         is_at_limit = self._asked.limit > 0 and not self._left
         self._is_recorded = not found or (self.has_ended and not is_at_limit)

@@ -1,12 +1,15 @@
-"""Keeps the calls of a transactional function inside its transaction.
+"""Keeps the calls of a transactional function or a `with` block inside its transaction.
 
-Such a function may run many times. A write without `tx` would be repeated, and a read without `tx` is not validated.
-So its client refuses both before it sends anything, unless the application has marked them with `independent`.
+A write without `tx` would outlast a rollback, and be repeated in each attempt. A read without `tx` is not validated.
+So the client refuses both before it sends anything, unless the application has marked them with `independent`.
 """
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import AsyncGeneratorType, FrameType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final
+from weakref import ref
 
 from kvstore.client.transactions.callers import open_scopes
 from kvstore.client.transactions.corrected_call import call_with_tx
@@ -14,45 +17,94 @@ from kvstore.core.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from kvstore.client.aio.view import KeyspaceView
+    from kvstore.client.transactions.attempt import Attempt
 
+type _Generator = GeneratorType[Any, Any, Any] | AsyncGeneratorType[Any, Any]
 _OR_INDEPENDENT: Final = "If it should take effect by itself, put it into `with kvstore.independent():`"
 
 
 class Scope:
-    """A `with` block or a function that uses one attempt. The tasks that it starts keep it in their contexts."""
+    """One call of a transactional function. The tasks that it starts keep it in their contexts."""
 
-    def __init__(self, view: "KeyspaceView[Any]", tx_class: type | None = None, *, has_retries: bool = False) -> None:
-        """`tx_class` is that of the transaction which a function gets. A block has none."""
+    kind = "transactional function"
+
+    def __init__(self, view: "KeyspaceView[Any]", tx_class: type) -> None:
         self.view = view
         self.tx_class = tx_class
         self.is_open = True
-        self.refuses_plain_calls = tx_class is not None
-        self._has_retries = has_retries
-        self._has_independent_calls = False
+        self._has_failed = False
 
     @property
-    def may_run_again(self) -> bool:
-        """Whether a further attempt is allowed, and would repeat no call outside the transaction."""
-        return self._has_retries and not self._has_independent_calls
+    def is_over(self) -> bool:
+        """Whether it will refuse no further call. The tasks of a failed attempt must never write: the next one starts
+        its own.
+        """
+        return not (self.is_open or self._has_failed)
 
-    def note_independent_call(self) -> None:
-        self._has_independent_calls = True
+    @property
+    def refuses_plain_calls(self) -> bool:
+        return not self.is_over
 
     def enter(self) -> None:
         # Tasks that each start the next one inside a transaction would otherwise collect scopes without bound.
-        around = (each for each in open_scopes.get() if each is None or each.is_open or each.refuses_plain_calls)
+        around = (each for each in open_scopes.get() if each is None or not each.is_over)
         open_scopes.set((*around, self))
 
     def leave(self, *, has_failed: bool) -> None:
         open_scopes.set(tuple(scope for scope in open_scopes.get() if scope is not self))
         self.is_open = False
-        # The next attempt starts its own tasks, so those of a failed one must never write.
-        self.refuses_plain_calls &= has_failed
+        self._has_failed = has_failed
+
+
+class BlockScope(Scope):
+    """A `with` block. It is created by the method that enters the block."""
+
+    kind = "transaction's block"
+
+    def __init__(self, view: "KeyspaceView[Any]", tx_class: type, attempt: "Attempt") -> None:
+        super().__init__(view, tx_class)
+        # Both are weak: a generator that its caller has dropped must end, and with it the block.
+        self._attempt = ref(attempt)
+        generator = _generator_around(sys._getframe(2))  # noqa: SLF001
+        self._generator = generator and ref(generator)
+
+    @property
+    def is_over(self) -> bool:
+        """A block runs only once, so nothing is left to protect after its commit or rollback."""
+        attempt = self._attempt()
+        return not self.is_open or attempt is None or attempt.end_state not in ("", "may be committed")
+
+    @property
+    def refuses_plain_calls(self) -> bool:
+        """A generator shares its context with its caller, whose calls are not inside the block.
+
+        Once the block has written, they are refused all the same: the generator may have yielded `tx` itself.
+        """
+        attempt = self._attempt()
+        if attempt is None or self.is_over:
+            return False
+        return self._generator is None or _is_running(self._generator()) or bool(attempt.read_write_set.writes)
+
+
+def _generator_around(frame: FrameType) -> _Generator | None:
+    """Return the generator whose `with` statement runs in this frame, if there is one."""
+    # A `@contextmanager` is suspended while the block runs. That block and an ExitStack's are those of their callers.
+    while frame.f_back and "contextlib" in (frame.f_globals.get("__name__"), frame.f_back.f_globals.get("__name__")):
+        frame = frame.f_back
+    generator = frame.f_generator
+    return generator if isinstance(generator, GeneratorType | AsyncGeneratorType) else None
+
+
+def _is_running(generator: _Generator | None) -> bool:
+    if isinstance(generator, GeneratorType):
+        return generator.gi_running
+    return generator is not None and generator.ag_running  # also while it awaits
 
 
 @contextmanager
 def independent() -> Iterator[None]:
-    """Allow calls without `tx` in a transactional function. They take effect in each attempt, even in a failed one.
+    """Allow calls without `tx` in a transaction's function or block. They take effect in each attempt, even in a failed
+    one.
 
         @db.transactional
         def log_in(tx, user, password):
@@ -60,6 +112,8 @@ def independent() -> Iterator[None]:
                 with kvstore.independent():
                     db.increment(f"failures:{user}")
                 raise PermissionError(user)
+
+    A logging handler that writes to the store needs it in its `emit`.
 
     Do not write keys that the transaction uses: it would conflict, and then wait for its own lock until the timeout.
     """
@@ -71,12 +125,14 @@ def independent() -> Iterator[None]:
 
 
 def check_plain_call(view: "KeyspaceView[Any]", corrected: str | None = None) -> None:
-    """Raise InvalidRequest if a call on this view bypasses a transactional function around it.
+    """Raise InvalidRequest if a call on this view bypasses a transaction around it.
 
     `corrected` is the call with `tx`, if it is no method of a transaction; empty if there is none.
     """
-    for scope in _binding_scopes(view):
-        if not scope.refuses_plain_calls:
+    for scope in reversed(open_scopes.get()):
+        if scope is None:  # an `independent` block
+            return
+        if scope.view.runtime is not view.runtime or not scope.refuses_plain_calls:
             continue
         if not scope.is_open:
             raise InvalidRequest(
@@ -85,31 +141,8 @@ def check_plain_call(view: "KeyspaceView[Any]", corrected: str | None = None) ->
             )
 
         corrected = call_with_tx(view, scope.view, scope.tx_class) if corrected is None else corrected
-        step = f"write {corrected}" if corrected else "make this call before or after the function"
+        step = f"write {corrected}" if corrected else "make this call before or after the transaction"
         raise InvalidRequest(
-            f"a transactional function may run again, so it reaches data only through its tx; nothing was sent: "
-            f"{step}. {_OR_INDEPENDENT}"
+            f"a {scope.kind} reaches data only through its tx, because other calls are neither validated nor rolled "
+            f"back; nothing was sent: {step}. {_OR_INDEPENDENT}"
         )
-
-
-def check_outermost(view: "KeyspaceView[Any]", function: str) -> None:
-    """Raise InvalidRequest if a transactional function is called inside a transaction that it was not given."""
-    if any(scope.is_open for scope in _binding_scopes(view)):
-        raise InvalidRequest(
-            f"{function} is called inside a transaction, but would commit without it; nothing was sent: "
-            f"write {function}(tx, …). {_OR_INDEPENDENT}"
-        )
-
-
-def _binding_scopes(view: "KeyspaceView[Any]") -> Iterator[Scope]:
-    """Yield the scopes of the view's client from the inside out, up to an `independent` block."""
-    is_independent = False
-    for scope in reversed(open_scopes.get()):
-        if scope is None:
-            is_independent = True
-        elif scope.view.runtime is not view.runtime:
-            continue
-        elif is_independent:
-            scope.note_independent_call()
-        else:
-            yield scope

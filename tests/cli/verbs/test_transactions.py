@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import kvstore
+from kvstore import independent
 from kvstore.cli.shell.prompt import prompt_text
 from kvstore.cli.shell.scripts import run_commands
 from tests.support.cli.fake_client import CommandLine
@@ -134,7 +135,7 @@ def test_txn(line: CommandLine, db: kvstore.Client, tmp_path: Path) -> None:
 
 
 def test_an_error_before_the_commit_writes_nothing(line: CommandLine, db: kvstore.Client) -> None:
-    with db.transaction(strategy="pessimistic") as tx:
+    with db.transaction(strategy="pessimistic") as tx, independent():
         tx.put("a", b"1")
         run = line("txn", "pessimistic", "--timeout", "100ms", stdin=b"put a 2\n")
         assert run.code == 6 and "a could not be locked before the deadline" in run.err

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 import kvstore
+from kvstore import independent
 from kvstore.client.aio import document_search
 from kvstore.core import errors
 from kvstore.node.node import Node
@@ -115,7 +116,7 @@ def test_a_page_reads_no_more_in_a_larger_collection(db, users, monkeypatch):
 @pytest.mark.parametrize("order", [list, reversed])
 def test_find_reads_the_most_selective_index_and_conflicts_only_there(db, users, order):
     fill(db, {b"%03d" % number: User(None, "Oslo", [str(number)]) for number in range(100)})
-    with db.transaction(strategy="optimistic") as tx:
+    with db.transaction(strategy="optimistic") as tx, independent():
         before = tx.remaining().operations
         assert list(tx.documents("u/", User).find(**dict(order([("city", "Oslo"), ("tags", "77")])))) == [b"077"]
         assert before - tx.remaining().operations < 10
@@ -127,7 +128,7 @@ def test_find_reads_the_most_selective_index_and_conflicts_only_there(db, users,
 @pytest.mark.detects("pages-of-documents-are-validated")
 def test_a_new_document_in_a_page_fails_its_transaction(db, users):
     users.put("b", User("Bob"))
-    with pytest.raises(errors.TransactionConflict), db.transaction(strategy="optimistic") as tx:
+    with pytest.raises(errors.TransactionConflict), db.transaction(strategy="optimistic") as tx, independent():
         assert list(tx.documents("u/", User).page({"city": "Oslo"})) == [b"b"]
         users.put("a", User("Ada"))
         tx.put("count", b"1")
@@ -207,6 +208,6 @@ def test_a_synchronous_change_runs_on_its_own_thread_and_may_use_the_client(tmp_
     with kvstore.open(tmp_path) as db:
         db.put("name", b"Ada")
         db.documents("u/", User).update("a", change)
-        with db.transaction() as tx:
+        with db.transaction() as tx, independent():
             tx.documents("u/", User).update("b", change)
         assert db.documents("u/", User).page() == {b"a": User("Ada"), b"b": User("Ada")}

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 import kvstore
-from kvstore import JobCounts, codecs
+from kvstore import JobCounts, codecs, independent
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.deadlines import clocks
 from kvstore.client.recipes import job_search
@@ -87,7 +87,7 @@ def test_a_job_is_added_and_finished_only_if_the_transaction_commits(cluster):
     client.create_keyspace("other", partitions=1)
     other = client.keyspace("other").space("elsewhere/")
     queue = client.queue("q", backoff=0)
-    with other.transaction() as tx:
+    with other.transaction() as tx, independent():
         queue.put(b"first", tx=tx)
         assert queue.take(timeout=0) is None
     with pytest.raises(KeyError), queue.take() as job, other.transaction() as tx:
@@ -106,7 +106,7 @@ def test_the_transaction_of_a_late_worker_fails(db, level):
     queue = db.queue("q", visibility=1)
     queue.put(1)
     late = queue.take()
-    with pytest.raises(errors.TransactionConflict), db.transaction(level=level) as tx:
+    with pytest.raises(errors.TransactionConflict), db.transaction(level=level) as tx, independent():
         late.finish(tx=tx)
         queue.take(timeout=2)
     with pytest.raises(errors.LockLost), db.transaction(level=level) as tx:

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from kvstore import independent
 from kvstore.client.rpc import bulk, scan
 from kvstore.client.rpc.read_requests import ScanPageCall
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
@@ -230,11 +231,12 @@ def test_a_few_writes_do_not_wait_for_the_locked_key_of_another_caller(cluster, 
     async def work(db):
         free = dict.fromkeys([*neighbours(db, b"key:00"), *others], b"free")
         async with db.transaction(strategy="pessimistic") as tx:
-            await tx.get_for_update(b"key:00")
-            waiting = []
-            for value in (b"first", b"second"):  # the second time, calls do not span
-                waiting.append(asyncio.create_task(db.put(b"key:00", value)))
-                await asyncio.create_task(db.put_many(free, timeout=0.2))
+            with independent():
+                await tx.get_for_update(b"key:00")
+                waiting = []
+                for value in (b"first", b"second"):  # the second time, calls do not span
+                    waiting.append(asyncio.create_task(db.put(b"key:00", value)))
+                    await asyncio.create_task(db.put_many(free, timeout=0.2))
         await asyncio.gather(*waiting)
         assert await db.get(b"key:00") == b"second"
 
@@ -317,10 +319,11 @@ def test_the_writes_of_a_key_keep_their_order_around_those_of_another_caller(clu
     async def work(db):
         key, other = neighbours(db, b"key:00")[:2]
         async with db.transaction(strategy="pessimistic") as tx:
-            await tx.get_for_update(b"key:00")
-            free = db.put_many({other: b""}, timeout=0.1)
-            writes = asyncio.gather(db.put(b"key:00", b""), db.put(key, b"first"), free, db.put(key, b"second"))
-            await asyncio.sleep(0.2)
+            with independent():
+                await tx.get_for_update(b"key:00")
+                free = db.put_many({other: b""}, timeout=0.1)
+                writes = asyncio.gather(db.put(b"key:00", b""), db.put(key, b"first"), free, db.put(key, b"second"))
+                await asyncio.sleep(0.2)
         await writes
         assert await db.get(key) == b"second"
 

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvstore import independent
 from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
 from kvstore.client.rpc.routing import Route
 from kvstore.clocks.encoding import decode_context, encode_context
@@ -95,17 +96,18 @@ def test_a_locked_key_delays_no_other(way):
         db = client.keyspace("k")
         writer = db.session() if way == "session" else db
         async with db.transaction(strategy="pessimistic") as tx:
-            await tx.get_for_update(KEYS[0])
-            await tx.get_for_update(KEYS[7])
-            ends = await asyncio.gather(*(writer.put(key, b"v", timeout=1) for key in KEYS), return_exceptions=True)
-            assert [nth for nth, end in enumerate(ends) if isinstance(end, Exception)] == [0, 7]
-            assert ends[1:7] == (await stored_versions(db))[1:7]
-            for keys in (KEYS, KEYS[:9]):
-                with pytest.raises(DeadlineExceeded) as bulk:
-                    await writer.put_many(dict.fromkeys(keys, b"w"), timeout=1)
-                assert set(bulk.value.failed) == {KEYS[0], KEYS[7]}
-            waiting = asyncio.gather(*(writer.put(key, b"%d" % turn) for turn in range(3) for key in KEYS))
-            await asyncio.sleep(0.1)
+            with independent():
+                await tx.get_for_update(KEYS[0])
+                await tx.get_for_update(KEYS[7])
+                ends = await asyncio.gather(*(writer.put(key, b"v", timeout=1) for key in KEYS), return_exceptions=True)
+                assert [nth for nth, end in enumerate(ends) if isinstance(end, Exception)] == [0, 7]
+                assert ends[1:7] == (await stored_versions(db))[1:7]
+                for keys in (KEYS, KEYS[:9]):
+                    with pytest.raises(DeadlineExceeded) as bulk:
+                        await writer.put_many(dict.fromkeys(keys, b"w"), timeout=1)
+                    assert set(bulk.value.failed) == {KEYS[0], KEYS[7]}
+                waiting = asyncio.gather(*(writer.put(key, b"%d" % turn) for turn in range(3) for key in KEYS))
+                await asyncio.sleep(0.1)
         await waiting
         assert await db.get_many(KEYS) == dict.fromkeys(KEYS, b"2")
         limit = client._runtime.in_flight_limit
@@ -118,12 +120,13 @@ def test_a_locked_key_delays_no_other(way):
 def test_calls_still_span_after_a_locked_key(calls):
     async def work(db):
         async with db.transaction(strategy="pessimistic") as tx:
-            await tx.get_for_update(KEYS[0])
-            calls.clear()
-            locked, *free = (asyncio.ensure_future(db.put(key, b"v")) for key in KEYS)
-            await asyncio.gather(*free)
-            await db.put_many(dict.fromkeys(KEYS[1:], b"w"))
-            assert calls == [(True, True), (True, True), (True, False), (True, True)]
+            with independent():
+                await tx.get_for_update(KEYS[0])
+                calls.clear()
+                locked, *free = (asyncio.ensure_future(db.put(key, b"v")) for key in KEYS)
+                await asyncio.gather(*free)
+                await db.put_many(dict.fromkeys(KEYS[1:], b"w"))
+                assert calls == [(True, True), (True, True), (True, False), (True, True)]
         await locked
 
     with SimCluster(seed=3) as cluster:
@@ -140,10 +143,11 @@ def test_an_atomic_batch_waits_for_a_locked_key():
         await client.create_keyspace("one", partitions=1)
         db = client.keyspace("one")
         async with db.transaction(strategy="pessimistic") as tx:
-            await tx.get_for_update("locked")
-            waiting = asyncio.ensure_future(write(db))
-            await asyncio.sleep(0.5)
-            assert await db.get("free") is None
+            with independent():
+                await tx.get_for_update("locked")
+                waiting = asyncio.ensure_future(write(db))
+                await asyncio.sleep(0.5)
+                assert await db.get("free") is None
         await waiting
         assert await db.get("free") == b"v"
 

@@ -5,6 +5,7 @@ import gc
 
 import pytest
 
+from kvstore import independent
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.requests import Commits, LockBatch, LockedReads, TransactionEnd
@@ -237,10 +238,11 @@ def test_pessimistic_transactions_take_one_call_for_their_locks_and_one_for_thei
 def test_only_the_read_of_a_locked_key_waits(cluster, locks):
     async def work(db):
         async with db.transaction(strategy="pessimistic") as holder:
-            await holder.put(PAIRS[0][0], b"held ")
-            waiting, *others = [asyncio.create_task(append(db, key)) for key, _ in PAIRS]
-            await asyncio.gather(*others)
-            assert not waiting.done()
+            with independent():
+                await holder.put(PAIRS[0][0], b"held ")
+                waiting, *others = [asyncio.create_task(append(db, key)) for key, _ in PAIRS]
+                await asyncio.gather(*others)
+                assert not waiting.done()
         await waiting
         assert await db.get(PAIRS[0][0]) == b"held x"
 
@@ -292,11 +294,12 @@ def test_a_commit_ends_the_lock_request_of_a_cancelled_read_in_another_partition
         partition_ids = {(await db.where(key)).group: key for key, _ in PAIRS}
         locked, written = list(partition_ids.values())[:2]
         async with db.transaction(strategy="pessimistic") as holder:
-            await holder.get_for_update(locked)
-            async with db.transaction(strategy="pessimistic") as tx:
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(tx.get_for_update(locked), 0.2)
-                await tx.put(written, b"")
+            with independent():
+                await holder.get_for_update(locked)
+                async with db.transaction(strategy="pessimistic") as tx:
+                    with pytest.raises(TimeoutError):
+                        await asyncio.wait_for(tx.get_for_update(locked), 0.2)
+                    await tx.put(written, b"")
         await asyncio.sleep(0.1)
         await db.put(locked, b"", timeout=1)
 

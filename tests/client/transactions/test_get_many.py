@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvstore import independent
 from kvstore.errors import DeadlineExceeded, TransactionConflict
 from kvstore.testing import SimCluster
 from tests.support.costs.counting import counting_steps
@@ -55,7 +56,7 @@ def test_later_keys_are_of_the_same_snapshot(nodes, level):
 
 def test_the_commit_validates_every_key(cluster):
     db = filled(cluster)
-    with pytest.raises(TransactionConflict), db.transaction() as tx:
+    with pytest.raises(TransactionConflict), db.transaction() as tx, independent():
         tx.get_many(KEYS)
         db.put(KEYS[-1], b"new")
         tx.put("sum", b"40")

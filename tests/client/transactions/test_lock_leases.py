@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvstore import independent
 from kvstore.client.aio.transaction import AsyncTransaction, begin_attempt
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Precedence
 from kvstore.client.transactions.leases import FIRST_LEASE_S, LeasedAttempt
@@ -18,11 +19,14 @@ def test_the_lock_of_a_range_is_renewed_until_the_transaction_ends():
         earlier = Precedence(1, frozenset({("k", b"a:1")}))
         attempt = begin_attempt(space._view, "pessimistic", "serializable", None, earlier)
         async with AsyncTransaction(space._view, attempt) as tx:
-            assert not [key async for key in tx.scan("a:")]
-            await tx.put("a:1", b"")
-            await asyncio.sleep(2 * attempt.lease_s)
-            puts = [space.put(key, b"", timeout=0.2) for key in keys]
-            assert {type(each) for each in await asyncio.gather(*puts, return_exceptions=True)} == {DeadlineExceeded}
+            with independent():
+                assert not [key async for key in tx.scan("a:")]
+                await tx.put("a:1", b"")
+                await asyncio.sleep(2 * attempt.lease_s)
+                puts = [space.put(key, b"", timeout=0.2) for key in keys]
+                assert {type(each) for each in await asyncio.gather(*puts, return_exceptions=True)} == {
+                    DeadlineExceeded
+                }
         await space.put_many(dict.fromkeys(keys, b""), timeout=0.2)
 
     with SimCluster(seed=1) as cluster:

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvstore import independent
 from kvstore.errors import DeadlineExceeded, TransactionConflict
 from kvstore.node.leader.group.apply_budget import range_rows
 from kvstore.node.leader.group.proposals import Proposals
@@ -50,13 +51,14 @@ def test_waiting_transactions_cost_other_writes_nothing(cluster, monkeypatch):
 
     async def main():
         async with cluster.db.transaction(strategy="pessimistic") as holder:
-            await holder.put("hot", b"new")
-            waiting = asyncio.gather(*[wait_and_read(cluster.db) for _ in range(100)])
-            await asyncio.sleep(0.2)
-            acquired = count_calls(monkeypatch, LockTable, "acquire")
-            for number in range(20):
-                await cluster.db.put(f"other:{number}", b"")
-            assert len(acquired) < 50 and not waiting.done()
+            with independent():
+                await holder.put("hot", b"new")
+                waiting = asyncio.gather(*[wait_and_read(cluster.db) for _ in range(100)])
+                await asyncio.sleep(0.2)
+                acquired = count_calls(monkeypatch, LockTable, "acquire")
+                for number in range(20):
+                    await cluster.db.put(f"other:{number}", b"")
+                assert len(acquired) < 50 and not waiting.done()
         return await waiting
 
     assert cluster.run(main()) == [b"new"] * 100

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvstore import independent
 from kvstore.core.errors import TransactionConflict
 from kvstore.faults import ClockJump, NetworkFaults, Weather, between
 from kvstore.testing import SimCluster
@@ -20,7 +21,7 @@ def db():
 
 
 def read_during_write(db, *, scans=False, also=None):
-    with db.transaction() as tx:
+    with db.transaction() as tx, independent():
         tx.get(KEYS[0])
         db.put_many(dict.fromkeys(KEYS, b"new"))
         if also is not None:
@@ -34,7 +35,7 @@ def test_reads_in_a_keyspace_of_one_group_do_not_conflict(db, scans):
 
 
 def test_reads_are_validated_after_get_for_update(db):
-    with pytest.raises(TransactionConflict), db.transaction() as tx:
+    with pytest.raises(TransactionConflict), db.transaction() as tx, independent():
         tx.get_for_update(KEYS[0])
         tx.get(KEYS[1])
         db.put(KEYS[0], b"new")
@@ -61,13 +62,14 @@ def test_reads_whose_locks_were_lost_are_validated_although_the_transaction_has_
         db = client.keyspace("k")
         await db.put_many(dict.fromkeys(KEYS, b"old"))
         async with db.transaction(strategy="pessimistic") as tx:
-            attempt, deadline = tx._attempt, tx._view.deadline(None)
-            await attempt.now_ms(await db._view.route(deadline), KEYS[0], deadline)
-            await tx.get(KEYS[0])
-            place = await db.where(KEYS[0])
-            await client.transfer_leader(place.group, place.replicas[1].id)
-            await db.put_many(dict.fromkeys(KEYS, b"new"))
-            await tx.get(KEYS[1])
+            with independent():
+                attempt, deadline = tx._attempt, tx._view.deadline(None)
+                await attempt.now_ms(await db._view.route(deadline), KEYS[0], deadline)
+                await tx.get(KEYS[0])
+                place = await db.where(KEYS[0])
+                await client.transfer_leader(place.group, place.replicas[1].id)
+                await db.put_many(dict.fromkeys(KEYS, b"new"))
+                await tx.get(KEYS[1])
 
     with SimCluster(seed=1) as cluster, pytest.raises(TransactionConflict):
         cluster.run(work(cluster.async_client()))
@@ -104,7 +106,7 @@ def test_reads_in_one_partition_do_not_conflict_although_the_keyspace_has_two_gr
     moved = db.where(KEYS[1])
     db.hand_over(moved.group, moved.replicas[1].id)
     same = [key for key in (b"near:%d" % i for i in range(100)) if db.where(key).partition == moved.partition]
-    with db.transaction() as tx:
+    with db.transaction() as tx, independent():
         tx.get(same[0])
         db.put_many(dict.fromkeys(same, b"new"))
         assert not any(map(tx.get, same))

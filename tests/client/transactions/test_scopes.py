@@ -1,8 +1,8 @@
-"""A transactional function reaches data only through its `tx`."""
+"""A transactional function or a block reaches data only through its `tx`."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from inspect import getattr_static, isfunction
 
 import pytest
@@ -13,7 +13,7 @@ from kvstore.client.sync.space import Space
 from kvstore.errors import InvalidRequest
 from kvstore.testing import SimCluster
 
-ELSEWHERE = "make this call before or after the function"
+ELSEWHERE = "make this call before or after the transaction"
 
 
 @pytest.fixture
@@ -90,15 +90,30 @@ def test_each_method_of_a_space_is_decided():
     assert methods <= {*REFUSED, *" ".join(NOT_TRIED.values()).split()}
 
 
-@pytest.mark.detects("function-uses-only-tx")
-def test_a_call_without_tx_is_refused_and_the_error_shows_the_corrected_one(db):
+def in_function(db, call):
+    db.run_transaction(lambda tx: call(db))
+
+
+def in_block(db, call):
+    with db.transaction():
+        call(db)
+
+
+@pytest.mark.parametrize(
+    "inside",
+    [
+        pytest.param(in_function, marks=pytest.mark.detects("function-uses-only-tx")),
+        pytest.param(in_block, marks=pytest.mark.detects("block-uses-only-tx")),
+    ],
+)
+def test_a_call_without_tx_is_refused_and_the_error_shows_the_corrected_one(db, inside):
     db.create_keyspace("log")
     db.create_keyspace("carts", mode="leaderless")
     db.keyspace("carts").get("a")
     wrong = {}
     for name, (call, corrected) in REFUSED.items():
         with pytest.raises(InvalidRequest, match=r"nothing was sent.*kvstore\.independent") as refused:
-            db.run_transaction(lambda tx, call: call(db), call)
+            inside(db, call)
         if corrected not in str(refused.value):
             wrong[name] = str(refused.value)
     assert not wrong
@@ -113,13 +128,13 @@ def test_an_embedded_database_refuses_the_reads_that_need_no_request(tmp_path):
         assert db.get("a") is None
 
 
-def test_an_independent_call_takes_effect_once_although_the_function_raises_on_its_key(db):
+def test_an_independent_call_takes_effect_although_the_function_raises(db):
     db.create_keyspace("users")
 
     @db.transactional
     def log_in(tx):
         tx.keyspace("users").get("password")
-        tx.get("failures")
+        tx.get("is_locked")
         with kvstore.independent():
             db.increment("failures")
         raise PermissionError
@@ -129,15 +144,89 @@ def test_an_independent_call_takes_effect_once_although_the_function_raises_on_i
     assert db.get("failures") == b"1"
 
 
-def test_a_block_allows_plain_calls_but_no_function_without_tx(db):
+def test_a_block_allows_independent_calls_and_all_calls_after_its_end(db):
     add = db.transactional(lambda tx: tx.increment("a"))
-    with db.transaction():
-        db.put("b", b"1")
-        with pytest.raises(InvalidRequest, match=r"\(tx, …\)"):
+    for end in ("commit", "rollback"):
+        with db.transaction() as tx:
+            with kvstore.independent():
+                add()
+            getattr(tx, end)()
             add()
-        with kvstore.independent():
-            add()
-    assert add() == 2
+    assert add() == 5
+
+
+def test_the_task_of_a_block_is_refused_only_while_the_block_is_open(cluster):
+    db = cluster.async_client()
+
+    async def add_later():
+        await asyncio.sleep(5)
+        return await db.increment("a")
+
+    async def main():
+        with pytest.raises(InvalidRequest, match="nothing was sent"):
+            async with db.transaction():
+                later = asyncio.create_task(add_later())
+                await asyncio.gather(db.increment("a"))
+        return await later
+
+    assert cluster.run(main()) == 1
+
+
+@pytest.mark.parametrize("level", ["serializable", "snapshot"])
+def test_the_block_of_a_generator_binds_its_own_code_but_not_its_caller(db, level):
+    def users():
+        with db.transaction(level=level) as tx:
+            for key in tx.scan("user:", keys_only=True):
+                yield key
+                with pytest.raises(InvalidRequest, match=r"write tx\.get\("):
+                    db.get(key)
+
+    db.put_many({"user:1": b"", "user:2": b""})
+    for key in users():
+        db.run_transaction(lambda tx, key: tx.put(b"seen:" + key, b""), key)
+        db.increment("users")
+    assert db.get("users") == b"2"
+
+
+def test_the_block_of_an_asynchronous_generator_binds_it_across_an_await(cluster):
+    db = cluster.async_client()
+
+    async def values():
+        async with db.transaction() as tx:
+            yield await tx.get("a")
+            await asyncio.gather(db.put("b", b""))
+
+    async def main():
+        with pytest.raises(InvalidRequest, match="nothing was sent"):
+            async for _ in values():
+                await db.put("a", b"")
+        return await db.get_many(["a", "b"])
+
+    assert cluster.run(main()) == {"a": b""}
+
+
+def test_a_generator_that_its_caller_drops_ends_its_block(db):
+    def values():
+        with db.transaction(strategy="pessimistic") as tx:
+            yield tx.get_for_update("a")
+
+    for _ in values():
+        break
+    db.put("a", b"", timeout=1)
+
+
+def test_the_rule_holds_where_a_generator_has_passed_its_transaction_on(db):
+    def transactions():
+        with db.transaction() as tx:
+            yield tx
+
+    with contextmanager(transactions)(), pytest.raises(InvalidRequest, match="nothing was sent"):
+        db.put("a", b"")
+    for tx in transactions():
+        tx.put("b", b"")
+        with pytest.raises(InvalidRequest, match="nothing was sent"):
+            db.put("a", b"")
+    assert db.get_many(["a", "b"]) == {"b": b""}
 
 
 def test_a_joined_function_has_the_rule_for_its_own_keys_also_in_a_block_or_a_thread_pool(tmp_path):

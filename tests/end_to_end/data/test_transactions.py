@@ -15,6 +15,7 @@ from chaos.checkers.isolation.check import check_lists
 from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.verdict import Answer
 from chaos.history import HistoryRecorder, Outcome
+from kvstore import independent
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.transaction import Transaction
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, TransactionConflict, WrongMode, WrongType
@@ -55,7 +56,7 @@ def test_a_transaction_that_scans_and_writes_commits_although_a_put_follows_each
 def test_everything_over_partitions_and_keyspaces(db: Client, strategy: str, level: str) -> None:
     space = db.space(f"{strategy}:{level}:")
     space.put_many({f"old:{number}": b"%d" % number for number in range(20)})
-    with space.transaction(strategy=strategy, level=level) as tx:
+    with space.transaction(strategy=strategy, level=level) as tx, independent():
         assert tx.get("old:3") == b"3" and tx.get_for_update("old:4") == b"4" and tx.get("none") is None
         tx.put("new", b"1", ttl=600)
         tx.delete("old:3")
