@@ -5,15 +5,19 @@ from kvstore.client.times import Ttl
 from kvstore.core.errors import InvalidRequest
 
 
-def check_expiry_is_chosen(info: KeyspaceInfo, key: bytes, ttl: Ttl | None, keep_ttl: bool | None) -> None:
-    """Raise InvalidRequest unless the call or the keyspace decides on the next expiry of a key that has one.
+def keeps_expiry(info: KeyspaceInfo, key: bytes, expires: bool, ttl: Ttl | None, keep_ttl: bool | None) -> bool:
+    """Return whether the new value of an existing key takes over its expiry, or its lack of one.
 
-    No default is right: a session must keep its expiry, and a sign-up must lose it when it is confirmed.
+    Raises InvalidRequest if the key `expires`, and the call has not chosen. No default is right then: a session must
+    keep its expiry, and a sign-up must lose it when it is confirmed.
     """
-    is_decided_by_keyspace = info.ttl_ms or info.merges  # a CRDT keeps its expiry by itself
-    if ttl is None and keep_ttl is None and not is_decided_by_keyspace:
+    if ttl is not None or keep_ttl is not None or info.merges:  # a CRDT keeps its expiry by itself
+        return bool(keep_ttl)
+    if expires:
+        replaced = "to begin the keyspace's default ttl again" if info.ttl_ms else "to remove it"
         raise InvalidRequest(
             f"{key!r} expires, and the call does not say whether the new value does; nothing was written: pass "
-            "keep_ttl=True to keep the expiry, ttl=… for a new one, or keep_ttl=False to remove it",
+            f"keep_ttl=True to keep the expiry, ttl=… for a new one, or keep_ttl=False {replaced}",
             key=key,
         )
+    return bool(info.ttl_ms)  # a plain put would give it the default ttl

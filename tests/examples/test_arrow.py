@@ -285,3 +285,34 @@ def test_maps_of_nanoseconds_are_kept_or_refused(db):
 def test_a_key_column_that_is_not_unique_is_reported(db, caplog):
     assert db.write_arrow(pa.table({"key": ["a", "b", "a"], "value": ["1", "2", "3"]})) == 3
     assert "3 rows have 2 keys" in caplog.text and db.get("a") == b"3"
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_a_table_changes_an_expiry_only_as_the_call_says(client, mode):
+    sessions = new_keyspace(client, mode=mode).space(codec=codecs.text)
+    sessions.put("ada", "old", ttl="1h")
+    sessions.put("bob", "old")
+    before = sessions.read("ada")
+    table = pa.table({"key": ["ada", "bob", "eve"], "value": ["new"] * 3})
+
+    def expiries():
+        return [record.expires for record in sessions.scan_records()]
+
+    with pytest.raises(errors.InvalidRequest, match=r"b'ada' expires.*nothing was written.*keep_ttl=True"):
+        sessions.write_arrow(table)
+    assert dict(sessions.scan()) == {b"ada": "old", b"bob": "old"}
+
+    sessions.write_arrow(table, keep_ttl=True, ttl="1m")
+    ada, bob, eve = expiries()
+    assert (ada, bob) == (before.expires, None) and eve < ada
+    assert [value for _, value in sessions.scan()] == ["new"] * 3
+    sessions.write_arrow(table, keep_ttl=False)
+    assert expiries() == [None] * 3
+
+
+def test_a_refusal_says_if_earlier_rows_were_written(db):
+    db.put("last", b"", ttl="1h")
+    batches = [pa.record_batch({"key": [key], "value": [b"new"]}) for key in ("first", "last")]
+    with pytest.raises(errors.InvalidRequest, match="only earlier rows were written"):
+        db.write_arrow(pa.Table.from_batches(batches))
+    assert dict(db.scan()) == {b"first": b"new", b"last": b""}

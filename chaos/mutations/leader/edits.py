@@ -68,7 +68,7 @@ RULES = (
     Rule(
         "updates-choose-their-expiry",
         "An update of a key that expires is refused unless the call says what becomes of the expiry.",
-        replace_with(data_space, "check_expiry_is_chosen", lambda info, key, ttl, keep_ttl: None),
+        replace_with(data_space, "keeps_expiry", lambda info, key, expires, ttl, keep_ttl: bool(keep_ttl)),
     ),
     Rule(
         "marked-strings-are-escaped",

@@ -14,10 +14,11 @@ from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import AS_JSON, VALUE, columns_of, fields_of, rows_of, type_of_codec
 from kvstore.client.arrow.portable import PortableSpace
 from kvstore.client.distinct_keys import DistinctKeys
+from kvstore.client.kept_expiry import keeps_expiry
 from kvstore.client.keys import encode_key
 from kvstore.client.pydantic_models import convert_model, has_dataclasses, validate_dataclasses
 from kvstore.client.sync.space import Space
-from kvstore.client.times import Ttl
+from kvstore.client.times import Ttl, expires_ms_of
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.text_format import format_names
 
@@ -26,13 +27,13 @@ BATCH_ROWS: Final = 2_000
 log = logging.getLogger("kvstore.client")
 
 
-def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None) -> int:
+def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None, keep_ttl: bool | None) -> int:
     """See `write_arrow`."""
     if hasattr(table, "to_delayed"):  # a Dask DataFrame: one task writes each of its partitions
         dask = require("dask")
         portable = PortableSpace(space)
         space.info()  # the tasks get the addresses of all nodes
-        write = dask.delayed(lambda part: write_table(portable.open(), part, key_column, ttl))
+        write = dask.delayed(lambda part: write_table(portable.open(), part, key_column, ttl, keep_ttl))
         return sum(dask.compute(*map(write, table.to_delayed())))
 
     try:
@@ -48,13 +49,46 @@ def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None)
         for batch in reader:
             for start in range(0, len(batch), BATCH_ROWS):
                 values = dict(map(pair_of, _rows_of(batch.slice(start, BATCH_ROWS))))
-                space.put_many(values, replace=True, ttl=ttl)
+                _replace(space, values, ttl, keep_ttl, follows_writes=keys > 0)
                 keys += seen.add(("", key) for key in values)
             rows += len(batch)
 
     if keys < rows:
         log.warning("column %r is not unique: %d rows have %d keys; the last row of each stays", key_column, rows, keys)
     return rows
+
+
+def _replace(
+    space: Space[Any], values: dict[bytes, Any], ttl: Ttl | None, keep_ttl: bool | None, *, follows_writes: bool
+) -> None:
+    """Write some rows. A table has no expiries, so those of the keys follow the rule of `update`."""
+    kept = {}
+    if keep_ttl or (ttl is None and keep_ttl is None):
+        info = space.info()
+        for key, expires in _expiries_of(space, list(values)).items():
+            try:
+                if keeps_expiry(info, key, expires > 0, ttl, keep_ttl) and not info.merges:
+                    kept[key] = expires
+            except InvalidRequest as error:
+                if follows_writes:
+                    raise InvalidRequest(str(error).replace("nothing was", "only earlier rows were"), key=key) from None
+                raise
+
+    if not kept:
+        space.put_many(values, replace=True, ttl=ttl)  # much cheaper than a batch
+        return
+    with space.batch() as batch:
+        for key, value in values.items():
+            if key in kept:
+                batch._inner._put_until(key, value, kept[key], None, False, replace=True)
+            else:
+                batch.put(key, value, replace=True, ttl=ttl)
+
+
+def _expiries_of(space: Space[Any], keys: list[bytes]) -> dict[bytes, int]:
+    """Return the expiry of each key that exists, in milliseconds since 1970; 0: never."""
+    records = space.space(codec=codecs.stored).read_many(keys)
+    return {key: expires_ms_of(record.expires) for key, record in records.items() if record.exists}
 
 
 def _rows_of(batch: Any) -> Any:

@@ -80,11 +80,15 @@ class SpaceHandle[V](Handle):
 
         return open_source(cast("Space[V]", self).with_options(as_of=as_of), prefix, columns, key_column, snapshot)
 
-    def write_arrow(self, table: Any, *, key_column: str = "key", ttl: Ttl | None = None) -> int:
+    def write_arrow(
+        self, table: Any, *, key_column: str = "key", ttl: Ttl | None = None, keep_ttl: bool | None = None
+    ) -> int:
         """Write each row of a table of pyarrow, DuckDB, Polars, pandas or Dask as one key. Returns the number of rows.
 
         The columns are those that `to_arrow` returns. Rows replace existing values, also siblings, so after an error,
         which may leave a part written, the call can be repeated. Dask writes each of its partitions in one task.
+
+        A table has no expiries. So if a key expires, the call needs `ttl` or `keep_ttl`, as `update` does.
 
         Named tuples, `array_like` structs, bytes inside JSON text and missing fields of nested records cannot be
         written back. A `datetime` field rounds nanoseconds. The codec `json` stores times and decimals as text, so cast
@@ -94,4 +98,4 @@ class SpaceHandle[V](Handle):
         require("pyarrow")
         from kvstore.client.arrow.writing import write_table
 
-        return write_table(cast("Space[V]", self), table, key_column, ttl)
+        return write_table(cast("Space[V]", self), table, key_column, ttl, keep_ttl)

@@ -6,9 +6,11 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore.client.sync.client import Client
+from kvstore.testing import SimCluster
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.fake_shell import ShellDriver
 from tests.support.cli.leaderless import leaderless_line
+from tests.support.cli.real_client import command_line_on
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster
 
@@ -217,3 +219,19 @@ def test_a_new_value_for_expiring_siblings_needs_an_expiry(line: Line, choice: t
 
     assert command("resolve", "session", "--value", "both", *choice).code == 0
     assert db.get("session") == b"both" and db.read("session").expires
+
+
+@pytest.mark.parametrize("choice", [("--pick", "1"), ("--value", "both")], ids=str)
+def test_resolve_gives_no_key_the_default_ttl(choice):
+    with SimCluster(1, mode="leaderless") as cluster:
+        command = command_line_on(db := cluster.client())
+        for value in (b"one", b"two"):
+            db.put("stays", value)
+        db.alter_keyspace("default", ttl=60)
+        for value in (b"one", b"two"):
+            db.put("expires", value, ttl="30d")
+
+        shown = str(db.read("stays").version)
+        assert command("resolve", "stays", "--context", shown, *choice).code == 0
+        assert [each.expires for each in db.read("stays").siblings] == [None]
+        assert command("resolve", "expires", "--value", "both").code == 2

@@ -52,6 +52,13 @@ async def test_an_update_keeps_the_expiry(kv):
     assert (await kv.get()).expires_ms == expires_ms > 0
 
 
+async def test_an_update_creates_no_crdt_beside_a_default_ttl(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster:
+        await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="brief", partitions=1, ttl_ms=60_000))
+        with pytest.raises(grpc.aio.AioRpcError, match="has a default ttl"):
+            await Kv(cluster.kv(), "brief").update("COUNTER", "ADD", 1)
+
+
 async def test_updates_by_unary_calls(kv: Kv) -> None:
     assert (await kv.update("SET", "ADD", "milk", 7, b"tea", path=("tags",))).version
     await kv.update("COUNTER", "ADD", -3, path=("visits",))
