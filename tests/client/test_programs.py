@@ -18,6 +18,7 @@ from kvstore.client.sync.mapping import SpaceMapping
 from kvstore.client.sync.session import Session
 from kvstore.client.sync.transaction import Transaction
 from tests.support.programs import enumerated
+from tests.support.programs.consumers import check_visits, visits
 from tests.support.programs.drawn import worlds_and_programs
 from tests.support.programs.grammar import (
     FORMS,
@@ -134,6 +135,7 @@ def test_each_call_at_a_stale_replica(kind):
         enumerated.endings_of_transactions,
         enumerated.nested_transactions,
         enumerated.side_calls_in_retried_functions,
+        enumerated.plain_calls_in_blocks,
         enumerated.vanishing_clients,
     ],
 )
@@ -162,6 +164,14 @@ def test_a_slow_transaction_keeps_its_locks(kind):
 def test_drawn_programs(kind, data):
     world, program = data.draw(worlds_and_programs(kind))
     check(world, [program])
+
+
+@pytest.mark.parametrize("kind", [LEADER, Kind("leaderless", "siblings"), Kind("multileader", "siblings")], ids=str)
+@pytest.mark.timeout(10 * PROGRAMS)
+@settings(max_examples=PROGRAMS // 2, suppress_health_check=list(HealthCheck), report_multiple_bugs=False)
+@given(program=st.lists(visits, min_size=2, max_size=5), snapshot=st.booleans())
+def test_consumers_that_stop_at_any_point(kind, program, snapshot):
+    check_visits(World(kind), program, snapshot=snapshot)
 
 
 def test_each_public_data_method_is_called_or_has_a_reason():

@@ -132,23 +132,22 @@ class _Writer:
         writers = self._several(lambda: (replace(worker(writes, 0, 20), ending="return"),), 2)
         return (*writers, (worker(reads, 10, 60),))
 
-    def _retried_function(self):
-        """A function that runs again has a part that bypasses it or fails. Another client's transaction competes."""
+    def _side_call(self):
+        """A block, or a function that runs again, has a part that bypasses it or fails. A rival competes."""
         names = calls_in_transactions(self._kind)[:4]
         inner = self._transaction((((self._call(names),),),))
         side = self._one_of(inner, self._call(names, via="bypassing"), self._call(names, via="failing"))
-        function = self._transaction(
-            (((self._call(names), side, self._call(names)),),), conflicts=self._one_of(0, 1, 2)
-        )
+        outer = self._transaction((((self._call(names), side, self._call(names)),),))
+        conflicts = 0 if outer.form == "transaction" else self._one_of(0, 1, 2)
 
         client = isolated_client(self._kind)
         rival = self._transaction(self._body(names, 1, client), client=client)
-        return ((replace(function, form=self._one_of("transactional", "run_transaction")),), (rival,))
+        return ((replace(outer, conflicts=conflicts),), (rival,))
 
     def _step(self):
         shapes = [self._sequence, self._sequence, self._concurrent_calls]
         if calls_in_transactions(self._kind):
-            shapes += [self._shared_transaction, self._concurrent_transactions, self._audit, self._retried_function]
+            shapes += [self._shared_transaction, self._concurrent_transactions, self._audit, self._side_call]
         return self._one_of(*shapes)()
 
     def _step_after(self, event):

@@ -172,10 +172,10 @@ def endings_of_transactions(kind):
 
 
 def nested_transactions(kind):
-    """A function is called without the transaction around it."""
+    """A function or a block begins without the transaction around it."""
     debit, credit = _transfer(kind)
-    for form, strategy, style in product(FORMS, strategies_of(kind), ("tasks", "threads")):
-        inner = _transaction(kind, 13, replace(debit, number=12))
+    for form, inner_form, strategy, style in product(FORMS, FORMS, strategies_of(kind), ("tasks", "threads")):
+        inner = _transaction(kind, 13, replace(debit, number=12), form=inner_form)
         outer = _transaction(kind, 14, debit, inner, credit, form=form, strategy=strategy)
         yield _program("present", in_turn(outer), style=style)
 
@@ -190,6 +190,18 @@ def side_calls_in_retried_functions(kind):
         if via == "failing" or name in plain_calls(kind):
             function = _transaction(kind, 13, debit, Call(12, name, via=via), credit, conflicts=conflicts)
             yield _program("present", at_once(function, rival), style=style)
+
+
+def plain_calls_in_blocks(kind):
+    """A block makes a call without `tx`, before or after its own first write, and then commits or raises."""
+    debit, credit = _transfer(kind)
+    for name in plain_calls(kind, style="tasks"):
+        if name in calls_in_transactions(kind):
+            plain = Call(12, name, via="bypassing")
+            early = _transaction(kind, 13, plain, debit, credit, form="transaction", ending="raise")
+            late = _transaction(kind, 13, debit, plain, credit, form="transaction")
+            yield _program("present", in_turn(early), style="threads")
+            yield _program("present", in_turn(late))
 
 
 def slow_transactions(kind):

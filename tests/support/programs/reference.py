@@ -167,9 +167,9 @@ class Meaning(Access):
 
             case "put" | "write":
                 self.put(key, call.value, hours)
-            case "resolve" if last_expiry(given) and not hours:
-                raise Raises("InvalidRequest")
-            case "put:context" | "batch:context" | "resolve":
+            case "resolve":
+                self.put(key, call.value, self.hours_after(given), given)
+            case "put:context" | "batch:context":
                 self.put(key, call.value, hours, given)
             case "resolve:sibling":
                 if siblings := shown(self.kind, given):
@@ -185,9 +185,7 @@ class Meaning(Access):
                 found = yield from self.read_before_write(key)
                 value = self.value_of(found, 0) + call.value
                 keeps_ttl = found and call.name == "update:keep_ttl"
-                if last_expiry(found) and not (keeps_ttl or hours):
-                    raise Raises("InvalidRequest")
-                self.put(key, value, last_expiry(found) if keeps_ttl else hours, found)
+                self.put(key, value, last_expiry(found) if keeps_ttl else self.hours_after(found), found)
                 return value
             case "put:replace" | "batch:refill" | "mapping:set":
                 found = yield from self.read_before_write(key)
@@ -248,6 +246,14 @@ class Meaning(Access):
             case _:
                 return self.edit(hours)
 
+    def hours_after(self, replaced):
+        """Return the ttl of a value that replaces what its caller has read. The default is only for a new key."""
+        if self.call.hours or not replaced:
+            return self.call.hours or self.kind.default_hours
+        if last_expiry(replaced):
+            raise Raises("InvalidRequest")
+        return None
+
     def renew(self, hours, applies_to):
         """Give this ttl to the values whose present one meets a condition."""
         key = self.call.key
@@ -304,6 +310,9 @@ class Meaning(Access):
         member = self.call.choice % 2
         addition = frozenset([Write(self.call.number, member)])
         counts_changes = container in ("hash", "members")
+        is_crdt = container in ("counter", "set")
+        if verb == "add" and is_crdt and self.kind.default_hours and not self.look(container, to_write=True):
+            raise Raises("InvalidRequest")
         if verb == "add" and not counts_changes:
             return self.change(container, added=addition)
 

@@ -22,6 +22,9 @@ from tests.support.programs.calls import (
 from tests.support.programs.grammar import KEYS, STATES, Call, Event, containers_in
 from tests.support.programs.testbed import open_testbed
 
+REFUSED_FOR_EXPIRY = ("update", "counter:add")
+"""The calls that a transaction refuses if they leave an expiry undecided. It may continue then."""
+
 
 @dataclass
 class Observed:
@@ -104,7 +107,7 @@ class _Run:
             await db.documents(CONTAINER_PREFIX + "/", Document).create_index("group")
         if STATES[self._program.states[0]]:
             for container in self._containers:
-                await use_container(db, container, "add")
+                await self._create(container)
 
         write = db.increment if self.kind.conflicts == "crdt" else db.put
         for key, state in zip(KEYS, self._program.states, strict=True):
@@ -115,6 +118,18 @@ class _Run:
             if state == "deleted":
                 await write(key, 100)
                 await db.delete(key)
+
+    async def _create(self, container):
+        """A keyspace with a default ttl creates no CRDT, so it gets a copy of one."""
+        if not (self.kind.default_hours and container in ("counter", "set")):
+            await use_container(self._observer, container, "add")
+            return
+
+        await self._testbed.observer.create_keyspace("originals", if_absent=True)
+        originals = self._testbed.observer.keyspace("originals").space(self._prefix, codec=codecs.stored)
+        await use_container(originals, container, "add")
+        key = CONTAINER_PREFIX + container
+        await self._observer.space(codec=codecs.stored).put(key, await originals.get(key))
 
     async def read_first_records(self):
         for key, record in (await self.read_keys(-1)).items():
@@ -216,7 +231,7 @@ class _Run:
         except _Refusal as refusal:
             return refusal.args[0]
         except (Abort, KvError) as error:
-            is_harmless = call.via == "bypassing" or (call.name == "update" and type(error) is InvalidRequest)
+            is_harmless = call.via == "bypassing" or (call.name in REFUSED_FOR_EXPIRY and type(error) is InvalidRequest)
             if tx and not is_harmless and isinstance(error, TransactionError | InvalidRequest):
                 raise
             if isinstance(error, PreconditionFailed) and not call.name.startswith("batch:"):
