@@ -11,7 +11,7 @@
 `edits`, `range_delete`         atomic edits of one key, hashes and sets; deleting many keys
 `transaction`, `joined_call`    transactions; the block in which a joined function runs
 `causal_transaction`            transactions at the level `causal`
-`locked_update`                 the attempts of `update` that lock its key
+`locked_update`                 the attempts of `update` that are transactions
 `documents`, `document_search`  typed values with indexes; the rounds of `find`, `page` and `count`
 `document_entries`              the index entries that a write of documents changes
 `document_indexes`              creating, rebuilding and dropping an index

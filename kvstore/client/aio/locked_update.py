@@ -1,15 +1,20 @@
-"""The attempts of `update` after several conflicts: they lock the key, so that faster writers cannot starve them."""
+"""The attempts of `update` that are transactions: in a leaderless keyspace with transactions, and with a leader after
+several conflicts. Then they lock the key, so that faster writers cannot starve them.
+"""
 
 from asyncio import sleep
+from dataclasses import replace
 from typing import Final
 
-from kvstore.client.aio.transaction import AsyncTransaction, begin_attempt, retry_delay_s
+from kvstore.client.aio.transaction import LOCKS_AFTER_CONFLICTS, AsyncTransaction, begin_attempt, retry_delay_s
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.keys import Key
-from kvstore.client.options import Acks, AcksLevel
+from kvstore.client.options import Acks, AcksLevel, TransactionStrategy
+from kvstore.client.rpc.routing import Route
 from kvstore.client.times import Ttl
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt
-from kvstore.core.errors import TransactionConflict, TransactionExpired
+from kvstore.client.transactions.scopes import check_plain_call
+from kvstore.core.errors import InvalidRequest, TransactionConflict, TransactionExpired
 
 LOCK_AFTER_CONFLICTS: Final = 4
 LEASE_S: Final = 1.0
@@ -17,20 +22,24 @@ LEASE_S: Final = 1.0
 
 
 class LockedUpdate[V]:
-    """Reads and writes one key in pessimistic transactions, each of which keeps the age of the first."""
+    """Reads and writes one key in transactions, each of which keeps the age of the first."""
 
-    def __init__(self, view: KeyspaceView[V], key: Key, acks: AcksLevel | None) -> None:
+    def __init__(self, view: KeyspaceView[V], key: Key, acks: AcksLevel | None, lock_after_conflicts: int = 0) -> None:
+        self._lock_after_conflicts = lock_after_conflicts
         self._view = view.with_options(view.options.changed(acks=acks))
         self._key = key
         self._attempt: Attempt | None = None
         self._conflicts = 0
 
     async def read(self) -> V | None:
-        """Begin an attempt: lock the key and return its value."""
+        """Begin an attempt: lock the key if it is contested, and return its value."""
         view = self._view
         while True:
             earlier = FIRST_ATTEMPT if self._attempt is None else self._attempt.precedence
-            attempt = begin_attempt(view, "pessimistic", "serializable", None, earlier, kind=Attempt, lease_s=LEASE_S)
+            strategy: TransactionStrategy = (
+                "optimistic" if self._conflicts < self._lock_after_conflicts else "pessimistic"
+            )
+            attempt = begin_attempt(view, strategy, "serializable", None, earlier, kind=Attempt, lease_s=LEASE_S)
             attempt.waits_for_majority = view.options.acks in (Acks.MAJORITY, Acks.LEADER)  # as a put would
             self._attempt = attempt
 
@@ -46,7 +55,8 @@ class LockedUpdate[V]:
             # Computing the value took longer than a transaction may last. It stays valid if the key has not changed.
             versions = self._attempt.read_write_set.checks
             await self.read()
-            if self._attempt.read_write_set.checks != versions:
+            # The check of a leaderless key is that of its intent, which may have come and gone.
+            if self._attempt.read_write_set.checks != versions or self._attempt.leaderless_reads:
                 self.close()
                 return False
 
@@ -67,3 +77,16 @@ class LockedUpdate[V]:
         """Release the lock, if it is still held."""
         if self._attempt is not None:
             self._attempt.roll_back()
+
+
+def leaderless_update[V](view: KeyspaceView[V], route: Route, key: Key) -> LockedUpdate[V]:
+    """Return the attempts of an update in a leaderless keyspace with transactions. Raises InvalidRequest."""
+    if view.is_guarded:
+        check_plain_call(view)
+    if view.options.session is not None:
+        raise InvalidRequest(
+            f"keyspace {route.info.name!r} has transactions, so update is one, and a session has none; nothing was "
+            "written: call update outside the session"
+        )
+    replace(view.options, acks=None).write_mode(route.info)  # refuses a wrong number of replicas before the commit
+    return LockedUpdate(view, key, None, LOCKS_AFTER_CONFLICTS)

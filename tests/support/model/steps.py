@@ -2,9 +2,11 @@
 
 import asyncio
 import json
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from math import inf
 from random import Random
+
+import pytest
 
 from kvstore import errors
 from tests.support.model.dictionary import NEVER, SLACK_S, Dictionary, Expiry, Token, Value, last_expiry
@@ -312,7 +314,12 @@ async def update(run):
         return encode(data)
 
     run.needs_room(grows=not before)
-    await run.space.update(key, change, ttl=ttl, keep_ttl=keep_ttl, resolver=union_of)
+    is_refused = run.kind.policy == "transactions" and keep_ttl and before and last_expiry(before) != NEVER
+    with pytest.raises(errors.WrongMode) if is_refused else nullcontext():
+        await run.space.update(key, change, ttl=ttl, keep_ttl=keep_ttl, resolver=union_of)
+
+    if is_refused:
+        return
     if keep_ttl and before:
         run.model.put(key, Value(data, last_expiry(before)))
     else:

@@ -21,6 +21,11 @@ class Kind(NamedTuple):
     conflicts: str | None = None
     default_hours: int | None = None
 
+    @property
+    def has_intents(self):
+        """Whether it is the leaderless keyspace with transactions, where `update` is one."""
+        return (self.mode, self.conflicts) == ("leaderless", "siblings")
+
     def __str__(self):
         return "-".join(filter(None, (self.mode, self.conflicts, self.default_hours and "ttl")))
 

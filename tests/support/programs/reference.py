@@ -181,10 +181,14 @@ class Meaning(Access):
                 self.put(key, call.value, hours, expected)
             case "put_many":
                 yield from self.for_each_key(lambda each: self.put(each, call.value, hours))
+            case "update" | "update:keep_ttl" if self.in_session and self.kind.has_intents:
+                raise Raises("InvalidRequest")
             case "update" | "update:keep_ttl":
                 found = yield from self.read_before_write(key)
                 value = self.value_of(found, 0) + call.value
                 keeps_ttl = found and call.name == "update:keep_ttl"
+                if keeps_ttl and last_expiry(found) and self.kind.has_intents:
+                    raise Raises("WrongMode")
                 self.put(key, value, last_expiry(found) if keeps_ttl else self.hours_after(found), found)
                 return value
             case "put:replace" | "batch:refill" | "mapping:set":

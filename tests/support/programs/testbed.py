@@ -32,7 +32,7 @@ def open_testbed(world):
     keyspace = {"mode": mode, "partitions": PARTITIONS[mode], "ttl": default_hours and default_hours * HOUR_S}
     if conflicts:
         keyspace["conflicts"] = "merge:bits@1" if conflicts == "merge" else conflicts
-    if (mode, conflicts) == ("leaderless", "siblings"):
+    if world.kind.has_intents:
         keyspace["transactions"] = True
 
     functions = [_bits] if conflicts == "merge" else []
