@@ -9,8 +9,8 @@ as a list for a tuple. `typed_json(T)` and `msgpack(T)` return the type T, and t
 
 These two raise CodecError if a field would not come back unchanged, such as a `SecretStr` or an undeclared subclass.
 Declare subclasses in a union, such as `CardPayment | Payment`. That needs msgspec structs with `tag=True`, or pydantic
-models throughout; plain dataclasses cannot form a union. A pydantic model is stored in its JSON form, so its excluded
-fields and private attributes are lost.
+models throughout; plain dataclasses cannot form a union. A pydantic model is stored in its JSON form. So a field with
+`exclude=True` is refused unless its default or a validator restores its value, and private attributes are not stored.
 
     written                                     json             msgpack(Any)     with a type
     str, bool, None, list, dict[str, …]         the same         the same         the same
@@ -23,7 +23,8 @@ fields and private attributes are lost.
     keys that the format stores as text: UUID … CodecError       CodecError       the same
     bytes, also as keys                         CodecError       the same         the same
     datetime with a time zone                   str              the same, in UTC the same instant
-    other dates and times, Decimal, UUID, Enum  str, or as the Enum's value       the same
+    Decimal                                     CodecError       CodecError       the same
+    other dates and times, UUID, Enum           str, or as the Enum's value       the same
     text with lone surrogates                   CodecError       CodecError       CodecError
 """
 
@@ -122,6 +123,8 @@ class Structured(Generic[V]):
         self._adapter = None
         try:
             self._decoder = form.Decoder(kind, dec_hook=load_model)
+        except NameError as error:
+            raise pydantic_models.undefined_name_error(kind, error) from None
         except (TypeError, RecursionError) as error:  # msgspec cannot analyse an alias that contains itself
             self._adapter = pydantic_models.adapter_for(kind)
             if self._adapter is None:
@@ -260,14 +263,14 @@ def _is_too_large(number: int | float) -> bool:
 raw: Codec[bytes] = Raw()
 stored: Codec[bytes] = AsStored()
 text: Codec[str] = Text()
-_JSON: Structured[Any] = Structured("json", Any)
-json: Codec[Any] = _JSON
+json: Codec[Any] = Structured("json", Any)
 """Any JSON value: dict, list, str, int, float, bool, None. The keys of a dict must be text."""
+_JSON_FORM: Structured[Any] = Structured("json", object)  # unlike `Any`, it does not check models while it encodes
 
 
 def json_form(value: Any) -> bytes:
     """Return the JSON that a codec with the value's type stores: bytes are base64, and all keys are text."""
-    return _JSON.encode_unchecked(value)
+    return _JSON_FORM.encode_unchecked(value)
 
 
 def typed_json(kind: type[V]) -> Codec[V]:

@@ -13,6 +13,7 @@ from msgspec.inspect import (
     CollectionType,
     DataclassType,
     DictType,
+    FrozenDictType,
     Metadata,
     StructType,
     TupleType,
@@ -24,12 +25,12 @@ from msgspec.inspect import (
 from msgspec.structs import replace
 
 from kvstore.client.codecs import Codec, json, json_form
-from kvstore.client.pydantic_models import dump_model, type_info, with_model_fields
+from kvstore.client.pydantic_models import check_defined, dump_model, type_info, with_model_fields
 from kvstore.client.round_trip import change_of
 from kvstore.core.errors import CodecError, InvalidRequest
 
 DOCUMENTS = b"doc/"
-OBJECT_TYPES = StructType, DataclassType, TypedDictType, DictType
+OBJECT_TYPES = StructType, DataclassType, TypedDictType, DictType, FrozenDictType
 
 
 class Field(Struct):
@@ -47,9 +48,10 @@ class Field(Struct):
 
 def field_at(info: Type, path: str) -> Field | None:
     """Return the field at a path such as `user.email`; None if the type has no such field."""
+    check_defined(getattr(info, "cls", None))
     info = with_model_fields(info)
     match info:
-        case AnyType() | DictType(value_type=AnyType()):
+        case AnyType() | DictType(value_type=AnyType()) | FrozenDictType(value_type=AnyType()):
             return Field(path)
         case Metadata(type=inner) | CollectionType(item_type=inner):
             return field_at(inner, path)
@@ -58,7 +60,7 @@ def field_at(info: Type, path: str) -> Field | None:
 
     first, dot, rest = path.partition(".")
     fields = {each.name: (each.encode_name, each.type) for each in getattr(info, "fields", ())}
-    if isinstance(info, DictType):
+    if isinstance(info, DictType | FrozenDictType):
         fields[first] = (first, info.value_type)
     if first not in fields or not isinstance(info, OBJECT_TYPES) or getattr(info, "array_like", False):
         return None

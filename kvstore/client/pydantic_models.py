@@ -15,7 +15,7 @@ from typing import Any, Final, get_args, get_origin
 from msgspec import NODEFAULT, Struct, inspect, structs
 
 from kvstore.client.scalars import plain_scalar
-from kvstore.core.errors import CodecError
+from kvstore.core.errors import CodecError, InvalidRequest
 
 STORED_FORM: Final = {"mode": "json", "by_alias": True, "round_trip": True, "warnings": False}
 
@@ -28,6 +28,22 @@ def is_model(kind: Any) -> bool:
 def is_datetime_type(kind: Any) -> bool:
     """Return whether this is one of the classes with which pydantic restricts a `datetime`, such as `AwareDatetime`."""
     return getattr(kind, "__module__", "") == "pydantic.types" and kind.__name__.endswith("Datetime")
+
+
+def undefined_name_error(kind: Any, error: NameError) -> InvalidRequest:
+    return InvalidRequest(
+        f"the annotations of {getattr(kind, '__name__', kind)} cannot be evaluated, because {error.name!r} is not "
+        "defined when the program runs: import it outside `if TYPE_CHECKING`, since values are checked against it"
+    )
+
+
+def check_defined(kind: Any) -> None:
+    """Let a model resolve the names that were defined after it. Raises InvalidRequest if one is still missing."""
+    if is_model(kind) and not kind.__pydantic_complete__:
+        try:
+            kind.model_rebuild()
+        except NameError as error:
+            raise undefined_name_error(kind, error) from None
 
 
 def dump_model(value: Any) -> Any:
@@ -44,6 +60,7 @@ def load_model(kind: Any, value: Any) -> Any:
     """The `dec_hook` for stored values. They pass as JSON text, because a strict model takes dates only from that."""
     if not is_model(kind):
         return value
+    check_defined(kind)
     if kind.model_config.get("table"):  # SQLModel validates its tables only in this method
         return kind.model_validate(value)
     return kind.model_validate_json(json_text_of(value))
@@ -183,6 +200,8 @@ def with_model_fields(info: inspect.Type) -> inspect.Type:
 def type_info(kind: Any) -> inspect.Type:
     try:
         return inspect.type_info(kind)
+    except NameError as error:
+        raise undefined_name_error(kind, error) from None
     except TypeError, RecursionError:  # for example a union of models, or an alias that contains itself
         return inspect.AnyType()
 

@@ -1,8 +1,8 @@
 """Compares a value with what a codec reads back of it, so that a write that would change it can be refused.
 
-Two differences are no change. pydantic does not store excluded fields and private attributes. And a part whose class
-the type does not declare is converted: a tuple becomes the declared list, and a date becomes text under `Any`. But
-bytes must not become text, which would have other content, and neither must a key, which would no longer be found.
+Two differences are no change. pydantic does not store private attributes. And a part whose class the type does not
+declare is converted: a tuple becomes the declared list, and a date becomes text under `Any`. But three things must not
+become text: bytes would have other content, a key would no longer be found, and a decimal would be concatenated by `+`.
 
 Begin at `change_of`. `kind` is the declared type of a value, and `place` its path for messages, such as `value.tags`.
 """
@@ -10,6 +10,7 @@ Begin at `change_of`. `kind` is the declared type of a value, and `place` its pa
 from collections import deque
 from collections.abc import Iterator, Mapping, Set
 from datetime import UTC, datetime
+from decimal import Decimal
 from typing import Annotated, Any, NamedTuple, TypeAliasType, TypeVar, Union, get_args, get_origin
 
 from msgspec import Struct
@@ -23,6 +24,8 @@ _DECLARE_FIELDS = (
     "form: use msgspec structs with tag=True, or pydantic models throughout"
 )
 _CONVERT_BYTES = "Convert the bytes to text, declare them in the type of the codec, or use codecs.msgpack"
+_CONVERT_DECIMAL = "Convert it with str() or float(), or declare it, as in codecs.typed_json(dict[str, Decimal])"
+_STORE_EXCLUDED = "Remove exclude=True and hide the field where you dump the model, or leave it at its default"
 _CONVERT_KEYS = "Convert the keys with str(), or declare their type, as in codecs.typed_json(dict[int, str])"
 
 
@@ -38,8 +41,8 @@ def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> Disto
     if _is_equal(written, read):
         return None
 
-    if isinstance(written, _BYTES) and isinstance(read, str):
-        return Distortion(f"{place} would come back as text, not as bytes", _CONVERT_BYTES)
+    if isinstance(read, str) and (change := _change_by_text(written, place)):
+        return change
     if key_type := _key_that_becomes_text(written, read):
         return Distortion(f"a key of {place} would come back as str, not as {key_type.__name__}", _CONVERT_KEYS)
 
@@ -47,7 +50,13 @@ def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> Disto
         if not _is_conversion(written, read, kind):
             return Distortion(f"{place} would come back as {type(read).__name__}, not as {type(written).__name__}")
         if is_model(type(written)):
+            # Its class could restore these from their text, but the reader does not get that class.
+            if change := _text_in(written.model_dump(round_trip=True, warnings=False), place):
+                return change
             read = _as_model(type(written), read)
+
+    if name := _lost_excluded_field(written, read):
+        return Distortion(f"{place}.{name} is excluded and would be lost", _STORE_EXCLUDED)
 
     try:
         parts = _parts(written, read, kind)
@@ -58,6 +67,39 @@ def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> Disto
 
     changes = (change_of(before, after, inner, place + step) for step, before, after, inner in parts)
     return next(filter(None, changes), None)
+
+
+def _change_by_text(written: Any, place: str) -> Distortion | None:
+    """Return the change of a value that is read as text; None if that does no harm."""
+    if isinstance(written, _BYTES):
+        return Distortion(f"{place} would come back as text, not as bytes", _CONVERT_BYTES)
+    if isinstance(written, Decimal):
+        return Distortion(f"{place} would come back as text, not as Decimal", _CONVERT_DECIMAL)
+    return None
+
+
+def _text_in(dumped: Any, place: str) -> Distortion | None:
+    """Return the first change by text among the fields of a model, which pydantic has dumped as Python objects."""
+    if isinstance(dumped, Mapping):
+        changes = (_text_in(value, f"{place}.{name}") for name, value in dumped.items())
+    elif isinstance(dumped, _SEQUENCES):
+        changes = (_text_in(value, f"{place}[{at}]") for at, value in enumerate(dumped))
+    else:
+        return _change_by_text(dumped, place)
+    return next(filter(None, changes), None)
+
+
+def _lost_excluded_field(written: Any, read: Any) -> str | None:
+    """Return the first excluded field whose value neither its default nor a validator brings back."""
+    for name, field in declared_fields(type(written)).items() if is_model(type(written)) else ():
+        if field.exclude:
+            value = getattr(written, name, None)
+            restored = getattr(read, name, field.default) if is_model(type(read)) else field.default
+            if _class_of(value) is not _class_of(restored) and not _is_equal(value, restored):
+                return name
+            if change_of(value, restored, field.annotation):
+                return name
+    return None
 
 
 def _key_that_becomes_text(written: Any, read: Any) -> type | None:

@@ -110,7 +110,6 @@ NUMBERS = [-0.0, 5e-324, 1e308, 1 << 63, -(1 << 63)]
         (Point(0.5), {"x": 0.5}, {"x": 0.5}),
         (NOW, "2026-01-01T12:00:00Z", NOW),
         (NOW.replace(tzinfo=None), "2026-01-01T12:00:00", "2026-01-01T12:00:00"),
-        (Decimal("1.10"), "1.10", "1.10"),
     ],
 )
 def test_decoded_types_are_as_documented(value: Any, as_json: Any, as_msgpack: Any) -> None:
@@ -157,6 +156,22 @@ def test_json_refuses_bytes_and_keys_that_would_come_back_as_text(kind, value, n
 def test_a_type_or_msgpack_keeps_bytes_and_keys(kind, value):
     for codec in (codecs.typed_json(kind), codecs.msgpack(kind), codecs.msgpack(Any)):
         assert codec.decode(codec.encode(value)) == value
+
+
+PRICE = Decimal("9.90")
+Offer = msgspec.defstruct("Offer", [("price", Decimal)])
+
+
+@pytest.mark.parametrize("typed", [codecs.typed_json, codecs.msgpack])
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [(Decimal, PRICE), (dict[str, list[Decimal]], {"tea": [PRICE]}), (set[Decimal], {PRICE}), (Offer, Offer(PRICE))],
+)
+def test_a_decimal_needs_a_declared_type(typed, kind, value):
+    assert repr(typed(kind).decode(typed(kind).encode(value))) == repr(value)
+    for codec, written in ((typed(Any), value), (typed(dict), {"inner": value})):
+        with pytest.raises(CodecError, match=r"as text, not as Decimal\. Convert it with str\(\) or float\(\)"):
+            codec.encode(written)
 
 
 def test_msgpack_refuses_keys_that_it_stores_as_text():

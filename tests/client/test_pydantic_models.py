@@ -4,7 +4,7 @@ import dataclasses
 import pickle
 from datetime import date, datetime, timedelta, tzinfo
 from decimal import Decimal
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, TypedDict
 
 import msgspec
 import pytest
@@ -12,6 +12,9 @@ import pytest
 from kvstore import codecs
 from kvstore.errors import CodecError, InvalidRequest
 from kvstore.testing import SimCluster
+
+if TYPE_CHECKING:
+    from fractions import Fraction
 
 pydantic = pytest.importorskip("pydantic")
 TYPED = [codecs.typed_json, codecs.msgpack]
@@ -95,6 +98,10 @@ def test_the_rules_of_a_model_hold_in_both_directions(typed):
         ((dict[str | int, int], ...), {1: 1}, "as str, not as int"),
         ((Annotated[int, pydantic.AfterValidator(lambda cents: cents * 100)], ...), 1, "another value"),
         ((float | None, None), float("nan"), "finite"),
+        ((Any, ...), [Decimal(1)], "as text, not as Decimal"),
+        ((str | None, pydantic.Field(None, exclude=True)), "secret", "value.field is excluded"),
+        ((Any, pydantic.Field(0, exclude=True)), "secret", "value.field is excluded"),
+        ((list[str], pydantic.Field(default_factory=list, exclude=True)), ["secret"], "value.field is excluded"),
     ],
 )
 def test_a_field_that_would_be_lost_is_refused(field, value, reason):
@@ -138,7 +145,7 @@ class RepeatedHour(tzinfo):
 @pytest.mark.parametrize(
     ("kind", "value"),
     [
-        (Box[int], Box(content=1, cache=2)),
+        (Box[int], Box(content=1)),
         (Box[dict], Box(content={"a": (date(2030, 1, 1), ADA)})),
         (dict[str, Any], {"a": {date(2030, 1, 1)}, "b": ADA}),
         (dict[str, Address], {"a": {"zip": "W1"}}),
@@ -227,8 +234,86 @@ def test_the_fields_of_a_model_are_columns(db):
 def test_a_codec_without_a_type_takes_a_model_that_is_only_written():
     class Login(pydantic.BaseModel):
         user: Any = pydantic.Field(alias="name")
-        password: str = pydantic.Field(exclude=True)
+        password: str = pydantic.Field("", exclude=True)
 
-    assert codecs.json.encode(Login(name="ada", password="x")) == b'{"name":"ada"}'
+    assert codecs.json.encode(Login(name="ada")) == b'{"name":"ada"}'
     with pytest.raises(CodecError, match="SecretStr"):
-        codecs.json.encode(Login(name=pydantic.SecretStr("ada"), password="x"))
+        codecs.json.encode(Login(name=pydantic.SecretStr("ada")))
+
+
+def test_an_excluded_field_is_accepted_only_if_it_comes_back():
+    class Word(pydantic.BaseModel):
+        text: str
+        length: int = pydantic.Field(0, exclude=True)
+
+        def model_post_init(self, context):
+            self.length = len(self.text)
+
+    codec = codecs.typed_json(Word)
+    assert codec.decode(codec.encode(Word(text="tea"))).length == 3
+
+    required = pydantic.create_model("Account", password=(str, pydantic.Field(exclude=True)))
+    with pytest.raises(CodecError, match="password is excluded"):
+        codecs.json.encode(required(password="x"))
+
+
+class Offer(pydantic.BaseModel):
+    price: Decimal
+
+
+def test_the_decimals_of_a_model_need_its_type(db):
+    pyarrow = pytest.importorskip("pyarrow")
+    offer = Offer(price=Decimal("9.90"))
+    with pytest.raises(CodecError, match=r"value.price would come back as text"):
+        codecs.json.encode(offer)
+
+    # A table has a tuple as JSON text, whose type the codec knows.
+    shelf = msgspec.defstruct("Shelf", [("offer", tuple[int, Offer])])
+    shelves, copies = (db.space(prefix, codec=codecs.typed_json(shelf)) for prefix in ("a:", "b:"))
+    shelves.put("top", shelf((1, offer)))
+    copies.write_arrow(pyarrow.table(shelves.to_arrow()))
+    assert copies.get("top") == shelf((1, offer))
+
+
+def test_a_column_of_decimals_is_written_only_with_a_type(db):
+    table = pytest.importorskip("pyarrow").table({"key": ["tea"], "price": [Decimal("9.90")]})
+    with pytest.raises(CodecError, match="not as Decimal"):
+        db.space(codec=codecs.json).write_arrow(table)
+    assert db.get("tea") is None
+
+    db.space(codec=codecs.typed_json(Offer)).write_arrow(table)
+    assert db.get("tea") == b'{"price":"9.90"}'
+
+
+@pytest.mark.parametrize("base", [object, msgspec.Struct, TypedDict, pydantic.BaseModel])
+def test_an_annotation_for_the_type_checker_alone_is_refused_with_its_name(db, base):
+    class Recipe(base):
+        name: str
+        share: Fraction | None
+
+    kind = dataclasses.dataclass(Recipe) if base is object else Recipe
+    db.documents("r/", dict).put("a", {"name": "tea", "share": None})
+    for use in (
+        lambda: db.documents("r/", kind).get("a"),
+        lambda: db.documents("r/", kind).create_index("name"),
+        lambda: db.space(codec=codecs.typed_json(kind)).get("r/doc/a"),
+    ):
+        with pytest.raises(
+            (InvalidRequest, CodecError), match=r"'Fraction' is not defined.*outside `if TYPE_CHECKING`"
+        ):
+            use()
+
+
+class Basket(pydantic.BaseModel):
+    line: BasketLine
+
+
+class BasketLine(pydantic.BaseModel):
+    price: Decimal
+
+
+def test_a_model_may_name_a_class_that_is_defined_after_it(db):
+    baskets = db.documents("b/", Basket)
+    baskets.create_index("line.price")
+    baskets.put_many({str(price): Basket(line=BasketLine(price=price)) for price in (10, 9)})
+    assert list(baskets.page(order_by="line.price")) == [b"9", b"10"]

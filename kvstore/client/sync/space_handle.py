@@ -91,9 +91,9 @@ class SpaceHandle[V](Handle):
         A table has no expiries. So if a key expires, the call needs `ttl` or `keep_ttl`, as `update` does.
 
         Named tuples, `array_like` structs, bytes inside JSON text and missing fields of nested records cannot be
-        written back. A `datetime` field rounds nanoseconds. The codec `json` stores times and decimals as text, so cast
-        DuckDB's `sum` of integers to `BIGINT`. Without a type, a column of JSON text is decoded only if the engine kept
-        its metadata.
+        written back. A `datetime` field rounds nanoseconds. The codec `json` stores times as text and refuses decimals,
+        so cast DuckDB's `sum` of integers to `BIGINT`. Without a type, a column of JSON text is decoded only if the
+        engine kept its metadata.
         """
         require("pyarrow")
         from kvstore.client.arrow.writing import write_table

@@ -278,14 +278,14 @@ def test_an_index_of_text_does_not_order_times(db, photos):
 @pytest.mark.detects("undeclared-text-is-not-ordered")
 def test_dicts_are_ordered_by_text_that_may_be_another_value_only_with_a_declared_type(db, less, greater):
     untyped = db.documents("p/", dict)
-    untyped.put_many({"a": {"kind": 1, "value": greater}, "b": {"kind": 1, "value": less}})
+    typed = db.documents("p/", TypedDict("Typed", {"kind": int, "value": type(less)}))
+    typed.put_many({"a": {"kind": 1, "value": greater}, "b": {"kind": 1, "value": less}})
     for order_by in ("value", ("kind", "-value")):
         untyped.create_index(order_by)
         for limit in (1, 20):
             with pytest.raises(errors.InvalidRequest, match=r"'value' has no declared type.*TypedDict"):
                 untyped.page(order_by=order_by, limit=limit)
 
-    typed = db.documents("p/", TypedDict("Typed", {"kind": int, "value": type(less)}))
     typed.create_index("value")
     assert list(typed.page(order_by="value")) == [b"b", b"a"]
 
@@ -312,7 +312,7 @@ def test_a_query_of_dicts_does_not_miss_equal_times_or_decimals(db):
     untyped = db.documents("p/", dict)
     untyped.create_index("price")
     untyped.create_index("taken")
-    untyped.put_many({"a": {"price": Decimal("1.50"), "taken": MONDAY}, "b": {"price": 1}})
+    untyped.put_many({"a": {"price": "1.50", "taken": MONDAY}, "b": {"price": 1}})
 
     for query in [
         {"where": {"price": Decimal("1.5")}},
