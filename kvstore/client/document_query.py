@@ -3,14 +3,18 @@
 The *position* of a document is the terms of the fields by which the query orders, and then the document's key. Results
 come in the order of their positions. An index *fits* if its first columns are wanted fields and the others are the
 order: behind the terms of the wanted values, its entries then are positions.
+
+Fields below one list are paired (`document_paths.py`): one element must meet all their conditions, and gives the order.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import product, takewhile
 from typing import Any, NamedTuple
 
+from kvstore.client.document_paths import Reader, Terms, paired_terms, shared_parents, values_at
 from kvstore.client.index_format import Column, Document, Index
+from kvstore.client.index_terms import MISSING
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ranges import is_within
 
@@ -20,14 +24,19 @@ class Wanted(NamedTuple):
 
     column: Column
     forms: list[Any]
-    terms: frozenset[bytes]
+    terms: Terms
+    """Their terms. No term begins with another, so the beginning of one stands for all terms that have it."""
 
     @classmethod
     def of(cls, column: Column, forms: list[Any]) -> "Wanted":
-        return cls(column, forms, frozenset(map(column.term, forms)))
+        return cls(column, forms, tuple(sorted(set(map(column.term, forms)))))
 
     def matches(self, document: Document) -> bool:
-        return not self.terms.isdisjoint(self.column.terms(document))
+        return bool(self.matching(values_at(document, self.column.path, self.column.default)))
+
+    def matching(self, values: list[Any]) -> list[bytes]:
+        """Return the first term of these values that is wanted, if there is one."""
+        return [term for term in self.column.terms_of(values) if term.startswith(self.terms)][:1]
 
     def is_listed_in(self, column: Column) -> bool:
         """Return whether all matching documents have the term of one of the forms in this column of an index."""
@@ -54,12 +63,23 @@ class Source:
     """Where the matching documents are listed: in the entries of an index, or without one among all documents."""
 
     index: Index | None = None
-    values: tuple[tuple[bytes, ...], ...] = ((),)
+    values: tuple[Terms, ...] = ((),)
     """The terms of the wanted values in the first columns; several if a value has several forms."""
     paths: frozenset[str] = frozenset()
     """The fields of these columns."""
     order: tuple[Column, ...] = ()
     """The other columns."""
+    pairs: bool = False
+    """Whether several of the wanted fields and the other columns may be below one list."""
+
+    @classmethod
+    def of(cls, query: Query, index: Index | None = None, choices: Sequence[Iterable[bytes]] = ()) -> "Source":
+        """`choices` has the wanted terms of each of the first columns."""
+        columns = index.columns if index else ()
+        first, order = columns[: len(choices)], columns[len(choices) :]
+        values = tuple(product(*map(sorted, choices)))
+        paths = [each.column.path for each in query.wanted] + [column.path for column in order]
+        return cls(index, values, frozenset(column.path for column in first), order, bool(shared_parents(paths)))
 
     @property
     def is_lookup(self) -> bool:
@@ -70,6 +90,9 @@ class Source:
         """Return the position of a document; None if it does not match. A list counts at its first term."""
         if document is None:
             return None if query.wanted or self.order else key
+        if self.pairs:
+            terms = self._first_of_elements(query, document)
+            return None if terms is None else b"".join(terms) + key
         if not all(each.matches(document) for each in query.wanted):
             return None
 
@@ -77,6 +100,27 @@ class Source:
         if choices:
             choices[0] = {term for term in choices[0] if is_within(term, query.low, query.high)}
         return b"".join(map(min, choices)) + key if all(choices) else None
+
+    def _first_of_elements(self, query: Query, document: Document) -> Terms | None:
+        """Return the least terms of the order among the elements that meet the conditions and are in the range."""
+
+        def is_in_range(terms: Terms) -> bool:
+            return not terms or is_within(terms[0], query.low, query.high)
+
+        readers = [Reader(each.column.path, each.column.default, each.matching) for each in query.wanted]
+        readers += [Reader(column.path, column.default, column.terms_of) for column in self.order]
+        combinations = (terms[len(query.wanted) :] for terms in paired_terms(document, readers))
+        first = min(filter(is_in_range, combinations), default=None)
+        if first is None or self.index is None:
+            return first
+        if all(term != column.directed(MISSING) for column, term in zip(self.order, first, strict=True)):
+            return first
+
+        # A search finds a document only at one of its entries. An index that does not pair these fields has none for
+        # an element that lacks one of them, if another element has it.
+        fixed = len(self.paths)
+        listed = [terms[fixed:] for terms in self.index.combinations(document) if terms[:fixed] in self.values]
+        return first if first in listed else min(filter(is_in_range, listed), default=None)
 
 
 def sources_for(indexes: Iterable[Index], query: Query, needs_order: bool) -> list[Source]:
@@ -90,6 +134,8 @@ def sources_for(indexes: Iterable[Index], query: Query, needs_order: bool) -> li
 
     # A lookup has at most one document. And a unique entry lacks the key, so it cannot continue another index's order.
     only = [each for each in fitting if each.is_lookup or (each.order and each.index and each.index.unique)]
+    if fitting and fitting[0].pairs and query.order:  # the position of an element without a value depends on the index
+        return only[:1] or [max(fitting, key=lambda source: len(source.paths))]
     if fitting:
         return only[:1] or [each for each in fitting if not any(each.paths < other.paths for other in fitting)]
     if usable and not query.order and not needs_order:
@@ -99,7 +145,7 @@ def sources_for(indexes: Iterable[Index], query: Query, needs_order: bool) -> li
     paths = {each.column.path for each in query.wanted}
     answered = (index for index in indexes if index.was_ready or (index.ready and index.is_hashed))
     if not query.order and any(index.columns[0].path in paths for index in answered):
-        return [Source()]
+        return [Source.of(query)]
     raise _refusal(indexes, query)
 
 
@@ -110,8 +156,8 @@ def _source_in(index: Index, query: Query) -> Source | None:
     if not first and (wanted or index.is_hashed):
         return None
 
-    terms = (sorted({index.term(column, form) for form in wanted[column.path].forms}) for column in first)
-    return Source(index, tuple(product(*terms)), frozenset(each.path for each in first), index.columns[len(first) :])
+    choices = [{index.term(column, form) for form in wanted[column.path].forms} for column in first]
+    return Source.of(query, index, choices)
 
 
 def _has_order(source: Source, order: tuple[Column, ...]) -> bool:
@@ -129,5 +175,10 @@ def _refusal(indexes: list[Index], query: Query) -> InvalidRequest:
         return InvalidRequest(
             f"the index for this query has another default than the type: call drop_index({argument}), and then "
             f"create_index({argument})"
+        )
+    if any("__" in name for name in query.names):  # other libraries write paths and operators like that
+        return InvalidRequest(
+            f"this query has no finished index. A path into an object has dots, as in 'user.email'; if these are the "
+            f"names of the fields, call create_index({argument})"
         )
     return InvalidRequest(f"this query has no finished index: call create_index({argument})")

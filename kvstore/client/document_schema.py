@@ -1,56 +1,27 @@
 """Translates the names and values that an application gives into the columns and queries of documents (pure)."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import datetime, time
 from decimal import Decimal
-from typing import Any, Final, NamedTuple
+from typing import Any
 
 from msgspec import inspect
 from msgspec.structs import replace
 
-from kvstore.client.document_format import Field, field_at, fields_of, types_in
+from kvstore.client.document_format import Field, field_at, fields_of
+from kvstore.client.document_paths import shared_parents
 from kvstore.client.document_query import Query, Wanted
-from kvstore.client.document_refusals import undeclared_error
+from kvstore.client.document_refusals import ends_with_operator, operator_error, undeclared_error
 from kvstore.client.field_forms import bound_form, is_written_by_pydantic, stored_default, stored_forms
+from kvstore.client.field_types import check_bound, is_undeclared, may_be_list, scalars_of
 from kvstore.client.index_format import Column
 from kvstore.client.index_terms import Reading, term_of
-from kvstore.client.pydantic_models import is_datetime_type
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.ranges import range_after
 
 Fields = str | Sequence[str]
 """The name of a field, or several. A `-` in front of a name means the descending order."""
-
-
-class _Scalar(NamedTuple):
-    """How the values of one declared type are compared."""
-
-    reading: Reading
-    bounds: tuple[type, ...]
-    """The classes that the bound of a range may have."""
-    samples: Sequence[Any] = ()
-    """Ascending values, which show whether a serializer keeps the order."""
-
-
-_NUMBERS: Final = -10, -2, 2, 10
-_DAYS: Final = date(1999, 12, 31), date(2000, 1, 2), date(2000, 2, 1), date(2000, 10, 1)
-_SCALARS: Final[dict[type[inspect.Type], _Scalar]] = {
-    inspect.BoolType: _Scalar("plain", (bool,)),
-    inspect.IntType: _Scalar("plain", (int, float), _NUMBERS),
-    inspect.FloatType: _Scalar("plain", (int, float), [*map(float, _NUMBERS)]),
-    inspect.DecimalType: _Scalar("decimal", (Decimal, int, float), [*map(Decimal, _NUMBERS)]),
-    inspect.StrType: _Scalar("plain", (str,), ["a", "az", "b", "z", "€"]),
-    inspect.BytesType: _Scalar("bytes", (bytes,), [b"a", b"az", b"b", b"z", "€".encode()]),
-    inspect.DateType: _Scalar("plain", (date,), _DAYS),
-    inspect.DateTimeType: _Scalar("datetime", (datetime,), [datetime.combine(day, time(), UTC) for day in _DAYS]),
-    inspect.TimeType: _Scalar("time", (time,), [time(2), time(10), time(13)]),
-    inspect.TimeDeltaType: _Scalar("duration", (timedelta,), [*map(timedelta, _NUMBERS)]),
-}
-_OTHER: Final = _Scalar("plain", (object,))
-_UNDECLARED: Final = _Scalar("plain", (str, bool, int, float, date))
-"""Such a field reads any other value back as text, whose order is another one."""
-_NO_VALUES: Final = inspect.NoneType, inspect.CollectionType
 
 
 class Schema:
@@ -67,10 +38,28 @@ class Schema:
             raise InvalidRequest(f"{names!r} has a field twice: name each one once")
         return columns
 
+    def index(self, names: Fields) -> tuple[tuple[Column, ...], bool]:
+        """Return the columns of a new index, and whether several of them may be below one list."""
+        columns = self.columns(names)
+        paths = [name for name, _ in _directions(names)]
+        self._check_names(paths)
+
+        parents = (field_at(inspect.type_info(self._kind), path) for path in shared_parents(paths))
+        return columns, any(parent is None or may_be_list(parent) for parent in parents)
+
+    def check_keywords(self, names: Iterable[str]) -> None:
+        """Raise InvalidRequest for arguments of `page` that `find` would take for fields."""
+        for name in names:
+            if name in ("limit", "order_by") and name not in self._fields:
+                raise InvalidRequest(
+                    f"find has no {name}: use page(where, {name}=…), or page({{{name!r}: …}}) for a field of that name"
+                )
+
     def query(self, where: Mapping[str, Any] | None, order_by: Fields | None, start: Any, end: Any) -> Query:
         """Check the arguments of a query, and encode its values. Raises InvalidRequest or CodecError."""
         if where is not None and not isinstance(where, Mapping):
             raise InvalidRequest(f'where must be a dict, such as {{"status": "open"}}, got {type(where).__name__}')
+        self._check_names(where or ())
         wanted = tuple(self._wanted(name, value) for name, value in (where or {}).items())
 
         has_range = start is not None or end is not None
@@ -90,8 +79,15 @@ class Schema:
 
         names = (*(where or ()), *("-" * descends + name for name, descends in directions))
         low, high = self._range(fields[0], order[0], start, end) if has_range else (b"", b"")
-        undeclared = tuple(column for field, column in zip(fields, order, strict=True) if _is_undeclared(field))
+        undeclared = tuple(column for field, column in zip(fields, order, strict=True) if is_undeclared(field))
         return Query(wanted, names, order, low, high, undeclared)
+
+    def _check_names(self, names: Iterable[str]) -> None:
+        for name in names:
+            if isinstance(name, str) and ends_with_operator(name):
+                field = field_at(inspect.type_info(self._kind), name)
+                if field is None or field.owner is None:  # no class declares it
+                    raise operator_error(name)
 
     def _field(self, name: str) -> Field:
         """Return the field with this name or path. Nested fields have no default."""
@@ -105,20 +101,20 @@ class Schema:
         raise InvalidRequest(f"{name!r} is not the name of a field of {getattr(self._kind, '__name__', self._kind)}")
 
     def _column(self, field: Field, descends: bool = False) -> Column:
-        reading: Reading = next((each.reading for each in _scalars_of(field) if each.reading != "plain"), "plain")
+        reading: Reading = next((each.reading for each in scalars_of(field) if each.reading != "plain"), "plain")
         if reading == "bytes" and is_written_by_pydantic(self._kind, field):  # it stores their UTF-8 text
             reading = "plain"
         return Column(field.path, stored_default(self._kind, field), reading, descends)
 
     def _wanted(self, name: str, value: Any) -> Wanted:
         field = self._field(name)
-        if _is_undeclared(field) and _has_several_texts(value):
+        if is_undeclared(field) and _has_several_texts(value):
             raise undeclared_error(field.path, f"so equal values of {type(value).__name__} may have different text")
         return Wanted.of(self._column(field), stored_forms(self._kind, field, value))
 
     def _check_order(self, field: Field, column: Column) -> None:
         """Raise InvalidRequest if the serializer of a field writes forms that do not sort as its values do."""
-        for scalar in _scalars_of(field) if is_written_by_pydantic(self._kind, field) else ():
+        for scalar in scalars_of(field) if is_written_by_pydantic(self._kind, field) else ():
             terms = []
             for sample in scalar.samples:
                 with suppress(CodecError):
@@ -139,7 +135,7 @@ class Schema:
     def _range(self, field: Field, column: Column, start: Any, end: Any) -> tuple[bytes, bytes]:
         """Return the positions of the values from `start` to before `end`. Only values of their kind are in a range."""
         for value in (start, end):
-            _check_bound(field, value)
+            check_bound(field, value)
         bounds = [None if value is None else self._bound(field, column, value) for value in (start, end)]
 
         given = [bound for bound in bounds if bound is not None]
@@ -166,35 +162,5 @@ def _directions(names: Fields) -> list[tuple[str, bool]]:
     return [(name.removeprefix("-"), name.startswith("-")) for name in listed]
 
 
-def _scalars_of(field: Field) -> list[_Scalar]:
-    def scalar_of(info: inspect.Type) -> _Scalar:
-        if isinstance(info, inspect.CustomType) and is_datetime_type(info.cls):
-            return _SCALARS[inspect.DateTimeType]
-        return _UNDECLARED if isinstance(info, inspect.AnyType) else _SCALARS.get(type(info), _OTHER)
-
-    return [scalar_of(info) for info in types_in(field.type) if not isinstance(info, _NO_VALUES)]
-
-
-def _is_undeclared(field: Field) -> bool:
-    return _UNDECLARED in _scalars_of(field)
-
-
 def _has_several_texts(value: Any) -> bool:
     return isinstance(value, Decimal) or (isinstance(value, datetime | time) and value.tzinfo is not None)
-
-
-def _check_bound(field: Field, value: Any) -> None:
-    """Raise InvalidRequest if the values of a field cannot be compared with this one."""
-    classes = [each for scalar in _scalars_of(field) for each in scalar.bounds]
-    # Python has these two as subclasses of `int` and `date`.
-    exact = next((each for each in (bool, datetime) if isinstance(value, each)), None)
-    fits = exact in classes or object in classes if exact else isinstance(value, tuple(classes))
-    if value is None or fits:
-        return
-
-    if _is_undeclared(field):
-        raise undeclared_error(field.path, f"so it cannot be compared with a {type(value).__name__}")
-    raise InvalidRequest(
-        f"{field.path!r} cannot be compared with a {type(value).__name__}: pass a value of the field's type as start "
-        "or end"
-    )

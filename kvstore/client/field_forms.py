@@ -12,11 +12,14 @@ from contextlib import suppress
 from datetime import datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
+from math import isfinite
 from typing import Any, Final
 
 from msgspec.inspect import CollectionType, DecimalType
 
 from kvstore.client.document_format import Field, as_json, types_in
+from kvstore.client.document_refusals import RANGE_ADVICE
+from kvstore.client.field_types import check_condition
 from kvstore.client.index_format import whole_as_integer
 from kvstore.client.pydantic_models import STORED_FORM, declared_fields, is_model, json_text_of, json_value_of
 from kvstore.client.round_trip import change_of
@@ -31,6 +34,9 @@ _NO_VALUE: Final = object()
 def stored_forms(kind: Any, field: Field, value: Any) -> list[Any]:
     """Return the forms of a value in a field of the documents of this type. Raises InvalidRequest or CodecError."""
     value = _as_declared(field, value)
+    if isinstance(value, float) and not isfinite(value):
+        raise InvalidRequest(f"{field.path!r} is never equal to {value}, because JSON has only finite numbers")
+
     model_field = _model_field(field.owner, field.name)
     if isinstance(value, (*_COLLECTIONS, dict)):
         forms = [value]
@@ -42,7 +48,11 @@ def stored_forms(kind: Any, field: Field, value: Any) -> list[Any]:
         forms = [as_json(value), *map(as_json, _single(model_field.validated(value)))]
 
     if any(isinstance(form, (*_COLLECTIONS, dict)) for form in forms):
-        raise InvalidRequest("a query compares single values, not lists or objects: pass one element of a list")
+        raise InvalidRequest(
+            f"a query compares single values, not lists or objects: pass one element of a list; {RANGE_ADVICE}"
+        )
+    if model_field is None or not model_field.takes(value, is_written_by_pydantic(kind, field)):
+        check_condition(field, value)
     return forms
 
 
@@ -51,6 +61,9 @@ def bound_form(kind: Any, field: Field, value: Any) -> tuple[Any, bool]:
 
     No validator applies, because no document has to have that value.
     """
+    if isinstance(value, float) and not isfinite(value):  # JSON has no form for it, but it has a term
+        return value, False
+
     value = _as_declared(field, value)
     model_field = _model_field(field.owner, field.name)
     if model_field is None or not is_written_by_pydantic(kind, field):
@@ -111,13 +124,21 @@ class _ModelField:
         self._validator = SchemaValidator(schema)
         self._serializer = SchemaSerializer(schema)
 
-    def forms_of(self, value: Any, is_collection: bool) -> list[Any]:
-        """Return the forms of a value that the field, or one of its elements, has or takes as input."""
+    def takes(self, value: Any, is_written_here: bool) -> bool:
+        """Return whether the validators accept a value, whatever its type."""
+        return (self._held_for(value) if is_written_here else self.validated(value)) is not _NO_VALUE
+
+    def _held_for(self, value: Any) -> Any:
         held = self._own_value(value)
         if held is _NO_VALUE:
             held = self.validated(value)
         if held is _NO_VALUE and not isinstance(value, _NUMBERS):  # such as the text of a time
             held = self._first(self.read(shape, strict=True) for shape in _shapes_of(json_value_of(value)))
+        return held
+
+    def forms_of(self, value: Any, is_collection: bool) -> list[Any]:
+        """Return the forms of a value that the field, or one of its elements, has or takes as input."""
+        held = self._held_for(value)
         if held is _NO_VALUE:  # the value is invalid, or a validator needs the other fields
             plain = json_value_of(value)
             serialized = _single(self.write([value] if is_collection else value))

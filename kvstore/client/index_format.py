@@ -16,10 +16,10 @@ import msgspec
 from msgspec import Struct
 
 from kvstore.client.codecs import json, json_form
+from kvstore.client.document_paths import COMBINATIONS_MAX, Reader, Terms, paired_terms, single_values, values_at
 from kvstore.client.index_terms import MISSING, Reading, inverted, term_of
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.transactions.messages import OPERATIONS_MAX
 
 CATALOG: Final = b"indexes"
 ENTRIES: Final = b"index/"
@@ -52,8 +52,10 @@ class Column(Struct, forbid_unknown_fields=True):
 
     def terms(self, document: Document) -> set[bytes]:
         """Return the term of the field's value, or of each element of a list. Without one the field is missing."""
-        values = single_values(values_at(document, self.path, self.default))
-        return set(map(self.term, values)) or {self.directed(MISSING)}
+        return self.terms_of(values_at(document, self.path, self.default))
+
+    def terms_of(self, values: list[Any]) -> set[bytes]:
+        return set(map(self.term, single_values(values))) or {self.directed(MISSING)}
 
     def default_terms(self) -> set[bytes]:
         return self.terms({})
@@ -81,11 +83,18 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
     stored_columns: tuple[Column, ...] = msgspec.field(default=(), name="columns (upgrade this client to kvstore 1.0)")
     sorted_bytes: int = KEY_BYTES_MAX
     """The number of bytes behind the id that an entry keeps. A hash replaces the rest, so that it fits into a key."""
+    is_paired: bool = msgspec.field(default=False, name="paired (upgrade this client to kvstore 2.0)")
+    """Whether columns below one list take their values from the same element. Otherwise each value is combined with all
+    others. It is set only where that can differ, because clients of 1.0 refuse it.
+    """
 
     @classmethod
-    def of(cls, columns: tuple[Column, ...], unique: bool, random_id: int, prefix: bytes) -> "Index":
+    def of(cls, columns: tuple[Column, ...], unique: bool, is_paired: bool, random_id: int, prefix: bytes) -> "Index":
         room = KEY_BYTES_MAX - len(prefix) - len(ENTRIES) - ID_BYTES - HASH_BYTES
-        return cls(name_of(columns), [], unique, f"{random_id:0{ID_BYTES}x}", stored_columns=columns, sorted_bytes=room)
+        index_id = f"{random_id:0{ID_BYTES}x}"
+        return cls(
+            name_of(columns), [], unique, index_id, stored_columns=columns, sorted_bytes=room, is_paired=is_paired
+        )
 
     @property
     def is_hashed(self) -> bool:
@@ -110,12 +119,18 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
         own, given = ([(each.name, each.reading) for each in some] for some in (self.stored_columns, columns))
         return own == given
 
+    def replaces(self, other: "Index") -> bool:
+        """Return whether another index is an older form of this one."""
+        if other.is_hashed:
+            return other.field == self.field
+        return self.is_paired and not other.is_paired and other.has_columns(self.columns)
+
     def term(self, column: Column, value: Any) -> bytes:
         if self.is_hashed:
             return blake2b(json_form(whole_as_integer(value)), digest_size=HASH_BYTES).hexdigest().encode()
         return column.term(value)
 
-    def is_unique(self, terms: tuple[bytes, ...]) -> bool:
+    def is_unique(self, terms: Terms) -> bool:
         """Return whether only one document may have these terms. Any number may have a null or missing value."""
         return self.unique and not any(
             term in (self.term(column, None), column.directed(MISSING))
@@ -128,20 +143,21 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
             name = name[: self.sorted_bytes] + blake2b(name, digest_size=HASH_BYTES).digest()
         return self.prefix + name
 
-    def entries(self, key: bytes, document: Document | None) -> dict[bytes, bool]:
-        """Return the entries of a document, and whether each is unique."""
+    def combinations(self, document: Document | None) -> list[Terms]:
+        """Return the terms of each entry of a document."""
         if document is None:
-            return {}
-
+            return []
         if self.is_hashed:
             values = single_values(values_at(document, self.field, self.default))
-            choices = [{self.term(self.columns[0], value) for value in values}]
-        else:
-            choices = [column.terms(document) for column in self.columns]
+            return sorted({(self.term(self.columns[0], value),) for value in values})
+        if self.is_paired:
+            return paired_terms(document, [Reader(each.path, each.default, each.terms_of) for each in self.columns])
+        return [*islice(product(*(sorted(column.terms(document)) for column in self.columns)), COMBINATIONS_MAX)]
 
-        # Several lists have any number of combinations. No transaction can write this many, so it will refuse.
+    def entries(self, key: bytes, combinations: list[Terms]) -> dict[bytes, bool]:
+        """Return the entries of a document with these combinations, and whether each is unique."""
         entries = {}
-        for terms in islice(product(*map(sorted, choices)), OPERATIONS_MAX + 1):
+        for terms in combinations:
             is_unique = self.is_unique(terms)
             entries[self.entry(b"".join(terms) + (b"" if is_unique else key))] = is_unique
         return entries
@@ -174,28 +190,6 @@ def parsed(data: bytes | None) -> Document | None:
     except CodecError:
         return None
     return document if isinstance(document, dict) else None
-
-
-def values_at(document: Any, path: str, default: Any) -> list[Any]:
-    """Follow a path through objects and lists of objects. A field whose own name has the dots takes precedence.
-
-    >>> values_at({"cars": [{"plate": "A"}, {"plate": ["B", "C"]}, {}]}, "cars.plate", [])
-    ['A', 'B', 'C']
-    """
-    if not isinstance(document, dict):
-        return []
-    first, _, rest = path.partition(".")
-    if path in document or first not in document:
-        return _elements(document.get(path, default))
-    return [value for inner in _elements(document[first]) for value in values_at(inner, rest, [])]
-
-
-def _elements(value: Any) -> list[Any]:
-    return value if isinstance(value, list) else [value]
-
-
-def single_values(values: list[Any]) -> list[Any]:
-    return [value for value in values if not isinstance(value, list | dict)]
 
 
 def whole_as_integer(value: Any) -> Any:

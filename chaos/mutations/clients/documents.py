@@ -4,8 +4,10 @@ from collections.abc import Callable
 from copy import copy
 from typing import Any
 
+from msgspec import structs
+
 from chaos.mutations.patching import Rule, replace_with, return_true, wrap_with
-from kvstore.client import document_format, document_query, index_format
+from kvstore.client import document_format, document_pages, document_query, index_format
 from kvstore.client.aio import document_entries, document_indexes, document_search, documents
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.view import view_of
@@ -20,6 +22,10 @@ def _unconditional(replace: Callable[..., Any]) -> Callable[..., Any]:
 
 
 async def _accept_any_keyspace(tx: Any, keyspace_id: int) -> None:
+    return None
+
+
+async def _accept_any_text(*arguments: Any) -> None:
     return None
 
 
@@ -45,6 +51,18 @@ def _staying_ready(begin: Callable[..., Any]) -> Callable[..., Any]:
 
 def _ignoring_rebuilds(finish: Callable[..., Any]) -> Callable[..., Any]:
     return lambda index, catalog: finish(catalog.get(index.id, index), catalog)
+
+
+def _unpaired(combinations: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda index, document: combinations(structs.replace(index, is_paired=False), document)
+
+
+def _without_other_indexes(update_entries: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda tx, indexes, before, after, beside=(): update_entries(tx, indexes, before, after)
+
+
+def _without_conditions(seal_of: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda query, prefix: seal_of(query._replace(wanted=()), prefix)
 
 
 RULES = (
@@ -96,7 +114,7 @@ RULES = (
     Rule(
         "undeclared-text-is-not-ordered",
         "A page is not ordered by text that may be times or decimals, unless the field has a declared type.",
-        replace_with(documents, "check_text", return_true),
+        replace_with(documents, "check_undeclared_text", _accept_any_text),
     ),
     Rule(
         "rebuilt-indexes-do-not-answer",
@@ -112,5 +130,20 @@ RULES = (
         "backfills-end-in-their-keyspace",
         "A backfill does not finish an index in a keyspace that has replaced the one in which it began.",
         replace_with(document_indexes, "_check_not_replaced", _accept_any_keyspace),
+    ),
+    Rule(
+        "indexes-pair-the-fields-of-an-element",
+        "An entry of an index takes the fields below one list from the same element.",
+        wrap_with(index_format.Index, "combinations", _unpaired),
+    ),
+    Rule(
+        "documents-stay-deletable",
+        "A backfill counts a document's entries in all indexes, so that one transaction can still delete them.",
+        wrap_with(document_indexes, "update_entries", _without_other_indexes),
+    ),
+    Rule(
+        "cursors-belong-to-their-query",
+        "A page refuses the cursor of a query with other conditions.",
+        wrap_with(document_pages, "_seal_of", _without_conditions),
     ),
 )

@@ -13,6 +13,7 @@
 `causal_transaction`            transactions at the level `causal`
 `locked_update`                 the attempts of `update` that are transactions
 `documents`, `document_search`  typed values with indexes; the rounds of `find`, `page` and `count`
+`document_checks`               the refusals of queries that need to see stored values
 `document_entries`              the index entries that a write of documents changes
 `document_indexes`              creating, rebuilding and dropping an index
 `document_batches`              many documents in each transaction, for `put_many` and a backfill

@@ -1,7 +1,8 @@
 """Reads the catalog of indexes, and keeps their entries in step with documents, inside a transaction."""
 
 from asyncio import gather
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,13 +11,16 @@ from kvstore.client.aio.document_search import Tx
 from kvstore.client.aio.transaction import attempt_of
 from kvstore.client.aio.view import view_of
 from kvstore.client.document_format import DOCUMENTS
+from kvstore.client.document_paths import shared_parents
 from kvstore.client.index_format import CATALOG, Index, parsed
 from kvstore.client.records import KeyspaceInfo
-from kvstore.core.errors import DuplicateValue, WrongMode
+from kvstore.core.errors import DuplicateValue, TransactionTooLarge, WrongMode
 from kvstore.data_model.commands import Command, Kind, StoredValue
 
 EXPIRY_MARGIN_MS: Final = 120_000
 """Entries outlive their document by this time: its ttl starts at the commit, and clocks differ."""
+ENTRIES_MAX: Final = 4_000
+"""The entries of one document in all indexes. Deleting one may take a read and a write, and all fit a transaction."""
 IndexCatalog = dict[str, Index]
 _CATALOG_CODEC: Final = codecs.typed_json(IndexCatalog)
 
@@ -63,21 +67,44 @@ async def read_for_update(tx: Tx, keys: Iterable[bytes], prefix: bytes = b"") ->
 
 
 async def update_entries(
-    tx: Tx, indexes: Iterable[Index], before: Mapping[bytes, StoredValue], after: Mapping[bytes, StoredValue]
+    tx: Tx,
+    indexes: Iterable[Index],
+    before: Mapping[bytes, StoredValue],
+    after: Mapping[bytes, StoredValue],
+    beside: Sequence[Index] = (),
 ) -> None:
-    """Change the entries of some documents from one state to the next. Raises DuplicateValue or InvalidRequest.
+    """Change the entries of some documents from one state to the next.
 
-    The transaction has read or written the documents for an update, and sees them as they are in `after`.
+    The transaction has read or written the documents for an update, and sees them as they are in `after`. The entries
+    of the indexes `beside` only count towards the limit. Raises DuplicateValue, InvalidRequest or TransactionTooLarge.
     """
     indexes = list(indexes)
     old = {}
     for key, row in before.items():
         document = parsed(row.value)
         for index in indexes:
-            for name, is_unique in index.entries(key, document).items():
+            for name, is_unique in index.entries(key, index.combinations(document)).items():
                 old[name] = _Entry(key, index, is_unique)
-    new = _new_entries(indexes, after)
 
+    old_counts = Counter(entry.key for entry in old.values())
+    new = _new_entries(indexes, beside, after, old_counts)
+    try:
+        await _write_entries(tx, old, new, before)
+    except TransactionTooLarge as error:
+        for key, count in old_counts.items():
+            if count > ENTRIES_MAX // 2:  # such a document can fill a transaction by itself, which nobody can split
+                advice = "delete it before you replace it" if count <= ENTRIES_MAX else "drop an index of its lists"
+                raise TransactionTooLarge(
+                    f"the {count:,} index entries of {key!r} do not fit this transaction; nothing was written: change "
+                    f"that document in a transaction of its own, or {advice}",
+                    key=key,
+                ) from error
+        raise
+
+
+async def _write_entries(
+    tx: Tx, old: dict[bytes, _Entry], new: dict[bytes, _Entry], before: Mapping[bytes, StoredValue]
+) -> None:
     # An entry that stays is read, too, because a plain write of the document has made none. If a write would wait for
     # its lock, all are read, which takes the locks together.
     takes_locks = not attempt_of(tx).reads_snapshot
@@ -97,18 +124,43 @@ async def update_entries(
             await put_until(tx, name, entry.key, entry.expires)
 
 
-def _new_entries(indexes: list[Index], rows: Mapping[bytes, StoredValue]) -> dict[bytes, _Entry]:
+def _new_entries(
+    indexes: list[Index], beside: Sequence[Index], rows: Mapping[bytes, StoredValue], old_counts: Counter[bytes]
+) -> dict[bytes, _Entry]:
     entries: dict[bytes, _Entry] = {}
     for key, row in rows.items():
         document = parsed(row.value)
         expires = row.expires + EXPIRY_MARGIN_MS if row.expires else 0
+
+        # Counting comes first, because it takes long to build many entries of long values.
+        combinations = {index.id: index.combinations(document) for index in (*indexes, *beside)}
+        _check_count(key, [(index, len(combinations[index.id])) for index in (*indexes, *beside)], old_counts[key])
+
         for index in indexes:
             index.check(key, document)
-            for name, is_unique in index.entries(key, document).items():
+            for name, is_unique in index.entries(key, combinations[index.id]).items():
                 if name in entries:
                     raise _duplicate(key, index, entries[name].key)
                 entries[name] = _Entry(key, index, is_unique, expires)
     return entries
+
+
+def _check_count(key: bytes, counts: list[tuple[Index, int]], old_count: int) -> None:
+    """Refuse a document that could not be deleted any more. One that is stored with more entries may keep as many."""
+    if sum(count for _, count in counts) > max(ENTRIES_MAX, old_count):
+        largest, count = max(counts, key=lambda pair: pair[1])
+        raise TransactionTooLarge(
+            f"{key!r} would have more than {ENTRIES_MAX:,} index entries, at least {count:,} of them for "
+            f"{largest.field!r}; nothing was written: shorten its lists, or store their elements as documents"
+            f"{_advice_to_pair(largest)}",
+            key=key,
+        )
+
+
+def _advice_to_pair(index: Index) -> str:
+    if index.is_paired or not shared_parents(column.path for column in index.columns):
+        return ""
+    return ". If that index mixes the elements of a list, because 1.0 has built it, call create_index with rebuild=True"
 
 
 async def _check_unique(tx: Tx, new: Mapping[bytes, _Entry], stored: Mapping[bytes, StoredValue]) -> None:
@@ -118,12 +170,14 @@ async def _check_unique(tx: Tx, new: Mapping[bytes, _Entry], stored: Mapping[byt
 
     for name, holder in holders.items():
         key, index = new[name].key, new[name].index
-        if holder in documents and name in index.entries(holder, parsed(documents[holder].value)):
+        document = parsed(documents[holder].value) if holder in documents else None
+        if name in index.entries(holder, index.combinations(document)):
             raise _duplicate(key, index, holder)
 
 
 def _duplicate(key: bytes, index: Index, holder: bytes) -> DuplicateValue:
-    return DuplicateValue(f"{key!r} has the {index.field!r} of {holder!r}, which must be unique", key=holder)
+    message = f"{key!r} has the {index.field!r} of {holder!r}, which must be unique{_advice_to_pair(index)}"
+    return DuplicateValue(message, key=holder)
 
 
 async def put_until(tx: Tx, key: bytes, value: bytes, expires: int) -> None:

@@ -15,7 +15,7 @@ from kvstore.client.aio.document_search import Tx
 from kvstore.client.aio.view import view_of
 from kvstore.client.document_format import DOCUMENTS
 from kvstore.client.index_format import CATALOG, DROPPED, Index, prefix_of
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.errors import InvalidRequest, TransactionTooLarge
 
 _IDS_CODEC: Final = codecs.typed_json(set[str])
 
@@ -29,7 +29,10 @@ async def create_index(space: PlainSpace, new: Index, rebuild: bool) -> None:
         documents = space.space(DOCUMENTS, codec=codecs.raw)
         keys = [key async for key in documents.scan(keys_only=True, consistency="linearizable")]
         if failed := await run_in_batches(space, partial(_backfill, index), keys, stops_early=True):
-            raise next(iter(failed.values()))
+            error = next(iter(failed.values()))
+            if isinstance(error, TransactionTooLarge):
+                await _change_catalog(space, partial(_withdraw, index))
+            raise error
 
         index = await _change_catalog(space, partial(_finish, index), backfilled_id=keyspace.id)
 
@@ -54,22 +57,38 @@ def _begin(new: Index, rebuild: bool, catalog: IndexCatalog) -> Index:
             index.was_ready |= index.ready
             index.ready = False
             index.rebuilds += 1
-    return same[0] if same else catalog.setdefault(new.id, new)
+    if not same:
+        return catalog.setdefault(new.id, new)
+
+    # Clients of 1.0 refuse a paired index, so only a rebuild replaces one that they can maintain.
+    newest = max(same, key=lambda index: index.is_paired)
+    if rebuild and new.replaces(newest):
+        new.stored_columns = newest.stored_columns  # other types may rely on their defaults
+        return catalog.setdefault(new.id, new)
+    return newest
 
 
 async def _backfill(index: Index, tx: Tx, keys: Sequence[bytes]) -> None:
-    _current(await read_catalog(tx), index)
-    await update_entries(tx, [index], {}, await read_for_update(tx, keys, DOCUMENTS))
+    catalog = await read_catalog(tx)
+    _current(catalog, index)
+
+    beside = [other for other in catalog.values() if other.id != index.id and not index.replaces(other)]
+    await update_entries(tx, [index], {}, await read_for_update(tx, keys, DOCUMENTS), beside)
+
+
+def _withdraw(index: Index, catalog: IndexCatalog) -> None:
+    """Remove a new index that a document is too large for. While it is listed, a delete has to cover its entries."""
+    _remove(catalog, lambda other: other.id == index.id and not other.ready and not other.was_ready)
 
 
 def _finish(index: Index, catalog: IndexCatalog) -> Index:
-    """Let an index answer queries in place of any hashed one, and return it."""
+    """Let an index answer queries in place of its older forms, and return it."""
     current = _current(catalog, index)
     if current.rebuilds != index.rebuilds:  # a later rebuild may know of documents that this backfill has not seen
         return current
 
     current.ready, current.was_ready = True, False
-    _remove(catalog, lambda other: other.is_hashed and other.field == index.field)
+    _remove(catalog, current.replaces)
     return current
 
 

@@ -17,10 +17,7 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.aio.view import view_of
 from kvstore.client.document_format import DOCUMENTS
 from kvstore.client.document_query import Query, Source
-from kvstore.client.document_refusals import check_text
 from kvstore.client.index_format import parsed
-from kvstore.client.index_terms import Tag
-from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.ranges import range_after
 
@@ -47,8 +44,8 @@ class _Range(NamedTuple):
 
 async def search(
     tx: Tx, sources: Sequence[Source], query: Query, low: bytes, limit: int | None, keeps_data: bool
-) -> tuple[list[Match], bool]:
-    """Return the first matching documents from a position on, and whether more may follow."""
+) -> tuple[list[Match], bytes | None]:
+    """Return the first matching documents from a position on, and the least position of any others; None at the end."""
     low = max(low, query.low)
     round_keys = min(limit or ROUND_KEYS, ROUND_KEYS) + 1  # with the horizon
     found: list[Match] = []
@@ -65,39 +62,13 @@ async def search(
         found += sorted(matches)
 
         if limit is not None and len(found) >= limit:
-            return found[:limit], len(found) > limit or horizon is not None
+            return found[:limit], found[limit].position if len(found) > limit else horizon
         if horizon is None:
-            return found, False
+            return found, None
 
         has_advanced = horizon > low
         round_keys = min(round_keys * GROWTH, ROUND_KEYS + 1) if has_advanced else round_keys * GROWTH
         low = max(low, horizon)
-
-
-async def check_time_zones(tx: Tx, sources: Sequence[Source], query: Query) -> None:
-    """Raise InvalidRequest if a range of times may be empty only because they, or the documents, have no time zone."""
-    for own, other, advice in ((Tag.NAIVE_TIME, Tag.AWARE_TIME, "with"), (Tag.AWARE_TIME, Tag.NAIVE_TIME, "without")):
-        if _is_range_of(query, own) and await _first_of_kind(tx, sources, query, other):
-            path = query.order[0].path
-            raise InvalidRequest(f"{path!r} has times {advice} a time zone: pass start and end {advice} one")
-
-
-async def check_decimals(tx: Tx, sources: Sequence[Source], query: Query) -> None:
-    """Raise InvalidRequest if a range of numbers leaves out decimals, which a field without a type has as text."""
-    if _is_range_of(query, Tag.NUMBER) and query.order[0] in query.undeclared:
-        found = await _first_of_kind(tx, sources, query, Tag.TEXT)
-        check_text(query.order[0], [match.data for match in found], is_all=False)
-
-
-def _is_range_of(query: Query, kind: Tag) -> bool:
-    return bool(query.high) and query.low.startswith(query.order[0].directed(bytes([kind])))
-
-
-async def _first_of_kind(tx: Tx, sources: Sequence[Source], query: Query, kind: Tag) -> list[Match]:
-    """Return the first document that a query would have if its range were all values of a kind."""
-    low = query.order[0].directed(bytes([kind]))
-    found, _ = await search(tx, sources, query._replace(low=low, high=range_after(low)), b"", 1, True)
-    return found
 
 
 def _ranges_of(tx: Tx, source: Source, low: bytes, high: bytes) -> list[_Range]:
