@@ -50,7 +50,7 @@ class Schema:
     def check_keywords(self, names: Iterable[str]) -> None:
         """Raise InvalidRequest for arguments of `page` that `find` would take for fields."""
         for name in names:
-            if name in ("limit", "order_by") and name not in self._fields:
+            if name in ("limit", "order_by", "after") and name not in self._fields:
                 raise InvalidRequest(
                     f"find has no {name}: use page(where, {name}=…), or page({{{name!r}: …}}) for a field of that name"
                 )

@@ -15,9 +15,10 @@ def keeps_expiry(info: KeyspaceInfo, key: bytes, expires: bool, ttl: Ttl | None,
         return bool(keep_ttl)
     if expires:
         replaced = "to begin the keyspace's default ttl again" if info.ttl_ms else "to remove it"
+        kept = "keep_ttl=True to resolve(record, value)" if info.has_intents else "keep_ttl=True"
         raise InvalidRequest(
             f"{key!r} expires, and the call does not say whether the new value does; nothing was written: pass "
-            f"keep_ttl=True to keep the expiry, ttl=… for a new one, or keep_ttl=False {replaced}",
+            f"{kept} to keep the expiry, ttl=… for a new one, or keep_ttl=False {replaced}",
             key=key,
         )
     return bool(info.ttl_ms)  # a plain put would give it the default ttl

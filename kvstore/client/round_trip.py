@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping, Set
 from datetime import UTC, datetime
 from decimal import Decimal
+from enum import Enum
 from typing import Annotated, Any, NamedTuple, TypeAliasType, TypeVar, Union, get_args, get_origin
 
 from msgspec import Struct
@@ -71,6 +72,8 @@ def change_of(written: Any, read: Any, kind: Any, place: str = "value") -> Disto
 
 def _change_by_text(written: Any, place: str) -> Distortion | None:
     """Return the change of a value that is read as text; None if that does no harm."""
+    if isinstance(written, Enum):
+        written = written.value
     if isinstance(written, _BYTES):
         return Distortion(f"{place} would come back as text, not as bytes", _CONVERT_BYTES)
     if isinstance(written, Decimal):

@@ -1,5 +1,6 @@
 """Values to bytes and back."""
 
+import enum
 from array import array
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -172,6 +173,11 @@ def test_a_decimal_needs_a_declared_type(typed, kind, value):
     for codec, written in ((typed(Any), value), (typed(dict), {"inner": value})):
         with pytest.raises(CodecError, match=r"as text, not as Decimal\. Convert it with str\(\) or float\(\)"):
             codec.encode(written)
+
+
+def test_an_enum_does_not_hide_a_decimal():
+    with pytest.raises(CodecError, match="not as Decimal"):
+        codecs.json.encode(enum.Enum("Rate", {"FULL": PRICE}).FULL)
 
 
 def test_msgpack_refuses_keys_that_it_stores_as_text():

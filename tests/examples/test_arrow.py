@@ -316,3 +316,10 @@ def test_a_refusal_says_if_earlier_rows_were_written(db):
     with pytest.raises(errors.InvalidRequest, match="only earlier rows were written"):
         db.write_arrow(pa.Table.from_batches(batches))
     assert dict(db.scan()) == {b"first": b"new", b"last": b""}
+
+
+def test_a_table_may_repeat_a_key_beside_a_default_ttl(client):
+    db = new_keyspace(client, ttl="1h")
+    batches = [pa.record_batch({"key": ["a"], "value": [value]}) for value in (b"first", b"last")]
+    assert db.write_arrow(pa.Table.from_batches(batches)) == 2
+    assert db.get("a") == b"last"

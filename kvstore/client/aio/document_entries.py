@@ -160,7 +160,8 @@ def _check_count(key: bytes, counts: list[tuple[Index, int]], old_count: int) ->
 def _advice_to_pair(index: Index) -> str:
     if index.is_paired or not shared_parents(column.path for column in index.columns):
         return ""
-    return ". If that index mixes the elements of a list, because 1.0 has built it, call create_index with rebuild=True"
+    options = "unique=True, rebuild=True" if index.unique else "rebuild=True"
+    return f". If that index mixes the elements of a list, because 1.0 has built it, call create_index with {options}"
 
 
 async def _check_unique(tx: Tx, new: Mapping[bytes, _Entry], stored: Mapping[bytes, StoredValue]) -> None:

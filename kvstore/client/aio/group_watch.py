@@ -37,6 +37,8 @@ from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import ScanCursor
+from kvstore.client.transactions.callers import open_scopes
+from kvstore.client.transactions.scopes import check_plain_call
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, WrongPartition
 from kvstore.core.ids import PartitionId
 from kvstore.data_model.change_feed import ByPartition, Cursor, Positions, Source, by_partition
@@ -455,8 +457,15 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
             raise InvalidRequest("this consumer is not in its group; nothing was confirmed: confirm inside the block")
         self._mark_handled()
 
+    @property
+    def _has_unconfirmed_keys(self) -> bool:
+        return any(event.kind not in NOTICES for event in self._unconfirmed)
+
     def _mark_handled(self) -> None:
         """Record that the application is done with the event or the batch that it got last."""
+        if open_scopes.get() and self._has_unconfirmed_keys:  # a rollback would undo its work, but not this
+            check_plain_call(self._view, "events.confirm() after the transaction, and take events only outside one")
+
         for event in self._unconfirmed:
             self._last_handled = event
             if (event.raw or event).kind == EventKind.SNAPSHOT:
@@ -482,7 +491,7 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
             return  # the parent of this process is still a member
 
         # A program that takes one event and leaves would otherwise get that event at every start, without a sign.
-        if kind is None and any(event.kind not in NOTICES for event in self._unconfirmed):
+        if kind is None and self._has_unconfirmed_keys:
             log.warning(
                 "the group %s will get its last event or batch again; if that was handled, call events.confirm() "
                 "before the block ends",

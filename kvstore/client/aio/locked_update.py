@@ -13,7 +13,6 @@ from kvstore.client.options import Acks, AcksLevel, TransactionStrategy
 from kvstore.client.rpc.routing import Route
 from kvstore.client.times import Ttl
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt
-from kvstore.client.transactions.scopes import check_plain_call
 from kvstore.core.errors import InvalidRequest, TransactionConflict, TransactionExpired
 
 LOCK_AFTER_CONFLICTS: Final = 4
@@ -53,10 +52,9 @@ class LockedUpdate[V]:
         assert self._attempt is not None, "the key was read"
         if not self._attempt.is_open:
             # Computing the value took longer than a transaction may last. It stays valid if the key has not changed.
-            versions = self._attempt.read_write_set.checks
+            versions = _versions_read(self._attempt)
             await self.read()
-            # The check of a leaderless key is that of its intent, which may have come and gone.
-            if self._attempt.read_write_set.checks != versions or self._attempt.leaderless_reads:
+            if _versions_read(self._attempt) != versions:
                 self.close()
                 return False
 
@@ -79,10 +77,13 @@ class LockedUpdate[V]:
             self._attempt.roll_back()
 
 
+def _versions_read(attempt: Attempt) -> object:
+    """The check of a leaderless key is only that of its intent, which may have come and gone."""
+    return attempt.read_write_set.checks, [each.versions for each in attempt.leaderless_reads.values()]
+
+
 def leaderless_update[V](view: KeyspaceView[V], route: Route, key: Key) -> LockedUpdate[V]:
     """Return the attempts of an update in a leaderless keyspace with transactions. Raises InvalidRequest."""
-    if view.is_guarded:
-        check_plain_call(view)
     if view.options.session is not None:
         raise InvalidRequest(
             f"keyspace {route.info.name!r} has transactions, so update is one, and a session has none; nothing was "

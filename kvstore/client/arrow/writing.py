@@ -19,6 +19,7 @@ from kvstore.client.keys import encode_key
 from kvstore.client.pydantic_models import convert_model, has_dataclasses, validate_dataclasses
 from kvstore.client.sync.space import Space
 from kvstore.client.times import Ttl, expires_ms_of
+from kvstore.client.transactions.scopes import check_plain_call
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.text_format import format_names
 
@@ -29,6 +30,7 @@ log = logging.getLogger("kvstore.client")
 
 def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None, keep_ttl: bool | None) -> int:
     """See `write_arrow`."""
+    check_plain_call(view_of(space), "tx.put(…) in a loop")
     if hasattr(table, "to_delayed"):  # a Dask DataFrame: one task writes each of its partitions
         dask = require("dask")
         portable = PortableSpace(space)
@@ -49,7 +51,7 @@ def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None,
         for batch in reader:
             for start in range(0, len(batch), BATCH_ROWS):
                 values = dict(map(pair_of, _rows_of(batch.slice(start, BATCH_ROWS))))
-                _replace(space, values, ttl, keep_ttl, follows_writes=keys > 0)
+                _replace(space, values, ttl, keep_ttl, seen if keys else None)
                 keys += seen.add(("", key) for key in values)
             rows += len(batch)
 
@@ -59,9 +61,12 @@ def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None,
 
 
 def _replace(
-    space: Space[Any], values: dict[bytes, Any], ttl: Ttl | None, keep_ttl: bool | None, *, follows_writes: bool
+    space: Space[Any], values: dict[bytes, Any], ttl: Ttl | None, keep_ttl: bool | None, written: DistinctKeys | None
 ) -> None:
-    """Write some rows. A table has no expiries, so those of the keys follow the rule of `update`."""
+    """Write some rows. A table has no expiries, so those of the keys follow the rule of `update`.
+
+    `written` has the keys of the earlier rows, if there are any.
+    """
     kept = {}
     if keep_ttl or (ttl is None and keep_ttl is None):
         info = space.info()
@@ -70,9 +75,10 @@ def _replace(
                 if keeps_expiry(info, key, expires > 0, ttl, keep_ttl) and not info.merges:
                     kept[key] = expires
             except InvalidRequest as error:
-                if follows_writes:
+                if written is None:
+                    raise
+                if not written.has("", key):  # otherwise this call has given it the default ttl
                     raise InvalidRequest(str(error).replace("nothing was", "only earlier rows were"), key=key) from None
-                raise
 
     if not kept:
         space.put_many(values, replace=True, ttl=ttl)  # much cheaper than a batch

@@ -89,6 +89,7 @@ class SpaceHandle[V](Handle):
         which may leave a part written, the call can be repeated. Dask writes each of its partitions in one task.
 
         A table has no expiries. So if a key expires, the call needs `ttl` or `keep_ttl`, as `update` does.
+        Beside a default ttl, that includes a repeated call.
 
         Named tuples, `array_like` structs, bytes inside JSON text and missing fields of nested records cannot be
         written back. A `datetime` field rounds nanoseconds. The codec `json` stores times as text and refuses decimals,

@@ -86,19 +86,25 @@ class BlockScope(Scope):
         return self._generator is None or _is_running(self._generator()) or bool(attempt.read_write_set.writes)
 
 
-def _generator_around(frame: FrameType) -> _Generator | None:
+def _generator_around(frame: FrameType | None) -> _Generator | None:
     """Return the generator whose `with` statement runs in this frame, if there is one."""
-    # A `@contextmanager` is suspended while the block runs. That block and an ExitStack's are those of their callers.
-    while frame.f_back and "contextlib" in (frame.f_globals.get("__name__"), frame.f_back.f_globals.get("__name__")):
+    generator = None
+    while frame is not None:
+        if frame.f_globals.get("__name__") == "contextlib":
+            generator = None  # the block of a `@contextmanager` or an ExitStack is that of its caller
+        elif isinstance(frame.f_generator, GeneratorType | AsyncGeneratorType):
+            generator = generator or frame.f_generator
+        else:
+            break
         frame = frame.f_back
-    generator = frame.f_generator
-    return generator if isinstance(generator, GeneratorType | AsyncGeneratorType) else None
+    return generator
 
 
 def _is_running(generator: _Generator | None) -> bool:
-    if isinstance(generator, GeneratorType):
-        return generator.gi_running
-    return generator is not None and generator.ag_running  # also while it awaits
+    if isinstance(generator, AsyncGeneratorType):
+        # `ag_running` is true also while it awaits, when the tasks of its caller run.
+        return generator.ag_frame is not None and generator.ag_frame.f_back is not None
+    return generator is not None and generator.gi_running
 
 
 @contextmanager

@@ -188,18 +188,20 @@ def test_the_block_of_a_generator_binds_its_own_code_but_not_its_caller(db, leve
     assert db.get("users") == b"2"
 
 
-def test_the_block_of_an_asynchronous_generator_binds_it_across_an_await(cluster):
+def test_the_block_of_an_asynchronous_generator_binds_it_after_an_await_but_no_task_of_its_caller(cluster):
     db = cluster.async_client()
 
     async def values():
         async with db.transaction() as tx:
             yield await tx.get("a")
-            await asyncio.gather(db.put("b", b""))
+            await asyncio.sleep(1)  # the caller's task runs meanwhile
+            await db.put("b", b"")
 
     async def main():
         with pytest.raises(InvalidRequest, match="nothing was sent"):
             async for _ in values():
-                await db.put("a", b"")
+                task = asyncio.create_task(db.put("a", b""))
+        await task
         return await db.get_many(["a", "b"])
 
     assert cluster.run(main()) == {"a": b""}
@@ -220,13 +222,35 @@ def test_the_rule_holds_where_a_generator_has_passed_its_transaction_on(db):
         with db.transaction() as tx:
             yield tx
 
-    with contextmanager(transactions)(), pytest.raises(InvalidRequest, match="nothing was sent"):
-        db.put("a", b"")
+    def delegating():
+        yield from transactions()
+
+    for block in (transactions, delegating):
+        with contextmanager(block)(), pytest.raises(InvalidRequest, match="nothing was sent"):
+            db.put("a", b"")
     for tx in transactions():
         tx.put("b", b"")
         with pytest.raises(InvalidRequest, match="nothing was sent"):
             db.put("a", b"")
     assert db.get_many(["a", "b"]) == {"b": b""}
+
+
+def test_a_batch_from_before_a_transaction_takes_no_write_inside_it(db):
+    with db.batch() as batch, db.transaction(), pytest.raises(InvalidRequest, match="nothing was sent"):
+        batch.put("mail", b"")
+    assert not db.exists("mail")
+
+
+@pytest.mark.parametrize("confirm", [lambda events: events.confirm(), next])
+def test_a_transaction_confirms_no_event_of_a_group(db, confirm):
+    with db.watch(group="g") as events:
+        db.put("a", b"")
+        db.put("a", b"later")
+        with pytest.raises(InvalidRequest, match=r"confirm\(\) after the transaction"), db.transaction():
+            assert next(events).value == b""
+            confirm(events)
+    with db.watch(group="g") as events:
+        assert next(events).value == b""
 
 
 def test_a_joined_function_has_the_rule_for_its_own_keys_also_in_a_block_or_a_thread_pool(tmp_path):
