@@ -1,4 +1,4 @@
-"""The version of this build, such as `1.0.20270131080000+g1a2b3c4d`: the release, and the commit's time and hash.
+"""The version of this build, such as `2.0.20270131080000+g1a2b3c4d`: the release, and the commit's time and hash.
 
 The time, in UTC, makes a later commit an upgrade for pip. Unlike a tag or a count of commits, it is also known in a
 shallow clone and in an archive. The build backend runs this file by itself, so it imports nothing of kvstore.
@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-RELEASE: Final = "1.0"
+RELEASE: Final = "2.0"
 STAMP_FILE: Final = "kvstore/system/build.txt"
 """Has the stamp in packages and archives. In a checkout it has a placeholder, which `git archive` replaces."""
 

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Command, Condition, Kind, decode_results
@@ -70,7 +71,7 @@ def get(
 def test_three_fresh_nodes_found_a_cluster_with_a_default_keyspace(cluster: SteppedCluster) -> None:
     for node in cluster.nodes.values():
         assert node.identity.founded and not node.identity.wiped
-        assert node.ring is not None and (node.ring.epoch, node.ring.level) == (3, 9)
+        assert node.ring is not None and (node.ring.epoch, node.ring.level) == (3, NEWEST_LEVEL)
         assert [keyspace.name for keyspace in node.ring.keyspaces] == ["default"]
         assert node.is_ready
 

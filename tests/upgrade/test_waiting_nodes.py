@@ -13,7 +13,8 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 import kvstore
-from chaos.mixed_versions.revisions import LAST_RELEASE, checkout, node_command
+from chaos.migration.writer import WRITING_REVISION
+from chaos.mixed_versions.revisions import checkout, node_command
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import readiness_problem, wait_until
 from kvstore.local.topology import Topology
@@ -93,9 +94,9 @@ def test_every_interface_names_a_lost_member(cluster):
         assert b"default" in response.read()
 
 
-def test_a_node_waits_beside_the_last_release_until_its_hold_is_released(cluster):
+def test_a_node_waits_beside_nodes_that_serve_at_the_old_level_until_their_hold_is_released(cluster):
     step = "The level is held for n2, n3: run `kvstore cluster level release` at a node that serves"
-    with checkout(LAST_RELEASE) as tree:
+    with checkout(WRITING_REVISION) as tree:
         cluster.start("n1", wait=False)
         for node in ("n2", "n3"):
             cluster.start(node, wait=False, command=node_command(tree))

@@ -8,6 +8,7 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from kvstore.core.errors import MalformedFrame
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import Incarnation, NodeId, ReplicaSetId, Term
 from kvstore.node.step.effects import Addressed
 from kvstore.replication.leaderless.messages import Store
@@ -125,7 +126,7 @@ def test_a_step_that_is_more_than_a_frame_may_hold_is_cut_into_several() -> None
 def test_a_greeting_has_the_sender_and_the_protocol() -> None:
     [frame] = FrameReader().feed(encode_greeting("demo", NodeId("n1"), Incarnation(77), {NodeId("n2"), NodeId("n1")}))
     assert frame.greeting == pb.Greeting(
-        protocol=PROTOCOL, cluster="demo", node="n1", incarnation=77, members=["n1", "n2"], newest_level=9
+        protocol=PROTOCOL, cluster="demo", node="n1", incarnation=77, members=["n1", "n2"], newest_level=NEWEST_LEVEL
     )
     assert decode_messages(frame) == []
 

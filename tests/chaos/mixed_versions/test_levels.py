@@ -2,17 +2,18 @@
 
 import pytest
 
+from chaos.migration.writer import WRITING_REVISION
 from chaos.mixed_versions.package import Package
 from chaos.mutations.patching import replaced
 from kvstore.core.errors import VersionSkew
-from kvstore.core.format_levels import NEWEST_LEVEL
+from kvstore.core.format_levels import NEWEST_LEVEL, SERVED_LEVEL
 from kvstore.testing import SimCluster
 from tests.support.releases import SimulatedVersions, released_tree
 
 NODES = ("n1", "n2", "n3")
 MODES = ("leader", "leaderless", "multileader")
 ROWS = {b"key:%d" % number: b"value" for number in range(20)}
-RELEASED_LEVEL = 8
+RELEASED_LEVEL = 9
 
 
 @pytest.fixture(scope="module")
@@ -90,15 +91,42 @@ def test_a_released_node_joins_a_held_cluster_and_keeps_it_at_its_level(versions
         assert formats(cluster) == {NEWEST_LEVEL}
 
 
-@pytest.fixture
-def held_at_old_level(package, versions):
-    """A cluster of the last release whose level has been held since the release before."""
+def held_cluster(package, level):
+    """Return a cluster of a package whose level has been held since an earlier release."""
     with package.active():
         released_levels = package.find("kvstore.core.format_levels")
-    with replaced(released_levels, "NEWEST_LEVEL", RELEASED_LEVEL - 1):
+    with replaced(released_levels, "NEWEST_LEVEL", level):
         cluster = SimCluster()
         cluster.client().hold_level()
-    with cluster:
+    return cluster
+
+
+def test_a_cluster_that_is_held_since_the_release_before_goes_back_and_then_skips_a_level(package, versions):
+    with held_cluster(package, RELEASED_LEVEL - 1) as cluster:
+        db = cluster.client()
+        versions.upgrade(cluster, *NODES)
+        fill_keyspaces(db)
+        versions.downgrade(cluster, *NODES)
+        check_keyspaces(db)
+        versions.upgrade(cluster, *NODES)
+        assert formats(cluster) == {RELEASED_LEVEL - 1}
+
+        db.hold_level(False)
+        cluster.sleep(2)
+        assert formats(cluster) == {NEWEST_LEVEL}
+        check_keyspaces(db)
+
+
+@pytest.fixture(scope="module")
+def package_of_old_levels():
+    return Package(released_tree(WRITING_REVISION))
+
+
+@pytest.fixture
+def held_at_old_level(package_of_old_levels, versions):
+    """A cluster that serves at a level at which today's nodes do not."""
+    versions.package = package_of_old_levels
+    with held_cluster(package_of_old_levels, SERVED_LEVEL - 1) as cluster:
         yield cluster
 
 
@@ -122,4 +150,4 @@ def test_a_node_that_was_upgraded_too_early_goes_back(held_at_old_level, version
     assert [machine.node.is_ready for machine in cluster._cluster.up()] == [True, True, False]
 
     versions.downgrade(cluster, "n3")
-    assert formats(cluster) == {RELEASED_LEVEL - 1}
+    assert formats(cluster) == {SERVED_LEVEL - 1}

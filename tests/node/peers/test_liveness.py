@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.peers.identity import Identity
 from kvstore.node.peers.liveness import Liveness, PeerChange
@@ -112,7 +113,7 @@ def test_a_new_incarnation_of_a_peer_is_recorded_once_it_reports_being_founded()
 def test_a_heartbeat_has_the_identity_of_the_sender_and_its_record_of_the_receiver() -> None:
     node = alive({"n1": 11, "n2": 22})
     assert node.heartbeat_for(N2, at(7)) == NodeHeartbeat(
-        Incarnation(11), 5, Millis(1_000_007), True, Incarnation(22), newest_level=9, monotonic=7
+        Incarnation(11), 5, Millis(1_000_007), True, Incarnation(22), newest_level=NEWEST_LEVEL, monotonic=7
     )
     assert node.heartbeat_for(N3, at(7)).recorded == 0
 
