@@ -19,6 +19,7 @@ RELEASES = {
     "0.7": "59d3d835",
     "0.8": "e65c4352",
     "0.9": "c4618ca9",
+    "1.0": "0ba1bbc7",
 }
 CONVERTED_FOR = ("0.5", "0.6")
 """The releases for whose backups and offline leaders later nodes have converted records."""

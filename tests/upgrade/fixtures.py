@@ -8,6 +8,8 @@ import json
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
 from functools import partial
 from itertools import count
 from typing import NamedTuple
@@ -375,6 +377,146 @@ def find_queue(db, _):
         assert job.value == b"waiting"
 
 
+@dataclass
+class Photo:
+    owner: str
+    taken: datetime
+    price: Decimal
+    tags: list[str]
+
+
+def photo_of(day, owner="ann"):
+    return Photo(owner, datetime(2024, 5, day, tzinfo=UTC), Decimal(day) / 2, ["all", f"tag {day % 2}"])
+
+
+PAGE_QUERIES = {
+    "by key": {"where": {"tags": "all"}},
+    "descending": {"where": {"owner": "ann"}, "order_by": "-taken"},
+    "in a range": {"order_by": "price", "start": Decimal(1), "end": Decimal(11)},
+}
+
+
+def write_ordered_indexes(db):
+    photos = db.documents("photos/", Photo)
+    photos.create_index(("owner", "-taken"))
+    photos.put_many({f"{day:02}": photo_of(day, "bob" if day == 3 else "ann") for day in (1, 2, 3, 4, 20, 21, 22)})
+    photos.create_index("price", unique=True)
+    photos.create_index("tags")
+    return {name: photos.page(**query, limit=2).cursor for name, query in PAGE_QUERIES.items()}
+
+
+def find_ordered_indexes(db, cursors):
+    photos = db.documents("photos/", Photo)
+    rest = {name: list(photos.page(**PAGE_QUERIES[name], after=cursor)) for name, cursor in cursors.items()}
+    assert rest == {
+        "by key": [b"03", b"04", b"20", b"21", b"22"],
+        "descending": [b"20", b"04", b"02", b"01"],
+        "in a range": [b"04", b"20", b"21"],
+    }
+
+    assert raises(kvstore.errors.DuplicateValue, photos.put, "same price", photo_of(20))
+    photos.delete("21")
+    photos.put("05", photo_of(5))
+    assert list(photos.page({"owner": "ann"}, order_by="-taken")) == [b"22", b"20", b"05", b"04", b"02", b"01"]
+    assert photos.count({"tags": "tag 1"}) == 3
+
+
+def raises(kind, function, *arguments, **options):
+    try:
+        function(*arguments, **options)
+    except kind:
+        return True
+    return False
+
+
+@dataclass
+class Seat:
+    row: str
+    number: int
+
+
+@dataclass
+class Booking:
+    seats: list[Seat]
+
+
+SEAT_INDEX = ("seats.row", "seats.number")
+
+
+def write_index_of_one_list(db):
+    """Release 1.0 has an entry for each combination of a row and a number, also for those of different seats."""
+    bookings = db.documents("bookings/", Booking)
+    bookings.create_index(SEAT_INDEX, unique=True)
+    bookings.put("pair", Booking([Seat("A", 1), Seat("B", 2)]))
+    bookings.put("other pair", Booking([Seat("C", 3), Seat("D", 4)]))
+
+
+def find_index_of_one_list(db, _):
+    bookings = db.documents("bookings/", Booking)
+
+    def holders(row, number):
+        return list(bookings.find(**dict(zip(SEAT_INDEX, (row, number), strict=True))))
+
+    assert (holders("B", 2), holders("C", 3)) == ([b"pair"], [b"other pair"])
+    assert raises(kvstore.errors.DuplicateValue, bookings.put, "late", Booking([Seat("A", 1)]))
+
+    # No entry may outlast its document, whichever combinations it had.
+    bookings.delete("pair")
+    assert {key for _, key in db.scan("bookings/index/")} == {b"other pair"}
+    bookings.put("late", Booking([Seat("A", 2)]))
+
+    bookings.create_index(SEAT_INDEX, unique=True)
+    assert (holders("A", 2), holders("D", 4), holders("A", 1)) == ([b"late"], [b"other pair"], [])
+    assert raises(kvstore.errors.DuplicateValue, bookings.put, "later", Booking([Seat("D", 4)]))
+
+
+def write_dead_letters(db):
+    jobs = db.queue("thumbnails")
+    ids = []
+    for name in ("cat.bmp", "dog.bmp"):
+        ids.append(jobs.put(name.encode()))
+        jobs.take(timeout=60).reject(f"unknown format of {name}")
+    return ids
+
+
+def find_dead_letters(db, ids):
+    jobs = db.queue("thumbnails")
+    letters = {
+        each.id: (each.value, each.attempts, each.error, each.failed_at.year) for each in jobs.list_dead_letters()
+    }
+    cat, dog = ids
+    assert letters == {
+        cat: (b"cat.bmp", 1, "unknown format of cat.bmp", 2025),
+        dog: (b"dog.bmp", 1, "unknown format of dog.bmp", 2025),
+    }
+
+    assert jobs.discard(dog) and jobs.requeue(cat)
+    with jobs.take(timeout=60) as job:
+        assert (job.id, job.value) == (cat, b"cat.bmp")
+    assert jobs.list_dead_letters() == []
+
+
+FOLDED_ITEMS = {f"item {number}": number for number in range(70)}
+"""More than a key keeps as siblings."""
+
+
+def write_fold(db, mode):
+    db.create_keyspace(f"{mode}-folds", mode=mode, partitions=1, conflicts="merge:json-union@1")
+    space = db.keyspace(f"{mode}-folds")
+    first, *_ = (space.put("cart", json.dumps({item: number}).encode()) for item, number in FOLDED_ITEMS.items())
+    return str(first)
+
+
+def find_fold(db, first, mode):
+    space = db.keyspace(f"{mode}-folds")
+    assert json.loads(space.get("cart")) == FOLDED_ITEMS
+
+    # Only the stored names of the fold's parts tell that this context covers one of them.
+    assert raises(kvstore.errors.PreconditionFailed, space.delete, "cart", context=kvstore.Version.parse(first))
+    space.put("cart", b'{"today": 1}', context=space.read("cart"))
+    assert json.loads(space.get("cart")) == {"today": 1}
+
+
 class Feature(NamedTuple):
     since: str
     """The first release that has it."""
@@ -410,6 +552,10 @@ FEATURES = {
     "changed expiries": Feature("0.5", write_changed_expiries, find_changed_expiries),
     "a counter that was deleted in part": Feature("0.6", write_billed_counter, find_billed_counter),
     "a leader split": in_mode("leader", "0.9", write_split, find_split),
+    "ordered indexes and cursors of pages": Feature("1.0", write_ordered_indexes, find_ordered_indexes),
+    "a compound index of one list": Feature("1.0", write_index_of_one_list, find_index_of_one_list),
+    "dead letters": Feature("1.0", write_dead_letters, find_dead_letters),
+    **{f"a {mode} fold": in_mode(mode, "1.0", write_fold, find_fold) for mode in MODES[1:]},
 }
 
 
@@ -434,6 +580,31 @@ def find_features(db, facts, release):
         except Exception as error:
             error.add_note(f"in the feature {name!r}")
             raise
+
+
+# ── feeds that only a consumer group keeps ───────────────────────────────────────────────────────────────────────────
+
+SHORT_LOGS = {
+    "raft": {"log_entries_max": 16},
+    "leaderless": {"log_bytes_max": 1024},
+    "multileader": {"log_bytes_max": 1024},
+}
+UNREAD = {b"mail:%03d" % number: b"text" * 50 for number in range(100)}
+"""Far more than such logs keep."""
+
+
+def write_held_feeds(db):
+    """Leave a group behind in each mode. Return a cursor of the same age, in a keyspace without a group."""
+    db.create_keyspace("unheld", partitions=1)
+    with db.keyspace("unheld").watch() as events:
+        cursor = events.cursor
+    for mode in MODES:
+        write_group(db, mode)
+
+    for key, value in UNREAD.items():
+        for name in ("unheld", *(f"{mode}-mail" for mode in MODES)):
+            db.keyspace(name).put(key, value)
+    return cursor
 
 
 # ── the whole content ────────────────────────────────────────────────────────────────────────────────────────────────

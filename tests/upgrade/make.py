@@ -1,6 +1,6 @@
 """Freezes what the releases store, by running the releases themselves: `python -m tests.upgrade.make NAME …`.
 
-NAME is an archive below `data`, such as `releases/0.9`. Only this program needs the history of git. Archives are made
+NAME is an archive below `data`, such as `releases/1.0`. Only this program needs the history of git. Archives are made
 once: after a release, add it to `archives.RELEASES`, and make only its archive.
 
 The releases run with a clock in the past, so that a test finds their data as aged on its first day as years later.
@@ -23,11 +23,13 @@ from kvstore.local.topology import Topology
 from tests.support.releases import ReleasedProgram
 from tests.upgrade import fixtures
 from tests.upgrade.archives import CONVERTED_FOR, DATA, ENDS, RELEASES, pack
-from tests.upgrade.fixtures import FACTS, OFFLINE_PREFIXES, is_at_least
+from tests.upgrade.fixtures import FACTS, OFFLINE_PREFIXES, SHORT_LOGS, is_at_least
 
 BEGINNING = datetime(2025, 1, 1, tzinfo=UTC)
 SHIFT_S = round(BEGINNING.timestamp() - time.time())
 HOUR_S = 3_600
+HOLD_PASSES_S = 130
+"""A new group holds the whole feed until the second pass over its positions."""
 SHIFTED_CLOCK = """
 import sys, time, types
 import grpc.aio  # keeps the real module, because its core compares deadlines with the real clock
@@ -61,8 +63,8 @@ class Release:
     def client(self, cluster):
         return self.program(f"db = kvstore.Client('{cluster.url}?zone=z1', timeout=60)")
 
-    def cluster(self, nodes=3):
-        return ProcessCluster.create(Topology.plain(nodes, "stage"), command=self.node_command)
+    def cluster(self, nodes=3, settings=None):
+        return ProcessCluster.create(Topology.plain(nodes, "stage", settings), command=self.node_command)
 
     def start(self, cluster, nodes=None):
         for node in nodes or cluster.nodes:
@@ -191,6 +193,16 @@ def join(programs, client, cluster, folder):
             leader.run("own.sync(timeout=60)", "own.close()")
 
 
+def make_held_feeds(name, folder):
+    """A killed node whose feeds reach further back than its logs, because consumer groups have not read them."""
+    with released(name) as release, release.cluster(1, SHORT_LOGS) as cluster:
+        with release.client(cluster) as client:
+            save_facts(folder, {"unheld cursor": client.value_of("write_held_feeds(db)")})
+        time.sleep(HOLD_PASSES_S)
+        cluster.kill(*cluster.nodes)
+        copy_nodes(cluster, folder / "killed")
+
+
 # ── clusters on their way from level 1 ───────────────────────────────────────────────────────────────────────────────
 
 
@@ -245,6 +257,7 @@ def make_crdts(folder):
 MAKERS = {
     "records/crdts": make_crdts,
     **{f"releases/{name}": partial(make_release, name) for name in RELEASES},
+    "clusters/1.0-held-feeds": partial(make_held_feeds, "1.0"),
     **{f"converted/{name}": partial(make_converted, name) for name in CONVERTED_FOR},
     **{f"clusters/57729df9-{stage}": partial(make_stage, stage) for stage in ("held", "migrating")},
     **{f"clusters/{nodes}-nodes": partial(make_wide, nodes) for nodes in (5, 7)},
