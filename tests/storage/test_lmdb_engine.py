@@ -360,6 +360,27 @@ def test_a_file_whose_creation_met_a_full_disk_is_created_again(
     open_engine().commit(put(a=b"1"))
 
 
+def test_the_heap_of_the_process_does_not_reach_the_file(folder: Path) -> None:
+    """With this variable, glibc fills all memory that it hands out with the complement of the byte."""
+    program = f"""
+        from pathlib import Path
+        from kvstore.storage.engine import DiskBatch
+        from kvstore.storage.lmdb_engine import LmdbEngine
+
+        batch = DiskBatch()
+        for size in (10, 3_000, 5_000, 50_000):
+            batch.put(b"key:%d" % size, b"v" * size)
+        engine = LmdbEngine.open(Path({str(folder)!r}))
+        engine.commit(batch)
+        engine.close()
+    """
+    environment = os.environ | {"MALLOC_PERTURB_": str(0xFF ^ ord("#"))}
+    subprocess.run([sys.executable, "-c", dedent(program)], cwd=ROOT, env=environment, check=True)
+
+    content = (folder / DATA_FILE).read_bytes()
+    assert b"v" * 50_000 in content and b"#" * 8 not in content
+
+
 def test_a_file_that_is_no_database_is_refused(open_engine: Open, folder: Path) -> None:
     folder.mkdir()
     (folder / DATA_FILE).write_bytes(b"not a database " * 1_000)

@@ -118,7 +118,7 @@ def test_loads_survive_invalid_keys_growth_and_compaction(disk):
     for number in range(5):
         loads += [disk.loader.load([Span(b"a", b"z"), COLD]) for _ in range(4)]
         disk.put({b"large": bytes(1 << 19 + number)})
-    assert disk.engine.write_compact_copy()
+    disk.engine.write_compact_copy()
     loads.append(disk.loader.load([COLD]))
     disk.engine.switch_to_copy()
     for load in [*loads, disk.loader.load([Keys.under(b"", [b"after"])])]:

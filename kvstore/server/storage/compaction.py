@@ -38,9 +38,9 @@ def compact_directory(path: Path) -> CompactReply:
                 copy_permissions(path / MANIFEST_FILE, path / LOCK_FILE)
 
         bytes_before = engine.folder_bytes()
-        if engine.write_compact_copy():
-            with translate_errors(path):
-                install_copy(folder)
+        engine.write_compact_copy()
+        with translate_errors(path):
+            install_copy(folder)
         return CompactReply(
             node=manifest.node,
             bytes_before=bytes_before,

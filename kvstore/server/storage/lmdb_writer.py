@@ -137,7 +137,8 @@ class DataFile:
     def _write_copy(self, job: CompactionJob) -> None:
         self._abort_transaction()
         try:
-            job.has_copy = self._engine.write_compact_copy()
+            self._engine.write_compact_copy()
+            job.has_copy = True
         except KvError as error:
             job.error = error
 

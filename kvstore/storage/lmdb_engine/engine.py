@@ -41,7 +41,6 @@ RESERVE_BYTES_MIN = 64 << 20
 DISK_RESERVE_BYTES = 4 << 20
 SNAPSHOT_MS_MAX = Millis(60_000)
 KEPT_PER_WANTED = 4  # the space that is wanted varies with each flush, and the file should not follow it
-COMPACTED_BYTES_MIN = 1 << 20  # fewer free pages are not worth a copy
 UPGRADE_ROWS_MAX = 1_024
 UPGRADE_BYTES_MAX = 1 << 20
 """The limits of one transaction that adds key checksums."""
@@ -452,17 +451,14 @@ class LmdbEngine:
 
     # ── compaction: no write transaction may be open from the first call to the end of the second ──
 
-    def write_compact_copy(self) -> bool:
-        """Copy the live pages to a second file, on any thread. Return False if that would gain nothing.
+    def write_compact_copy(self) -> None:
+        """Copy the live pages to a second file, on any thread.
 
         Raises StorageFull, Corruption or Unavailable; the engine can go on then.
         """
-        if self._used_bytes() - self._live_bytes < COMPACTED_BYTES_MIN:
-            return False
         with translating(f"nothing was changed: compacting {self.path}", self.health):
             spare_bytes = file_space.RESERVE_BYTES_MIN + 2 * self.deferred_bytes
             write_copy(self._environment, self.path, self._live_bytes + spare_bytes)
-        return True
 
     def switch_to_copy(self) -> None:
         """Continue on the copy. Call it on the reading thread; open scans and snapshots end, as when the map grows.

@@ -38,7 +38,7 @@ def _open(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
         metasync=True,  # … and the meta page through O_DSYNC: commit returns when both are on disk
         writemap=False,  # changed pages are written, not mapped: a stray pointer cannot reach the data
         map_async=False,  # only used with writemap
-        meminit=False,  # unused parts of pages may contain old memory of this process; saves clearing every new page
+        meminit=True,  # otherwise the unused parts of new pages have whatever this process had in its heap
         readahead=False,  # `readahead.py` switches it on while there is memory for it
         max_readers=_READERS_MAX,
         max_dbs=0,

@@ -1,8 +1,10 @@
-"""Reads the pages of a data file without LMDB, which a damaged tree can crash.
+"""Reads the pages of a data file without LMDB, which a damaged tree can crash, and which hides their unused parts.
 
 This is the format of LMDB 0.9 on 64-bit machines:
 
-    page    number u64 · pad u16 · flags u16 · lower u16 · upper u16, then an offset u16 for each node
+    page    number u64 · pad u16 · flags u16 · lower u16 · upper u16, then an offset u16 for each node.
+            The bytes from `lower` to `upper` are unused. A large value has a run of pages with one such head, in which
+            their number u32 stands in the place of these two
     meta    a page whose content is: magic u32 · version u32 · two u64 · the record of the tree of free pages · that of
             the main tree · last page u64 · transaction u64. A record has 48 bytes and ends with the number of rows u64
             and the root page u64. The first one begins with the size of a page u32
@@ -24,14 +26,19 @@ from typing import BinaryIO, Final, NamedTuple
 
 from lmdb.verify import VerifyError, verify
 
+from kvstore.core.errors import Corruption
 from kvstore.storage.engine import Row
 
 _HEAD_BYTES: Final = 16
 _PAGE_SIZES: Final = (4 << 10, 8 << 10, 16 << 10, 32 << 10)
 _BRANCH: Final = 1
+_LEAF: Final = 2
+_RUN: Final = 4
 _BIG: Final = 1
+_META_PAGES: Final = 2
 _MAGIC: Final = 0xBEEFC0DE
 _META = Struct("<16xI20xI36xQ32xQQ8xQ")
+_HEAD = Struct("<10xHHH")
 _NODE = Struct("<HHHH")
 
 _OVERSIZED_VALUE = re.compile(r"header mp_pages \d+ != OVPAGES")
@@ -96,6 +103,43 @@ def readable_rows(file: Path) -> Iterator[Row]:
         pages = _Pages(data)
         if pages.metas:
             yield from pages.rows(pages.metas[0].root)
+
+
+def unused_parts(copy: BinaryIO, page_bytes: int, end: int) -> Iterator[tuple[int, int]]:
+    """Yield the start and end of the unused part of each page and run in a compact copy. Raises Corruption.
+
+    Such a file has no free pages up to `end`, and each leaf follows the runs of its large values.
+    """
+    run_ends: dict[int, int] = {}
+    start = _META_PAGES * page_bytes
+    while start < end:
+        copy.seek(start)
+        page = copy.read(page_bytes)
+        flags, lower, upper = _HEAD.unpack_from(page)
+
+        run_bytes = (lower | upper << 16) * page_bytes
+        if flags & _RUN and 0 < run_bytes <= end - start:
+            run_ends[start] = start + run_bytes
+            start += run_bytes
+            continue
+        if not flags & (_BRANCH | _LEAF) or not _HEAD_BYTES <= lower <= upper <= page_bytes:
+            raise Corruption(f"nothing was changed: page {start // page_bytes} of the copy has a damaged head")
+
+        # Only the leaf knows where a value ends. Most leaves have no large one, and are not parsed.
+        if run_ends:
+            for first_page, value_bytes in _large_values(page, lower):
+                run_start = first_page * page_bytes
+                yield run_start + _HEAD_BYTES + value_bytes, run_ends.pop(run_start)
+        yield start + lower, start + upper
+        start += page_bytes
+
+
+def _large_values(leaf: bytes, lower: int) -> Iterator[tuple[int, int]]:
+    """Yield the first page and the length of each value that is outside its leaf."""
+    for (at,) in iter_unpack("<H", leaf[_HEAD_BYTES : lower & ~1]):
+        low, high, flags, key_bytes = _NODE.unpack_from(leaf, at)
+        if flags & _BIG:
+            yield unpack_from("<Q", leaf, at + _NODE.size + key_bytes)[0], low | high << 16
 
 
 class _Pages:

@@ -8,17 +8,19 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import count
 from pathlib import Path
+from random import Random
 from subprocess import PIPE
 from threading import Event
 
+import lmdb
 import pytest
 
 import kvstore
-from kvstore.core.errors import ConfigError, InvalidRequest, Unavailable
+from kvstore.core.errors import ConfigError, Corruption, InvalidRequest, Unavailable
 from kvstore.server.storage.compaction import compact_directory
 from kvstore.server.storage.verify import verify_directory
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.lmdb_engine import LmdbEngine, compact_copy
+from kvstore.storage.lmdb_engine import LmdbEngine, compact_copy, pages
 
 ROOT = Path(__file__).parents[3]
 KEPT = {f"key:{number}": b"%03000d" % number for number in range(150)}
@@ -77,6 +79,50 @@ def test_a_stopped_node_keeps_its_rows_its_owner_and_its_manifest(folder):
     assert (folder / "manifest.json").stat().st_ctime_ns == changed_at
     assert compact_directory(folder).bytes_after == result.bytes_after
     check_whole(folder)
+
+
+SECRET = b"never stored"
+SIZES = (0, 1, 100, 1_500, 2_100, 4_000, 4_100, 9_000, 70_000)
+"""Values in a leaf, in a page of their own, and in a run of pages."""
+
+
+def leave_secret_in_values(folder):
+    """Put a secret after the end of large values, where releases before 2.0 have left their heap.
+
+    LMDB keeps the pages of a value that its own transaction replaces by a shorter one.
+    """
+    with lmdb.open(str(folder / "data"), map_size=1 << 30) as environment, environment.begin(write=True) as change:
+        for key, value in list(change.cursor()):
+            if len(value) > 4_000:
+                change.put(key, SECRET * (len(value) // len(SECRET) + 500))
+                change.put(key, value)
+    assert SECRET in (folder / "data" / "data.mdb").read_bytes()
+
+
+@pytest.mark.parametrize("state", ["stopped", "running"])
+def test_only_the_rows_reach_the_copy(tmp_path, state):
+    """There are more than fit into LMDB's buffer, whose earlier content would fill the gaps of later pages."""
+    rng = Random(1)
+    rows = {f"key:{number}": rng.randbytes(rng.choice(SIZES)) for number in range(400)}
+    with kvstore.open(tmp_path) as db:
+        db.put_many(rows)
+    leave_secret_in_values(tmp_path)
+
+    if state == "stopped":
+        compact_directory(tmp_path)
+    else:
+        with kvstore.open(tmp_path) as db:
+            db.cluster.compact("n1")
+
+    assert SECRET not in (tmp_path / "data" / "data.mdb").read_bytes()
+    check_whole(tmp_path, rows)
+
+
+def test_a_page_whose_head_is_damaged_ends_the_clearing(tmp_path):
+    file = tmp_path / "copy"
+    file.write_bytes(bytes(3 * 4096))
+    with file.open("rb") as copy, pytest.raises(Corruption, match="page 2 of the copy"):
+        list(pages.unused_parts(copy, 4096, end=3 * 4096))
 
 
 def test_refusals(folder, tmp_path):
