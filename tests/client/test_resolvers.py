@@ -1,12 +1,16 @@
 """The signature of a resolver decides whether it gets the key. One that leaves this open is refused when it is set."""
 
 from functools import partial, wraps
+from typing import TYPE_CHECKING
 
 import pytest
 
 import kvstore
 from kvstore.errors import InvalidRequest
 from kvstore.testing import SimCluster
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 
 @pytest.fixture(scope="module")
@@ -34,6 +38,11 @@ class Policy:
         return {b"a": candidates[-1]}[name]
 
 
+def newest(values: Sequence[bytes]) -> bytes:
+    """Only a type checker can evaluate its annotation."""
+    return values[-1]
+
+
 @pytest.mark.parametrize(
     "resolver",
     [
@@ -45,6 +54,9 @@ class Policy:
         lambda name, candidates, position=-1: candidates[position],
         decorated(lambda values: values[-1]),
         decorated(lambda key, values: values[-1]),
+        newest,
+        decorated(newest),
+        partial(newest),
         Policy(),
         Policy().choose,
     ],
@@ -59,6 +71,7 @@ def test_the_number_of_parameters_decides_and_not_their_names(db, resolver):
         (lambda api_keys, default=None: max(api_keys), r"as \(values, \*, option"),
         (lambda key, values=(): max(values), r"declare it as \(key, values\)"),
         (lambda *arguments: max(arguments[-1]), "lambda values:"),
+        (partial(newest, values=[]), r"but this one takes \(\*, values: Sequence\[bytes\] = "),
         (lambda: b"", "but this one takes"),
         (lambda key, values, extra: b"", "but this one takes"),
         (lambda key, values, *, extra: b"", "but this one takes"),
