@@ -594,12 +594,12 @@ UNREAD = {b"mail:%03d" % number: b"text" * 50 for number in range(100)}
 
 
 def write_held_feeds(db):
-    """Leave a group behind in each mode. Return a cursor of the same age, in a keyspace without a group."""
-    db.create_keyspace("unheld", partitions=1)
-    with db.keyspace("unheld").watch() as events:
-        cursor = events.cursor
+    """Leave a group behind in each mode. Return a cursor of the same age, in a keyspace that keeps it for a day."""
     for mode in MODES:
         write_group(db, mode)
+    db.create_keyspace("unheld", partitions=1, feed_retention="1d")  # the last one, so a node trims it last
+    with db.keyspace("unheld").watch() as events:
+        cursor = events.cursor
 
     for key, value in UNREAD.items():
         for name in ("unheld", *(f"{mode}-mail" for mode in MODES)):
