@@ -4,6 +4,7 @@ Run `python tools/regenerate.py` after a change of a .proto file, the client, a 
 or a metric. The output is committed, so that an installation needs no compiler; `test_generated.py` proves it fresh.
 """
 
+import re
 import sys
 import tempfile
 from importlib.resources import files
@@ -37,6 +38,13 @@ def generate_messages(target: Path) -> None:
     if protoc.main(["protoc", *includes, *outputs, *contracts]) != 0:
         raise SystemExit("protoc refused: its message is above")
     (target / PACKAGE / "__init__.py").write_text(INIT, encoding="utf-8")
+    for module in (target / PACKAGE).glob("*_pb2.py"):
+        module.write_text(with_loaded_dependencies(module.read_text("utf-8")), encoding="utf-8")
+
+
+def with_loaded_dependencies(source: str) -> str:
+    """Use each imported schema once. protoc imports it only to register it, which a lazy import would never do."""
+    return re.sub(r"(?m)^from \S+ import \w+_pb2 as (\w+)$", r"\g<0>\n\1.DESCRIPTOR  # ends a lazy import", source)
 
 
 def contents(root: Path) -> dict[Path, bytes]:

@@ -249,10 +249,11 @@ class OutOfSteps(BaseException):
 class InstructionBudget:
     """Counts the remaining lines and function calls, with `sys.settrace`. One budget may serve several merges."""
 
-    __slots__ = ("remaining",)
+    __slots__ = ("_is_importing", "remaining")
 
     def __init__(self, left: int) -> None:
         self.remaining = left
+        self._is_importing = False
 
     def call(self, merge: Merge, one: Any, other: Any) -> Any:
         """Call the function. Raises OutOfSteps, even if the function caught it, and what the function raises."""
@@ -267,9 +268,19 @@ class InstructionBudget:
         return result
 
     def _enter(self, frame: FrameType, event: str, argument: Any) -> Any:
-        if str(frame.f_globals.get("__name__")).partition(".")[0] in sys.stdlib_module_names:
+        if self._is_importing or str(frame.f_globals.get("__name__")).partition(".")[0] in sys.stdlib_module_names:
             return None
+
+        # A lazy import runs in the first call of a process only, which must have the same result as all others.
+        caller = frame.f_back
+        if frame.f_code.co_name == "<module>" and caller and caller.f_code.co_filename.startswith("<frozen importlib"):
+            self._is_importing = True
+            return self._await_import
         return self._spend()
+
+    def _await_import(self, frame: FrameType, event: str, argument: Any) -> Any:
+        self._is_importing = event != "return"
+        return self._await_import
 
     def _count(self, frame: FrameType, event: str, argument: Any) -> Any:
         return self._spend() if event == "line" else self._count

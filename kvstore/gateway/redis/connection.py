@@ -16,12 +16,12 @@ from collections import deque
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from importlib import import_module
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from kvstore.core.errors import KvError, Overloaded
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.gateway.redis import commands as commands  # fills the table
 from kvstore.gateway.redis.commands.multi import watch_unread
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.pipelines import TOGETHER_MIN, Pending, reply_to, run_in_order
@@ -35,6 +35,8 @@ from kvstore.transactions.messages import OPERATIONS_MAX
 
 if TYPE_CHECKING:
     from kvstore.gateway.redis.server import RedisServer
+
+import_module("kvstore.gateway.redis.commands")  # fills the table; a statement might be lazy, and never run
 
 log = logging.getLogger("kvstore.gateway.redis")
 

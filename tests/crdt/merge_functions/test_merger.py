@@ -1,5 +1,7 @@
 """The merger: readers get one value, siblings are reduced, and a failing function changes nothing."""
 
+import runpy
+import sys
 from random import Random
 
 import pytest
@@ -65,6 +67,27 @@ def test_a_function_that_exits_does_not_end_the_node() -> None:
 
     with pytest.raises(Failed, match="raises SystemExit"):
         merged_all(merge_function("leave")(leave), InstructionBudget(1_000), [b"a", b"b"])
+
+
+def test_the_lines_of_a_module_that_a_function_imports_are_not_counted(tmp_path, monkeypatch) -> None:
+    (tmp_path / "large_library.py").write_text("TABLE = [(lambda: number)() for number in range(1_000)]\npick = max")
+    (tmp_path / "lazy_merge.py").write_text(
+        "lazy from large_library import pick\n"
+        "def merge(one, other):\n"
+        "    larger = pick(one, other)\n"
+        "    while larger == b'endless': pass\n"
+        "    return larger"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def first_call(*values):
+        monkeypatch.delitem(sys.modules, "large_library", raising=False)
+        merge = runpy.run_path(str(tmp_path / "lazy_merge.py"))["merge"]
+        return merged_all(merge_function("lazy")(merge), InstructionBudget(100), values)
+
+    assert first_call(b"a", b"b") == b"b"
+    with pytest.raises(Failed, match="does not terminate"):
+        first_call(b"a", b"endless")
 
 
 def test_a_merged_value_expires_with_the_last_of_its_parts() -> None:

@@ -15,17 +15,5 @@ from kvstore.gateway.redis.commands import (
     strings,
 )
 
-__all__ = [
-    "cluster",
-    "expiry",
-    "handshake",
-    "hashes",
-    "information",
-    "keyspace",
-    "multi",
-    "pubsub",
-    "scanning",
-    "scripting",
-    "sets",
-    "strings",
-]
+TOPICS = (cluster, expiry, handshake, hashes, information, keyspace, multi, pubsub, scanning, scripting, sets, strings)
+"""A lazy import runs a module only when its name is used."""
