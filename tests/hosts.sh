@@ -16,7 +16,7 @@ export HOST_IMAGE="$kvstore_root/.venv/hosts"
 if [ ! -d "$HOST_IMAGE/debian" ]; then
     packages=systemd-sysv,systemd-container,dbus,libpam-systemd,openssh-server,sudo,python3-venv
     debootstrap --variant=minbase --include="$packages" bookworm "$HOST_IMAGE/incomplete"
-    # The last release runs on Debian's own Python, which is too old for this one.
+    # Debian's own Python is too old.
     micromamba create --yes --quiet --channel conda-forge --prefix "$HOST_IMAGE/incomplete/opt/python" \
         --relocate-prefix /opt/python python=3.15
     ln -s /opt/python/bin/python3.15 "$HOST_IMAGE/incomplete/usr/local/bin"

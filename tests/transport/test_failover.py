@@ -145,8 +145,7 @@ def test_a_client_behind_a_proxy_uses_and_leaves_a_node_of_the_last_release(tmp_
                 await db.create_keyspace("carts", partitions=1, if_absent=True)
                 await db.drop_keyspace("carts")
                 for node in cluster.nodes:
-                    if route == "tcp" or node != old:  # its admin calls are separate, and nginx sends them anywhere
-                        assert (await db.cluster.compact(node)).node == node
+                    assert (await db.cluster.compact(node)).node == node
 
                 assert await db.increment("count") == 1
                 cluster.pause(old)

@@ -60,7 +60,7 @@ def test_every_expiry_returns_exactly_also_beside_a_default_ttl(embedded, form, 
     assert contents(embedded.keyspace("new")) == contents(old) and old.read("lasting").expires is None
 
 
-def test_an_export_of_the_last_release_keeps_its_apostrophes(db):
+def test_an_export_of_release_0_9_keeps_its_apostrophes(db):
     assert command_line_on(db)("import", "-", stdin=b"key,value\na,'=1\nb,=1\n").code == 0
     assert dict(db.scan()) == {b"a": b"'=1", b"b": b"=1"}
 

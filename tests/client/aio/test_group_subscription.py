@@ -108,7 +108,7 @@ def test_a_consumer_that_is_busy_during_a_split_keeps_its_group():
             assert keys_of(drain(busy)) == list(MAILS)
 
 
-def test_a_consumer_fails_if_a_client_of_the_last_release_changes_the_keys_of_its_group(cluster):
+def test_a_consumer_fails_if_a_client_of_release_0_9_changes_the_keys_of_its_group(cluster):
     db = cluster.client()
     with db.watch(prefix="mail:", group="sender", progress=LEASE_S) as events:
         rows = db.keyspace(WATCH_GROUPS)

@@ -164,7 +164,7 @@ def test_multi_has_one_event_for_each_key(nodes, redis):
         assert changes(events, 2) == [(b"k", b"2"), (b"k", None)]
 
 
-def test_a_pipeline_keeps_its_events_at_the_format_level_of_the_last_release(tmp_path, monkeypatch):
+def test_a_pipeline_keeps_its_events_at_the_oldest_served_format_level(tmp_path, monkeypatch):
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", format_levels.SERVED_LEVEL)
     with RedisNodes(tmp_path, 1) as nodes:
         redis = nodes.connect()

@@ -231,7 +231,7 @@ def test_a_late_write_does_not_bring_a_deleted_key_back_into_a_mirror():
 
 
 @pytest.mark.detects("losers-are-not-copied-to-old-nodes")
-def test_a_feed_that_the_last_release_may_serve_has_one_event_for_each_position(monkeypatch):
+def test_a_feed_that_release_0_9_may_serve_has_one_event_for_each_position(monkeypatch):
     """That release gives each record of a copy its own cursor, so a watch that resumed would skip the winner."""
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 8)
     with cluster_of("multileader", conflicts="lww") as cluster:

@@ -91,7 +91,7 @@ def test_the_migration_waits_for_a_node_of_an_older_release(old, upgrade):
 
 @pytest.mark.detects("older-node-keeps-its-way-back")
 @pytest.mark.parametrize("step", ["release", "restart"])
-def test_a_hold_counts_while_a_node_of_the_last_release_runs(old, upgrade, step):
+def test_a_hold_counts_while_a_node_of_release_0_9_runs(old, upgrade, step):
     assert old.answer(N1, HoldLevelRequest(N3, held=True)) == AdminResult()
     upgrade(N1, N2, N3)
     old.nodes[N3].liveness.needed_level = 0
