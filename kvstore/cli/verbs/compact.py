@@ -72,13 +72,18 @@ COMMANDS = (
                 "nodes", ArgumentType.NODE, "NODE", many=True, required=False, help="running nodes (default: all)"
             ),
         ),
-        options=(Option("data", kind=ArgumentType.FOLDER, metavar="DIR", help="the data directory of a stopped node"),),
+        options=(
+            Option(
+                "data", kind=ArgumentType.FOLDER, metavar="DIR", help="the folder of a stopped node or closed database"
+            ),
+        ),
         examples=(
             Example("node compact", "all nodes, one after the other"),
             Example("node compact n2"),
             Example("node compact --data /var/lib/kvstore/data"),
         ),
         about="A node copies its data to a new file, and needs that much free space. It serves reads meanwhile, but\n"
-        "its writes may stall. No key, version or log entry is removed. The command stops at the first error.",
+        "its writes may stall. No key, version or log entry is removed, and the unused parts of pages are cleared.\n"
+        "The command stops at the first error.",
     ),
 )
