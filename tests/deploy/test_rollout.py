@@ -59,8 +59,8 @@ class FakeService:
         return "its log"
 
 
-LEVELS = {"ancient": 7, "old": 8}
-"""The newest format level of each code. The tests pretend that all others read level 9."""
+LEVELS = {"ancient": 7, "old": format_levels.NEWEST_LEVEL - 1}
+"""The newest format level of each code. The tests pretend that all others read today's."""
 
 
 class World:
@@ -161,7 +161,10 @@ def add_package(environment, name):
 
 def probe(self, name):
     python = Path(self.python(name))
-    return Build(name, python.read_text(), LEVELS.get(python.read_text(), 9)) if python.exists() else None
+    if not python.exists():
+        return None
+    code = python.read_text()
+    return Build(name, code, LEVELS.get(code, format_levels.NEWEST_LEVEL))
 
 
 def check_config(layout, python, folder, **variables):

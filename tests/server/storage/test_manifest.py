@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.errors import Corruption, ForeignData, VersionSkew
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.core.ids import ClusterId, Incarnation, Millis, NodeId, TimelineId
 from kvstore.server.storage.data_directory import Manifest, check_owner, encode_manifest, parse_manifest
 
@@ -78,7 +79,7 @@ def test_a_changed_value_is_refused() -> None:
 
 
 def test_a_newer_format_is_refused_whatever_else_it_holds() -> None:
-    with pytest.raises(VersionSkew, match="here is of format 99, this version of kvstore knows 9"):
+    with pytest.raises(VersionSkew, match=f"here is of format 99, this version of kvstore knows {NEWEST_LEVEL}"):
         parse_manifest(b'{"format": 99, "soul": {"weight_g": 21}}', "here")
 
 
