@@ -6,7 +6,7 @@ from kvstore.replication.leaderless import record_store
 from kvstore.server.storage import data_directory
 from kvstore.server.storage import journal as journal_file
 from kvstore.storage import journal
-from kvstore.storage.lmdb_engine import LmdbEngine
+from kvstore.storage.lmdb_engine import LmdbEngine, compact_copy
 from kvstore.storage.lmdb_engine.checked_rows import CheckedRows, WrittenRows
 
 
@@ -35,6 +35,11 @@ RULES = (
         "suspect-files-are-checked",
         "A node that has found damage does not serve again after a restart.",
         replace_with(data_directory, "check_suspect_file", do_nothing),
+    ),
+    Rule(
+        "compaction-copies-only-rows",
+        "A compacted file has nothing from the unused parts of the old one.",
+        replace_with(compact_copy, "_clear_unused_parts", do_nothing),
     ),
     Rule(
         "journal-finds-later-records",

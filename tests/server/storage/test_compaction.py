@@ -99,6 +99,7 @@ def leave_secret_in_values(folder):
     assert SECRET in (folder / "data" / "data.mdb").read_bytes()
 
 
+@pytest.mark.detects("compaction-copies-only-rows")
 @pytest.mark.parametrize("state", ["stopped", "running"])
 def test_only_the_rows_reach_the_copy(tmp_path, state):
     """There are more than fit into LMDB's buffer, whose earlier content would fill the gaps of later pages."""
