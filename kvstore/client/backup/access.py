@@ -3,7 +3,9 @@
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.access.state import Access, User
+from kvstore.access.reports import Identity
+from kvstore.access.state import ROOT, Access, User
+from kvstore.client.backup.manifest import Manifest
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import InvalidRequest, PermissionDenied
@@ -16,6 +18,22 @@ async def read_access(runtime: ClientRuntime, deadline: float) -> Access | None:
     reply = await call_admin(runtime, pb.BackupAccessRequest(), deadline, repeatable=True)
     access = msgspec.msgpack.decode(reply.access, type=Access)
     return access if access.revision else None
+
+
+async def is_locked(runtime: ClientRuntime, deadline: float) -> bool:
+    """Return whether the cluster requires a login. Unlike `read_access`, this needs no right."""
+    reply = await call_admin(runtime, pb.WhoAmIRequest(), deadline, repeatable=True)
+    return msgspec.json.decode(reply.identity_json, type=Identity).enabled
+
+
+async def check_protection(runtime: ClientRuntime, manifest: Manifest, deadline: float) -> None:
+    """Raise InvalidRequest if the keys of the backup needed a login, and would need none in this cluster."""
+    if manifest.needed_login and not await is_locked(runtime, deadline):
+        raise InvalidRequest(
+            f"the backup {manifest.name} is of a cluster that requires a login, and this one is open to every client; "
+            f"nothing was changed. Secure it first (`kvstore user add NAME --role {ROOT}` and `kvstore auth enable`), "
+            "or restore the keys without protection with users=False (--no-users)"
+        )
 
 
 async def restore_access(
@@ -47,8 +65,6 @@ async def restore_access(
         warnings.append(f"these users exist, and remain as they are: {format_names(users)}")
     if roles := [name for name, grants in saved.roles.items() if present.roles.get(name, grants) != grants]:
         warnings.append(f"these roles exist with other grants, and remain as they are: {format_names(roles)}")
-    if saved.enabled and not present.enabled:
-        warnings.append("the backup is of a locked cluster, and this one is open to every client: kvstore auth enable")
     return sorted(lacking - deleted), warnings
 
 

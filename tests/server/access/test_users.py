@@ -220,14 +220,36 @@ async def test_a_backup_brings_users_roles_and_tokens_back(tmp_path):
         await root.put("cart:1", b"milk")
         token, before = await root.access.create_token("ada"), await root.access.describe()
         await root.backup(tmp_path / "backups")
-    async with started(tmp_path / "new", locked=False) as (_, client):
-        anonymous = client()
-        assert not (await anonymous.restore(tmp_path / "backups", users=False)).users
-        result = await anonymous.restore(tmp_path / "backups", replace=True)
-        assert result.users == ("ada", "root") and "open to every client" in result.warnings[0]
-        await anonymous.access.enable()
+    async with started(tmp_path / "new") as (_, client):
+        assert not (await client(ROOT).restore(tmp_path / "backups", users=False)).users
+        assert (await client(ROOT).restore(tmp_path / "backups", replace=True)).users == ("ada",)
         assert await client(ROOT).access.describe() == before
         assert await client(ADA).get("cart:1") == await client(token=token).get("cart:1") == b"milk"
+
+
+@pytest.mark.detects("restores-keep-keys-locked")
+async def test_an_open_cluster_takes_the_keys_of_a_locked_one_only_if_asked(tmp_path):
+    async with started(tmp_path / "old") as (_, client):
+        root = client(ROOT)
+        await add_ada(root)
+        await root.access.grant("shop", "admin", "default")
+        await root.access.grant("shop", "read", None)
+        await root.put("cart:1", b"milk")
+        await root.backup(tmp_path / "whole")
+        await root.backup(tmp_path / "named", keyspaces=["default"])
+        await client(ADA).backup(tmp_path / "without-users")
+
+    async with started(tmp_path / "new", locked=False) as (_, client):
+        anonymous = client()
+        for target in ("whole", "named", "without-users"):
+            for options in ({}, {"keyspaces": ["default"], "rename": "copy"}, {"replace": True, "drop_first": True}):
+                with pytest.raises(InvalidRequest, match=r"open to every client; nothing was changed.*--no-users"):
+                    await anonymous.restore(tmp_path / target, **options)
+        assert [each.name for each in await anonymous.list_keyspaces(latest=True)] == ["default"]
+        assert await anonymous.get("cart:1") is None and not (await anonymous.access.describe()).users
+
+        await anonymous.restore(tmp_path / "whole", users=False)
+        assert await anonymous.get("cart:1") == b"milk"
 
 
 @pytest.mark.detects("restores-revive-no-user")
