@@ -125,6 +125,20 @@ def apply_action(state: Access, action: AccessAction) -> Access:
     return replace(after, revision=state.revision + 1, was_enabled=state.was_enabled or after.enabled)
 
 
+def is_revocation(action: AccessAction) -> bool:
+    """Return whether a node that lacks this action may accept a login or a request that the others refuse."""
+    match action:
+        case DeleteUser() | DeleteRole() | DeleteToken():
+            return True
+        case AlterUser():
+            return bool(action.password or action.removes_password or action.remove_roles)
+        case AlterRole():
+            return bool(action.revoke)
+        case SetEnabled():
+            return action.enabled
+    return False
+
+
 def _after_action(state: Access, action: AccessAction) -> Access:
     match action:
         case AddUser(name=name):

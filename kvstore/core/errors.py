@@ -20,7 +20,7 @@ status of the command line.
     │   ├── QuorumUnreachable · QuorumNotMet · NoLeader · NotConnected · NotReady · MergeFunctionMissing · TlsError
     ├── DeadlineExceeded                (also TimeoutError)
     ├── OutcomeUnknown                  the write was in progress when leadership changed
-    ├── ChangeIncomplete                a change of a keyspace or of the members has not reached its end
+    ├── ChangeIncomplete                a change of a keyspace, the members or rights has not reached its end
     ├── SplitCancelled                  a keyspace did not get more partitions, and is as it was
     ├── Overloaded                      `.retry_after_ms`
     ├── Unauthenticated · PermissionDenied

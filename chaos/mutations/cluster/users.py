@@ -1,6 +1,7 @@
 """Rules for users and logins. `chaos sim` has no logins, so only tests detect them."""
 
 from chaos.mutations.patching import Rule, replace_with, return_true
+from kvstore.access import actions
 from kvstore.access.state import Access
 from kvstore.node.members.trusted_users import known_access
 from kvstore.node.metadata.group import MetadataGroup
@@ -33,6 +34,11 @@ RULES = (
         "users-are-flushed-at-once",
         "A node writes a change of users to its rows at once, so that the command can confirm it.",
         replace_with(MetadataGroup, "has_unstored_access", False),
+    ),
+    Rule(
+        "revocations-are-confirmed",
+        "A change that ends a login or a right fails unless every node has stored it.",
+        replace_with(actions, "is_revocation", lambda action: False),
     ),
     Rule(
         "founded-locked-is-never-open",

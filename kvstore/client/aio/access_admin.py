@@ -14,7 +14,7 @@ from kvstore.client.options import RightName
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.times import Ttl, ttl_ms_of
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.errors import ChangeIncomplete, InvalidRequest
 from kvstore.transport.credentials import Authorization
 from kvstore.v1 import access_pb2 as pb
 
@@ -29,6 +29,10 @@ class AsyncAccessAdmin:
     A change returns when all nodes have stored it, or after two seconds with the names of those that have not. It
     raises InvalidRequest with the reason of a refusal, PermissionDenied without `admin` on the cluster, and
     Unavailable while the metadata group has no majority.
+
+    A node that lacks a change still accepts the earlier logins and rights. So in a cluster that requires a login, a
+    change that ends any of them raises ChangeIncomplete unless all nodes confirm it. It is stored nevertheless, and
+    `enable` returns once all nodes have it.
     """
 
     def __init__(
@@ -49,7 +53,10 @@ class AsyncAccessAdmin:
         return msgspec.json.decode(reply.access_json, type=AccessReport)
 
     async def enable(self, *, timeout: Duration | None = None) -> list[str]:
-        """Require a login from all clients. One user needs a password and `admin` on the cluster."""
+        """Require a login from all clients. One user needs a password and `admin` on the cluster.
+
+        It can be repeated, and raises ChangeIncomplete until all nodes have this change and all earlier ones.
+        """
         return await self._change(timeout, enabled=True)
 
     async def disable(self, *, timeout: Duration | None = None) -> list[str]:
@@ -94,9 +101,15 @@ class AsyncAccessAdmin:
         """
         user = _user_change(name, password, (), (), None, None)
         user.remove_password = password is None
-        unconfirmed = await self._change(timeout, alter_user=user)
-        if password is not None:
+        if password is None:
+            return await self._change(timeout, alter_user=user)
+
+        try:
+            unconfirmed = await self._change(timeout, alter_user=user)
+        except ChangeIncomplete:  # the other nodes accept only the new password
             self._authorization.on_new_password(name, password)
+            raise
+        self._authorization.on_new_password(name, password)
         return unconfirmed
 
     async def delete_user(self, name: str, *, timeout: Duration | None = None) -> list[str]:

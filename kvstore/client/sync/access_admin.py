@@ -21,6 +21,10 @@ class AccessAdmin(Handle):
     A change returns when all nodes have stored it, or after two seconds with the names of those that have not. It
     raises InvalidRequest with the reason of a refusal, PermissionDenied without `admin` on the cluster, and
     Unavailable while the metadata group has no majority.
+
+    A node that lacks a change still accepts the earlier logins and rights. So in a cluster that requires a login, a
+    change that ends any of them raises ChangeIncomplete unless all nodes confirm it. It is stored nevertheless, and
+    `enable` returns once all nodes have it.
     """
 
     _inner: AsyncAccessAdmin
@@ -34,7 +38,10 @@ class AccessAdmin(Handle):
         return self._thread.run(self._inner.describe(timeout=timeout))
 
     def enable(self, *, timeout: Duration | None = None) -> list[str]:
-        """Require a login from all clients. One user needs a password and `admin` on the cluster."""
+        """Require a login from all clients. One user needs a password and `admin` on the cluster.
+
+        It can be repeated, and raises ChangeIncomplete until all nodes have this change and all earlier ones.
+        """
         return self._thread.run(self._inner.enable(timeout=timeout))
 
     def disable(self, *, timeout: Duration | None = None) -> list[str]:

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from kvstore.access.rights import Grant, Right
-from kvstore.core.errors import KvError, UnknownKeyspace
+from kvstore.core.errors import ChangeIncomplete, KvError, UnknownKeyspace
 from kvstore.node.config import AuthConfig
 from kvstore.v1 import access_pb2, admin_pb2
 from tests.support.server.gated_simulation import GatedCluster
@@ -59,8 +59,12 @@ class History:
             role = access_pb2.RoleChange(name="app", **{"revoke" if revokes else "grant": grants})
             node, disks = self.cluster[self.rng.choice(self.running())], self.disks()
             with suppress(KvError):  # the outcome is unknown, so the name is not used again
-                reply = await node.call("root", access_pb2.ChangeAccessRequest(alter_role=role), SHORT_MS)
-                confirmed = {disk for disk in disks if disk[0] not in reply.unconfirmed}
+                unconfirmed = []
+                try:
+                    await node.call("root", access_pb2.ChangeAccessRequest(alter_role=role), SHORT_MS)
+                except ChangeIncomplete as error:
+                    unconfirmed = error.facts["unconfirmed"].split(",")
+                confirmed = {disk for disk in disks if disk[0] not in unconfirmed}
                 if revokes:
                     self.revoked.append(Revocation(name, self.cluster.now, confirmed))
                 else:

@@ -9,7 +9,14 @@ import pytest
 
 from kvstore import AsyncClient
 from kvstore.access.rights import Grant, Right
-from kvstore.core.errors import ConfigError, InvalidRequest, NotReady, PermissionDenied, Unauthenticated
+from kvstore.core.errors import (
+    ChangeIncomplete,
+    ConfigError,
+    InvalidRequest,
+    NotReady,
+    PermissionDenied,
+    Unauthenticated,
+)
 from kvstore.embedded.database import open_database_async
 from kvstore.node.config import AuthConfig, RaftConfig
 from kvstore.server.access import authentication, passwords
@@ -78,7 +85,11 @@ async def test_an_open_cluster_is_locked_on_all_nodes_and_stays_locked_after_a_r
         with pytest.raises(Unauthenticated):
             await anonymous.get("cart:1")
         await cluster.stop("n3")
-        assert await client(ROOT).access.delete_user("ada") == ["n3"]
+        root = client(ROOT)
+        with pytest.raises(ChangeIncomplete, match="not confirmed by n3"):
+            await root.access.set_password("root", "changed")
+        with pytest.raises(ChangeIncomplete, match="not confirmed by n3"):  # the client has the new password
+            await root.access.delete_user("ada")
         restarted = await cluster.start("n3")
         assert restarted.gate.authenticator.access.enabled
         await until(lambda: "ada" not in restarted.gate.authenticator.access.users, "n3 never caught up")
