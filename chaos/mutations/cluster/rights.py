@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Break, Patch, Rule, combine, do_nothing, replace_with, return_true, wrap_with
 from kvstore.node.feeds import change_search
+from kvstore.node.upkeep.group_shares import ShareSizes
 from kvstore.server.access import data_rules, guard, sync_rules, timestamps, views
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.data_rules import DataRules
@@ -113,6 +114,11 @@ RULES = (
         "rings-hide-keyspaces",
         "A ring has only the keyspaces in which its user has a right.",
         combine(replace_with(views, "restrict_ring", do_nothing), replace_with(admin, "visible_keyspaces", do_nothing)),
+    ),
+    Rule(
+        "readers-fill-only-their-share",
+        "A reader that fills the state of consumer groups stops no group that it may not use.",
+        replace_with(ShareSizes, "_share_of", lambda self, key: None),
     ),
     Rule(
         "connections-take-turns",

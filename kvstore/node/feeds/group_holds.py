@@ -36,7 +36,7 @@ _ROWS = msgspec.msgpack.Decoder(list[StoredRow])
 
 
 class _Pass:
-    """One reading of the keyspace `watch-groups`, whose quota bounds its size."""
+    """One reading of the keyspace `watch-groups`, whose quota and shares bound its size."""
 
     def __init__(self, partitions: list[PartitionId], epoch: int) -> None:
         self.epoch = epoch

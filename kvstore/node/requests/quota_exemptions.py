@@ -2,11 +2,13 @@
 
 The rows that a write replaces may be on other nodes: those of a two-phase commit, or of a leaderless transaction. So
 they are read only after the quota has refused the write, by internal requests. If the write adds no more than it
-removes (`upkeep/growth.py`), the node sends it again with the keyspace among its `quota_exemptions`.
+removes (`upkeep/growth.py`), the node sends it again with the keyspace among its `quota_exemptions`. So it does with
+the state of a consumer group that has not caused the shortage (`upkeep/group_shares.py`).
 """
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -24,6 +26,7 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step.output import StepOutput
 from kvstore.node.step.requests import Answer, Failure, Found, ReadLevel, ReadRequest, WriteRequest
 from kvstore.node.upkeep.growth import AtomicWrites, Growth, Row, atomic_parts
+from kvstore.node.upkeep.quota_meter import QuotaMeter
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.transactions.coordinator import Coordinator
 from kvstore.transactions.messages import (
@@ -41,7 +44,8 @@ _RECORDS: Final = msgspec.msgpack.Decoder(list[bytes | None])
 class QuotaExemptions:
     """Keeps no state: a request that is lost with this node is repeated by its client."""
 
-    def __init__(self, replicas: Replicas, requests: TransactionCoordinators) -> None:
+    def __init__(self, replicas: Replicas, requests: TransactionCoordinators, meter: QuotaMeter) -> None:
+        self._meter = meter
         self._replicas = replicas
         self._requests = requests
 
@@ -112,7 +116,7 @@ class QuotaExemptions:
             try:
                 with before_any_change:
                     growth = Growth(keyspace.settings, _rows_of(keyspace, reads, answers, refusal), out.now.wall)
-                    _check_growth(growth, parts, refusal)
+                    _check_growth(growth, parts, partial(self._meter.has_room_in_share, keyspace), refusal)
             except KvError as error:
                 verdict = error
             on_verdict(out, verdict)
@@ -157,12 +161,14 @@ def _rows_of(
     return rows
 
 
-def _check_growth(growth: Growth, parts: list[AtomicWrites], refusal: StorageFull) -> None:
-    """Raise StorageFull if any part grows the data.
+def _check_growth(
+    growth: Growth, parts: list[AtomicWrites], has_room: Callable[[bytes], bool], refusal: StorageFull
+) -> None:
+    """Raise StorageFull if any part grows the data, and has a key without room beyond the quota.
 
     If others do not, its fact `is_partial` makes the client divide the batch.
     """
-    growing = list(map(growth.grows, parts))
+    growing = [growth.grows(part) and not all(has_room(each.key) for each in part.commands) for part in parts]
     if all(growing):
         raise refusal
     if any(growing):

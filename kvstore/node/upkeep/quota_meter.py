@@ -27,13 +27,14 @@ from kvstore.clocks.causality import fully_expired_at
 from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, KeyspaceId, Millis, NodeId, PartitionId
-from kvstore.data_model.watch_groups import quota_of
+from kvstore.data_model.watch_groups import WATCH_GROUPS, quota_of
 from kvstore.node.leader.rows.row_format import expiry_of, is_tombstone
 from kvstore.node.peers.liveness import Liveness
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step.cluster_requests import QuotaReport
 from kvstore.node.step.output import StepOutput
 from kvstore.node.storage.row_sizes import SCAN_ROWS, TableScan, continue_pass
+from kvstore.node.upkeep.group_shares import SHARES_IN_QUOTA, ShareSizes
 from kvstore.node.upkeep.quota_reports import REPORT_INTERVAL_MS, ReportedSizes
 from kvstore.node.upkeep.replica_condition import counted_partitions, is_being_flushed, unflushed_for_ms
 from kvstore.node.upkeep.size_reading import SizeReading
@@ -56,23 +57,28 @@ _PREFIX: Final = itemgetter(slice(_PREFIX_BYTES))
 
 
 class RowBytes:
-    """The size of rows, summed by the time at which they expire.
+    """The size of rows, summed by the time at which they expire, and by their `shares` if the keyspace has such.
 
     >>> rows = RowBytes(Millis(1_000))
-    >>> rows.add(100, expires=0)
-    >>> rows.add(20, expires=3_000)
+    >>> rows.add(b"lasting", 100, expires=0)
+    >>> rows.add(b"expiring", 20, expires=3_000)
     >>> rows.at(Millis(2_000)), rows.at(Millis(3_000))
     (120, 100)
     """
 
-    def __init__(self, wall: Millis) -> None:
+    def __init__(self, wall: Millis, shares: ShareSizes | None = None) -> None:
+        self.shares = shares
+        """A row that expires leaves its share only with the next pass."""
         self._began = wall
         self._total = 0
         self._expiring: defaultdict[int, int] = defaultdict(int)
         self._expiry_heap: list[int] = []
 
-    def add(self, size_bytes: int, expires: int) -> None:
+    def add(self, key: bytes, size_bytes: int, expires: int) -> None:
         """Add a row, or remove one with a negative size. `expires` is 0 if it does not."""
+        if self.shares is not None and not 0 < expires <= self._began:
+            self.shares.add(key[_PREFIX_BYTES:], size_bytes)
+
         if not expires:
             self._total += size_bytes
         elif (left_ms := expires - self._began) > 0:
@@ -93,14 +99,16 @@ class RowBytes:
 class ReplicaSize:
     """The size of one partition's rows on this node, from the beginning of a pass to that of the next."""
 
-    def __init__(self, scan: TableScan, mode: str, wall: Millis, before: "ReplicaSize | None") -> None:
+    def __init__(
+        self, scan: TableScan, mode: str, wall: Millis, before: "ReplicaSize | None", shares: ShareSizes | None
+    ) -> None:
         self.scan = scan
         self.is_measured: bool = before is not None
         """Whether a pass has ended. Until then, the size may be too small."""
         self._mode = mode
         self._last_pass: RowBytes = RowBytes(wall) if before is None else before._last_pass
         """The result of the last complete pass, and all changes since."""
-        self._this_pass = RowBytes(wall)
+        self._this_pass = RowBytes(wall, shares)
         """The rows that the pass in progress has read, or will not read."""
 
     def end_pass(self) -> None:
@@ -108,7 +116,7 @@ class ReplicaSize:
         self.is_measured = True
 
     def on_read(self, key: bytes, row: bytes) -> None:
-        self._this_pass.add(len(key) + len(row), self._expiry_of(row))
+        self._this_pass.add(key, len(key) + len(row), self._expiry_of(row))
 
     def on_flushed(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
         is_in_pass = self._this_pass is not self._last_pass  # `end_pass` makes them one object
@@ -117,12 +125,17 @@ class ReplicaSize:
             if row is not None:
                 size_bytes = sign * (len(key) + len(row))
                 expires = self._expiry_of(row)
-                self._last_pass.add(size_bytes, expires)
+                self._last_pass.add(key, size_bytes, expires)
                 if is_missed_by_pass:
-                    self._this_pass.add(size_bytes, expires)
+                    self._this_pass.add(key, size_bytes, expires)
 
     def at(self, wall: Millis) -> int:
         return max(self._last_pass.at(wall), self._this_pass.at(wall))
+
+    def share_at(self, key: bytes) -> int:
+        """Return the size of the share that has this key of `watch-groups`."""
+        passes = (self._last_pass, self._this_pass)
+        return max((each.shares.size_at(key) for each in passes if each.shares is not None), default=0)
 
     def measured_at(self, wall: Millis) -> int:
         """Return the size without the pass in progress."""
@@ -321,6 +334,16 @@ class QuotaMeter:
             return self.used_bytes.get(keyspace.ancestors[-1].id, 0)
         return self.used_bytes.get(keyspace.id, 0)
 
+    def has_room_in_share(self, keyspace: Keyspace, key: bytes) -> bool:
+        """Return whether a key may be written beyond the quota, because its share is small (`group_shares.py`)."""
+        size = self._sizes.get(keyspace.id)
+        if keyspace.name != WATCH_GROUPS or size is None or not size.replicas:
+            return False
+
+        own_bytes = sum(replica.share_at(key) for replica in size.replicas.values())
+        share_bytes = own_bytes * len(keyspace.partitions) // len(size.replicas)
+        return share_bytes * SHARES_IN_QUOTA < quota_of(keyspace.name, keyspace.settings.quota_bytes)
+
     def usage(self) -> dict[str, tuple[int, int]]:
         """Return the size and the quota of each measured keyspace, by its name."""
         measured = ((self._sizes[number].keyspace, used) for number, used in self.used_bytes.items())
@@ -385,7 +408,9 @@ class QuotaMeter:
         for partition_id in (partition.id for partition in size.keyspace.partitions):
             if (storage_id := self._replicas.storage_id_of(partition_id)) is not None:
                 scan = TableScan(self._engine, VALUE, storage_id)
-                replicas[partition_id] = ReplicaSize(scan, mode, self._now.wall, size.replicas.get(partition_id))
+                shares = ShareSizes(self._replicas.metadata) if size.keyspace.name == WATCH_GROUPS else None
+                before = size.replicas.get(partition_id)
+                replicas[partition_id] = ReplicaSize(scan, mode, self._now.wall, before, shares)
                 prefixes[value_prefix(storage_id)] = partition_id
                 if counted.get(partition_id) == storage_id:
                     storage_ids[partition_id] = storage_id
