@@ -400,10 +400,13 @@ class MultileaderInvariants(Invariants):
                 self.excused.update(self._ledgers.check_key(changes, self.machines))
 
     def _applied_anywhere(self, partition_id: PartitionId) -> int:
-        """Return the change sets that some leader has, as bits. A crash may have undone the first ones of an actor."""
-        return reduce(
-            or_, (leader.applied for leader in self._open_leaders.values() if leader.partition_id == partition_id), 0
-        )
+        """Return the change sets that some leader has, as bits. A crash may have undone the first ones of an actor.
+
+        A write that only a lost node had has never met another value, so last writer wins has not dropped it.
+        """
+        lost = {name for name, machine in self.machines.items() if machine.node is None}
+        leaders = (leader for (name, _), leader in self._open_leaders.items() if name not in lost)
+        return reduce(or_, (leader.applied for leader in leaders if leader.partition_id == partition_id), 0)
 
     def _check_returned(self, request: ReadRequest, answer: Found, asked_at: Micros) -> None:
         """Check that a read returns only versions on the leader's disk, which a crash cannot take back."""

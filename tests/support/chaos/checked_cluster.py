@@ -1,6 +1,7 @@
 """A simulated cluster whose steps are checked by the invariants."""
 
 from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
+from chaos.simulation.checks.multileader_invariants import MultileaderInvariants
 from kvstore.data_model.commands import Command, Kind, batch_of, encode
 from kvstore.faults.units import SECOND
 from kvstore.node.config import LeaderlessConfig, RaftConfig, StorageConfig
@@ -12,8 +13,8 @@ from kvstore.sim.cluster import SimSettings, Simulator
 class Checked:
     """A simulated cluster with invariants, and a keyspace of one partition."""
 
-    def __init__(self, mode):
-        self.invariants = LeaderlessInvariants()
+    def __init__(self, mode, **keyspace_settings):
+        self.invariants = MultileaderInvariants() if mode == "multileader" else LeaderlessInvariants()
         settings = SimSettings(
             seed="false alarms",
             raft=RaftConfig(log_entries_max=16),
@@ -25,7 +26,7 @@ class Checked:
         cluster.start()
         self.machines = list(cluster.machines.values())
         assert cluster.run_for(30 * SECOND, lambda: all(each.node and each.node.is_ready for each in self.machines))
-        self.call(self.machines[0], CreateKeyspaceRequest(Settings("one", mode, 3, 1)))
+        self.call(self.machines[0], CreateKeyspaceRequest(Settings("one", mode, 3, 1, **keyspace_settings)))
         cluster.run_for(SECOND)
         self.partition_id = cluster.ring.partition_of("one", b"k").id
 

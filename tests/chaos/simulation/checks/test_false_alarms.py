@@ -8,10 +8,10 @@ from chaos.simulation.checks.multileader_invariants import _is_as_expected
 from chaos.simulation.checks.oracle import Violation
 from kvstore.clocks.causality import Sibling
 from kvstore.core.errors import Corruption
-from kvstore.data_model.commands import Kind
-from kvstore.faults import BitRot, Crash, Pause, Restart, WipeDisk, isolated
+from kvstore.data_model.commands import Command, Kind, batch_of, encode
+from kvstore.faults import BitRot, Crash, Heal, Pause, Restart, WipeDisk, isolated
 from kvstore.faults.units import SECOND
-from kvstore.node.step.requests import DropKeyspaceRequest, ReadRequest
+from kvstore.node.step.requests import DropKeyspaceRequest, ReadRequest, WriteRequest
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.storage.voter_status import VoterStatus
 from tests.support.chaos.checked_cluster import Checked
@@ -105,3 +105,24 @@ def test_a_state_transfer_may_leave_a_tombstone_for_a_value_that_expires():
 
     assert _is_as_expected(record(None, 0), record(b"v", 1_000))
     assert not _is_as_expected(record(None, 0), record(b"v", 0))
+
+
+def test_a_write_that_only_a_lost_node_had_needs_no_entry_in_a_ledger():
+    run = Checked("multileader", conflicts="lww")
+    cluster, (staying, _, lost) = run.cluster, run.machines
+    cluster.inject(isolated(lost.name, cluster.names))
+    lost.request(cluster.new_request_id(), run.write(1), 10_000, lambda answer: None)
+    cluster.run_for(SECOND)
+    cluster.inject(Crash((lost.name,)))
+
+    newer = Command(2, Kind.PUT.value, b"k", b"newer")
+    run.call(staying, WriteRequest(run.partition_id, encode(batch_of(8, 0, [newer]))))
+    run.invariants.check_ledgers()
+
+    # If it returns, its value does meet the newer one.
+    cluster.inject(Restart((lost.name,)))
+    with pytest.raises(Violation, match="dropped values are in the ledger"):
+        run.invariants.check_ledgers()
+    cluster.inject(Heal())
+    cluster.run_for(5 * SECOND)
+    run.invariants.check_ledgers()
