@@ -11,7 +11,7 @@ from enum import StrEnum
 
 import msgspec
 
-from kvstore.clocks.causality import Sibling, Versions, newest_only
+from kvstore.clocks.causality import Context, Sibling, Versions, covers, newest_only
 from kvstore.core.ids import ClientId, OperationId
 
 
@@ -62,6 +62,14 @@ def dropped_by(winner: Sibling, others: Iterable[Sibling], key: bytes) -> list[D
         if each.value != winner.value
         and (operation_id_of(each) != operation_id_of(winner) or each.fingerprint != winner.fingerprint)
     ]
+
+
+def dropped_unseen(key: bytes, seen: Context, before: Versions, after: Versions) -> list[DroppedValue]:
+    """Return the values that a write has replaced by its timestamp, although its client had seen only `seen`."""
+    unseen = [each for each in before.siblings if each.value is not None and not covers(seen, each.dot)]
+    kept = {each.dot for each in after.siblings}
+    gone = [each for each in unseen if each.dot not in kept]
+    return dropped_by(after.siblings[0], gone, key) if gone else []
 
 
 def keep_newest(key: bytes, versions: Versions, lost: list[DroppedValue]) -> Versions:

@@ -5,6 +5,8 @@
   the id of that operation and another fingerprint (a hash of its content) is refused.
 * A write replaces the twins of what its context covers, and a fold whose parts it covers (`clocks/causality.py`). It is
   refused if it covers only some of those parts, unless it is an overwrite (`clocks/overwrites.py`).
+* Where the last writer wins, a write with a context drops the stored value that this does not cover, as if the two had
+  met on their way between replicas. A write without a context is meant to replace whatever the key has.
 * A write may not increase the number or the size of a key's siblings beyond their limits.
 * An atomic batch is written completely or not at all. Its writes have one timestamp and consecutive dots, so two
   batches have the same order (`causality.write_order`) at all their keys.
@@ -48,7 +50,7 @@ from kvstore.data_model import edits
 from kvstore.data_model.commands import RETURNS_SUM, Command, Kind, PutBatch, Result, fingerprints_differ
 from kvstore.replication.attempts import Attempt, Operations
 from kvstore.replication.crdt.causal_records import content_at
-from kvstore.replication.dropped_values import DroppedValue, Reason
+from kvstore.replication.dropped_values import DroppedValue, Reason, dropped_unseen
 from kvstore.replication.renewals import renewed_values, with_renewals
 
 _DELETE: Final = int(Kind.DELETE)
@@ -254,7 +256,10 @@ def decide_batch(
             total = _sum_after(command, write.after, wall) if command.timestamp == RETURNS_SUM else None
             timestamp_or_sum = timestamp if total is None else total
             result = Result(_WRITTEN, timestamp, timestamp_or_sum, encode_context(write.seen_by_client))
-            rulings.append(Ruling(result, write.after, write, write.lost))
+            lost = write.lost
+            if writer.settings.lww and command.context:
+                lost = [*lost, *dropped_unseen(command.key, context, known, write.after)]
+            rulings.append(Ruling(result, write.after, write, lost))
 
     if request.atomic and not was_accepted and not all(each.is_accepted for each in rulings):
         return list(map(_withdrawn, rulings, proposals))

@@ -21,6 +21,8 @@ from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.multileader.delayed_answers import DelayedAnswers
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step.output import StepOutput
+from kvstore.replication import write_rules
+from kvstore.replication.leaderless import plain_puts as leaderless_puts
 from kvstore.replication.multileader import (
     causal_buffer,
     conflict_policies,
@@ -170,6 +172,10 @@ def _take_any_vector(on_applied: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
+def _drop_nothing(key: bytes, seen: Context, before: Versions, after: Versions) -> list[Any]:
+    return []
+
+
 _multileader_rule = partial(Rule, mode="multileader")
 
 
@@ -293,6 +299,14 @@ RULES = (
         "dropped-values-are-recorded",
         "A leader records in its ledger each value that last writer wins drops in favour of a concurrent one.",
         replace_with(conflict_policies.LastWriterWins, "lost", lambda self, known, change: []),
+    ),
+    _multileader_rule(
+        "unseen-values-are-recorded",
+        "A replica records the stored value that last writer wins drops for a write whose client had not seen it.",
+        combine(
+            replace_with(write_rules, "dropped_unseen", _drop_nothing),
+            replace_with(leaderless_puts, "dropped_unseen", _drop_nothing),
+        ),
     ),
     _multileader_rule(
         "records-ahead-are-not-copied",

@@ -28,6 +28,7 @@ from kvstore.clocks.encoding import (
     have_single_sibling,
 )
 from kvstore.clocks.hybrid_clock import Timestamp
+from kvstore.clocks.overwrites import context_of_write
 from kvstore.core.errors import (
     Corruption,
     KvError,
@@ -35,6 +36,7 @@ from kvstore.core.errors import (
 from kvstore.core.ids import Instant
 from kvstore.data_model.commands import PutBatch, TimestampRun
 from kvstore.partitioning.hashing import digests_of_change
+from kvstore.replication.dropped_values import DroppedValue, dropped_unseen
 from kvstore.replication.leaderless.effects import WriteRequested
 from kvstore.replication.leaderless.messages import Record, Store, Superseded
 from kvstore.replication.leaderless.state import ReplicaState
@@ -73,6 +75,8 @@ def put_all(
     most_siblings = 1
     latest: dict[bytes, bytes] = {}
     rewritten: list[tuple[bytes, bytes]] = []
+    lost: list[DroppedValue] = []
+    may_drop = state.settings.lww and bool(puts.contexts)
     try:
         state.check_writable(request.needed, sloppy=request.sloppy)
         request.attempt.check_not_expired(now)
@@ -103,6 +107,8 @@ def put_all(
                     return None
                 after[at], contexts[at], siblings = beside
                 most_siblings = max(most_siblings, siblings)
+            if may_drop:
+                lost += _dropped_by_put(key, puts.contexts[at], latest.get(key, stored), after[at])
             if key in latest or key in records:
                 rewritten.append((latest.get(key, stored), after[at]))
             latest[key] = after[at]
@@ -111,6 +117,7 @@ def put_all(
 
     # All puts are accepted. Their operations are remembered, so that a retry writes nothing.
     state.counter += len(writes)
+    state.step_log.lost += lost
     table.remember_all(client, sequence, len(writes), first)
     replaced.runs.append((client, sequence, len(writes), first))
     for earlier, later in rewritten:
@@ -136,6 +143,13 @@ def _contexts_of(state: ReplicaState, puts: PutBatch, before: list[bytes]) -> li
     if state.settings.lww:  # the new timestamp will be the largest, so the put replaces everything
         return [encoded_context_of(record) if record else b"" for record in before]
     return contexts_for_fast_path(puts, before)
+
+
+def _dropped_by_put(key: bytes, stated: bytes, before: bytes, after: bytes) -> list[DroppedValue]:
+    """Return what a put with this context drops where the last writer wins (`write_rules.py`). Raise Corruption."""
+    if not (stated and before) or has_context(before, stated):
+        return []
+    return dropped_unseen(key, context_of_write(stated), decode(before), decode(after))
 
 
 def _is_early(record: bytes, context: bytes) -> bool:
