@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.access.rights import Grant
+from kvstore.access.rights import Grant, Right
 from kvstore.access.state import ROOT, Access, PasswordHash, Token, User, UserLimits
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
@@ -123,6 +123,19 @@ def apply_action(state: Access, action: AccessAction) -> Access:
             f"changed. Add one first: `kvstore user add NAME --role {ROOT}`"
         )
     return replace(after, revision=state.revision + 1, was_enabled=state.was_enabled or after.enabled)
+
+
+def without_grants_for(state: Access, keyspace: str) -> Access:
+    """Return the state after the end of a keyspace; the same object if nothing changes.
+
+    `admin` on the whole keyspace stays, because it is also the right to create one of that name.
+    """
+    right_to_create = Grant(Right.ADMIN, keyspace)
+    roles = {
+        name: tuple(grant for grant in grants if grant.keyspace != keyspace or grant == right_to_create)
+        for name, grants in state.roles.items()
+    }
+    return state if roles == state.roles else replace(state, revision=state.revision + 1, roles=roles)
 
 
 def is_revocation(action: AccessAction) -> bool:

@@ -195,14 +195,16 @@ class SwitchKeyspacesReply(_message.Message):
     def __init__(self) -> None: ...
 
 class DropKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "id", "force")
+    __slots__ = ("name", "id", "force", "keep_grants")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    KEEP_GRANTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     force: bool
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., force: _Optional[bool] = ...) -> None: ...
+    keep_grants: bool
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., force: _Optional[bool] = ..., keep_grants: _Optional[bool] = ...) -> None: ...
 
 class DropKeyspaceReply(_message.Message):
     __slots__ = ()

@@ -4,6 +4,7 @@ from chaos.mutations.patching import Rule, replace_with, return_true
 from kvstore.access import actions
 from kvstore.access.state import Access
 from kvstore.node.members.trusted_users import known_access
+from kvstore.node.metadata.commands import access
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.server.access.authentication import Authenticator
 from kvstore.server.access.freshness import Freshness
@@ -39,6 +40,11 @@ RULES = (
         "revocations-are-confirmed",
         "A change that ends a login or a right fails unless every node has stored it.",
         replace_with(actions, "is_revocation", lambda action: False),
+    ),
+    Rule(
+        "grants-end-with-their-keyspace",
+        "The grants of a dropped keyspace do not open a later one of that name.",
+        replace_with(access, "without_grants_for", lambda state, keyspace: state),
     ),
     Rule(
         "founded-locked-is-never-open",

@@ -135,7 +135,8 @@ class AsyncAccessAdmin:
     ) -> list[str]:
         """Give a role rights for a keyspace, for its keys with a prefix, or with None for the cluster.
 
-        `admin` includes `read` and `write`. The keyspace need not exist yet.
+        `admin` includes `read` and `write`. The keyspace need not exist yet. When it is dropped, the grant ends,
+        except for `admin` on the whole keyspace.
         """
         change = build_message(pb.RoleChange, name=role, grant=_grants(rights, keyspace, prefix))
         return await self._change(timeout, alter_role=change)

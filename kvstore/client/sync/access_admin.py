@@ -120,7 +120,8 @@ class AccessAdmin(Handle):
     ) -> list[str]:
         """Give a role rights for a keyspace, for its keys with a prefix, or with None for the cluster.
 
-        `admin` includes `read` and `write`. The keyspace need not exist yet.
+        `admin` includes `read` and `write`. The keyspace need not exist yet. When it is dropped, the grant ends,
+        except for `admin` on the whole keyspace.
         """
         return self._thread.run(self._inner.grant(role, rights, keyspace, prefix, timeout=timeout))
 

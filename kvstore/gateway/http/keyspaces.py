@@ -47,6 +47,7 @@ class DropOptions(Input):
         bool,
         Meta(description="Drop it although nodes do not answer. Their writes, or parts of commits, may be lost."),
     ] = False
+    keep_grants: Annotated[bool, Meta(description="Let its grants hold for the next keyspace of this name.")] = False
 
 
 class Keyspaces(Output):
@@ -76,7 +77,7 @@ async def create_keyspace(call: Call, keyspace: KeyspaceName, body: Settings) ->
 
 async def drop_keyspace(call: Call, keyspace: KeyspaceName, query: DropOptions) -> None:
     """Delete a keyspace with all its data."""
-    await call.client.drop_keyspace(keyspace, force=query.force)
+    await call.client.drop_keyspace(keyspace, force=query.force, keep_grants=query.keep_grants)
 
 
 ROUTES: Final = (

@@ -256,6 +256,7 @@ class DropKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
     """The id that it must have: the name may be in use again when a late or repeated request arrives."""
     revision: int | None = None
     """The revision that it must have: that for which its partitions have confirmed the drop."""
+    keeps_grants: bool = False
 
 
 class AdmitRequest(msgspec.Struct, frozen=True, gc=False):
