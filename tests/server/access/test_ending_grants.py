@@ -6,8 +6,10 @@ from kvstore.access.actions import AddRole, AlterRole
 from kvstore.core import format_levels
 from kvstore.core.format_levels import ENDING_GRANTS
 from tests.support.cli.real_client import command_line_on
+from tests.support.gateway.api_client import api_of
 from tests.support.server.gated_simulation import GatedCluster
-from tests.support.server.locked_cluster import may
+from tests.support.server.locked_cluster import change, may
+from tests.support.server.real_nodes import running_cluster
 
 
 @pytest.fixture
@@ -72,3 +74,13 @@ def test_a_copy_that_replaces_its_source_takes_the_grants_of_that_and_ends_its_o
     cluster.change(AlterRole("app", grant=may("r", "copy")))
     assert command_line_on(db)("keyspace", "copy", "default", "copy", "--replace", "--yes").code == 0
     assert grants_of(db, "app") == set(may("r", "default"))
+
+
+async def test_a_drop_over_http_keeps_the_grants_only_on_request(tmp_path, monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", ENDING_GRANTS.level)
+    async with running_cluster(tmp_path, 1) as cluster, api_of(cluster) as api:
+        await change(cluster, AddRole("app"), AlterRole("app", grant=may("r", "reports")))
+        for query, left in (("?keep_grants=true", may("r", "reports")), ("", ())):
+            assert (await api.put("reports", json={"partitions": 1})).status == 201
+            assert (await api.delete(f"reports{query}")).status == 204
+            assert cluster.one.node.replicas.metadata.access.roles["app"] == left
