@@ -19,6 +19,7 @@ ADVICE: Final = {
     "disk is nearly full": ("Free disk space, raise storage.map_bytes_max, or add a node.", "kvstore bigkeys"),
     "no leader": ("An election takes seconds. If this stays, check the network between the nodes.", ""),
     "are recovering": ("The node copies them from the other nodes. Keep those running.", ""),
+    "had the only replica": ("Bring that disk back, or give its keys up.", "kvstore cluster recover --dry-run"),
     "is overloaded": ("Slow the busiest clients down, or add nodes.", "kvstore top"),
     "has expired on": ("The node gets no new connections. Renew it before any node restarts.", ""),
     "clock is": ("Synchronize the clock of this machine.", ""),

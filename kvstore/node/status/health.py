@@ -18,6 +18,7 @@ from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.peers.clock_guard import ClockGuard
 from kvstore.node.peers.identity import WAITING_WITHOUT_PERMIT, Identity
 from kvstore.node.peers.liveness import Liveness
+from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.status.members import (
     incomplete_keyspaces_problems,
@@ -155,10 +156,11 @@ class Health:
             advice = "stop no other node until that is done" if self._feed_peers.has_room else NO_ROOM_FOR_FEEDS
             yield f"{feeds} replicas are recovering their change feeds from other nodes; {advice}"
 
-        if any(
+        is_only_voter = any(
             replica.replica_metadata.is_recovering and replica.raft.is_only_voter
             for replica in self._replicas.settled_raft_groups()
-        ):
+        )
+        if is_only_voter or any(isinstance(each, CausalReplica) and not each.has_other_source for each in incomplete):
             yield "the lost disk had the only replica of some partitions: kvstore cluster recover lists them"
 
         yield from incomplete_keyspaces_problems(self._replicas.metadata)

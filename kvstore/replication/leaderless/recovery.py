@@ -119,15 +119,14 @@ def _must_compare(configuration: Configuration) -> bool:
     return len(configuration.after) < len(configuration.before)
 
 
-def _rebuild_from(state: ReplicaState) -> ReplicaRebuild | None:
-    """Return the rebuild of a lost disk. Without another living replica there is none, and the records stay lost."""
+def _rebuild_from(state: ReplicaState) -> ReplicaRebuild:
+    """Return the rebuild of a lost disk. Without another living replica it never ends: only an operator knows whether
+    the disk may return, and `cluster recover` then replaces this replica.
+    """
     configuration = state.configuration
     lost = (configuration.dead - configuration.away) | {state.me}
     replicas = configuration.replicas
     if lost.issuperset(replicas) and configuration.is_switched:
         replicas = configuration.before
     sources = tuple(node for node in replicas if node not in lost)
-    if sources:
-        return ReplicaRebuild(sources, state.others_needed(replicas))
-    state.lacks_records = state.gc_epochs.needs_floor = False
-    return None
+    return ReplicaRebuild(sources, state.others_needed(replicas))

@@ -28,9 +28,8 @@ class Recovery:
     def resume(self, state: ReplicaState) -> None:
         """Begin a transfer at the start, because the disk was lost or the last transfer has not ended."""
         state.merged_vector = state.log.step.merged_vector
-        if any(link.is_source for link in state.links.values()):
-            state.is_recovering = True
-            self.transfer = StateTransfer()
+        state.is_recovering = True
+        self.transfer = StateTransfer()
 
     def on_truncated(self, state: ReplicaState, now: Instant, sender: NodeId, message: Truncated, out: Effects) -> None:
         """Begin a state transfer for writes that are in no log; a new one if the last has outlasted the logs."""

@@ -315,6 +315,7 @@ def test_an_offline_leader_keeps_no_log_for_writes_that_are_in_no_log_any_more()
         cluster.run(500)
         cluster.flush(SOME)
     cluster.wipe(N1)
+    cluster.disks[N1].is_recovering = False  # an operator lets it begin empty
     cluster.start(N1)
     for number in range(50):
         cluster.write(N1, b"b%d" % number, bytes(100))

@@ -274,11 +274,17 @@ def test_a_leader_that_lost_its_disk_serves_no_clients_until_it_has_the_state(cl
     assert cluster.found(cluster.read(N1, b"k")).values == [b"v"]
 
 
-def test_leaders_that_all_lost_their_disks_begin_anew(cluster: MultileaderCluster) -> None:
+def test_leaders_that_all_lost_their_disks_wait_until_one_is_declared_complete(cluster: MultileaderCluster) -> None:
     for name in cluster.names:
         cluster.wipe(name)
     for name in cluster.names:
         cluster.start(name)
+    cluster.run(5_000)
+    assert all(replica.state.is_recovering for replica in cluster.replicas.values())
+
+    cluster.crash(N3)
+    cluster.disks[N3].is_recovering = False
+    cluster.start(N3)
     cluster.run(5_000)
     request_id = cluster.write(N2, b"k", b"v")
     cluster.run(500)
