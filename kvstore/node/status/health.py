@@ -160,7 +160,9 @@ class Health:
             replica.replica_metadata.is_recovering and replica.raft.is_only_voter
             for replica in self._replicas.settled_raft_groups()
         )
-        if is_only_voter or any(isinstance(each, CausalReplica) and not each.has_other_source for each in incomplete):
+        # A recovery would delete the rows of an older disk, which has advice of its own.
+        emptied = (each for each in incomplete if each.replica_metadata.disk != BEHIND)
+        if is_only_voter or any(isinstance(each, CausalReplica) and not each.has_other_source for each in emptied):
             yield "the lost disk had the only replica of some partitions: kvstore cluster recover lists them"
 
         yield from incomplete_keyspaces_problems(self._replicas.metadata)

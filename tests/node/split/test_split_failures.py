@@ -166,6 +166,9 @@ def test_writes_that_only_a_parent_on_an_older_disk_has_are_set_aside(mode, repl
         cluster.sleep(5)
         assert cluster.put_at(name, b"k", b"v")
         cluster.heal()
+        if replicas == 1:  # the children have no complete replica, and wait for the operator
+            cluster.sleep(10)
+            assert cluster.client().cluster.recover().needs_timeline
         cluster.wait_until_clean()
         (saved,) = machine.lost_write_files.values()
         assert {each.key: each.value for each in saved} == cluster.values | {b"k": b"v"}

@@ -4,6 +4,7 @@ from copy import deepcopy
 
 import pytest
 
+from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.node.step.requests import Found, ReadRequest, Written
@@ -45,7 +46,7 @@ def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_the_only_replica_of_a_partition_keeps_what_the_older_disk_has(mode: str) -> None:
+def test_the_only_replica_of_a_partition_keeps_what_the_older_disk_has_until_it_is_accepted(mode: str) -> None:
     with SimCluster(nodes=3, seed=1, mode=mode, partitions=1, replicas=1) as cluster:
         db = cluster.client()
         (node,) = db.partitions()[0].replicas
@@ -59,8 +60,40 @@ def test_the_only_replica_of_a_partition_keeps_what_the_older_disk_has(mode: str
         cluster.inject(Restart((node,)))
         cluster.sleep(5)
         assert cluster._cluster.machines[node].incarnation != incarnation
+        with pytest.raises(KvError):
+            db.get("after", timeout=2)
+        problems = "".join(cluster._cluster.machines[node].node.health.problems())
+        assert "kvstore node accept-older" in problems and "had the only replica" not in problems
+
+        cluster.stop(node)
+        accept(cluster._cluster.machines[node].disk.engine)
+        cluster.start(node)
         db.put("last", b"1")
         assert db.get_many(["before", "after", "last"]) == {"before": b"1", "last": b"1"}
+
+
+def test_leaders_that_all_have_older_disks_wait_until_one_is_accepted() -> None:
+    with SimCluster(nodes=5, seed=1, mode="multileader", partitions=1, replicas=2) as cluster:
+        db = cluster.client()
+        nodes = db.partitions()[0].replicas
+        db.put("before", b"1", write="all")
+        cluster.sleep(6)  # the rows have the keyspace
+        for node in nodes:
+            cluster.inject(CopyDisk(node))
+        db.put("after", b"1", write="all")
+        cluster.sleep(1)
+        for node in nodes:
+            cluster.inject(RestoreDisk(node))
+        cluster.inject(Restart(tuple(nodes)))
+        cluster.sleep(10)
+        with pytest.raises(KvError):
+            db.get("before", timeout=2)
+
+        cluster.stop(nodes[0])
+        accept(cluster._cluster.machines[nodes[0]].disk.engine)
+        cluster.start(nodes[0])
+        cluster.settle()
+        assert cluster.client(near=nodes[1]).get_many(["before", "after"]) == {"before": b"1"}
 
 
 def test_the_status_of_an_empty_node_names_the_recovery_if_a_majority_is_lost():
