@@ -156,6 +156,14 @@ def _give_up_alone(self: StateTransfer, *arguments: Any) -> list[Link]:
     return []
 
 
+def _ignore_copied_writes(after: Callable[..., Versions]) -> Callable[..., Versions]:
+    def broken(self: Any, known: Versions, change: Any) -> Versions:
+        with replaced(conflict_policies, "covers", return_false):
+            return after(self, known, change)
+
+    return broken
+
+
 def _take_sender_for_source(on_truncated: Callable[..., None]) -> Callable[..., None]:
     def broken(self: Recovery, state: ReplicaState, now: Any, sender: Any, *arguments: Any) -> None:
         with replaced(state.links[sender], "catching_up", False):  # type: ignore[arg-type]
@@ -269,6 +277,16 @@ RULES = (
         "partners-merge-before-giving-up",
         "A leader merges the states of the other nodes that are catching up before it declares lost writes applied.",
         replace_with(StateTransfer, "_partners", _give_up_alone),
+    ),
+    _multileader_rule(
+        "unfinished-copies-roll-back",
+        "A leader whose copy depends on lost writes returns to the state of a complete leader, if there is one.",
+        replace_with(StateTransfer, "_rollback_source", do_nothing),
+    ),
+    _multileader_rule(
+        "copied-rows-take-no-older-sums",
+        "A write adds nothing to a CRDT that was copied after it.",
+        wrap_with(conflict_policies.MergePolicy, "after", _ignore_copied_writes),
     ),
     _multileader_rule(
         "rows-ahead-cover-earlier-writes",

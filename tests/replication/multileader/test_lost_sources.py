@@ -5,6 +5,7 @@ import pytest
 from chaos.workloads.crdt import value_in
 from kvstore.core.ids import NodeId
 from kvstore.crdt.updates import Type, Update, Verb
+from kvstore.replication.multileader.change_sets import decode_change_set
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS
 from kvstore.replication.multileader.messages import Commits, FetchState, Message
 from tests.support.multileader.cluster import MultileaderCluster
@@ -100,6 +101,31 @@ def test_waiting_leaders_roll_back_to_a_leader_that_has_all_that_they_have_appli
     cluster.run(15_000)
     assert all_serve(cluster) and same_rows(cluster)
     assert all(len(cluster.tables[N2].known(key).values) == 1 for key in KEYS)
+
+
+@pytest.mark.detects("unfinished-copies-roll-back")
+@pytest.mark.parametrize("policy", [SIBLINGS, LAST_WRITER_WINS, CRDT])
+def test_a_copy_keeps_no_write_without_the_lost_one_before_it(policy) -> None:
+    cluster = cluster_with_keys(3, policy=policy)
+    before = dict(cluster.tables[N3].rows)
+    merge_ahead(cluster, N1, {N2: [b"b", b"a", b"c"]})  # the copy has passed "a", so it gets "c" without its cause
+    lose_disk(cluster, N1)
+    cluster.run(15_000)
+    assert all_serve(cluster) and same_rows(cluster)
+    assert dict(cluster.tables[N2].rows) == before
+
+
+@pytest.mark.detects("copied-rows-take-no-older-sums")
+def test_an_addition_does_not_count_again_in_a_counter_that_was_copied_after_it() -> None:
+    cluster = MultileaderCluster(2, policy=CRDT)
+    cluster.run(500)
+    for _ in range(3):
+        write(cluster, N1, b"a", b"")
+    sent: list[Commits] = []
+    run_until(cluster, lambda: sent, lambda message: sent.append(message) if isinstance(message, Commits) else True)
+    first = decode_change_set(sent[0].change_sets[0]).changes[0]
+    copied = cluster.tables[N1].known(b"a")
+    assert value_in(CRDT.after(copied, first)) == value_in(copied) == 3
 
 
 def test_no_leader_rolls_back_a_write_that_it_has_applied() -> None:

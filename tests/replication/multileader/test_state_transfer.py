@@ -181,7 +181,8 @@ def test_a_restarted_transfer_waits_for_the_writes_that_the_first_source_had(los
     assert cluster.replicas[N3].state.is_recovering, "its records have a write that only n1 has applied"
     cluster.start(N1)
     cluster.run(10_000)
-    assert cluster.found(cluster.read(N3, b"new")).values == [b"v"] and same_rows(cluster)
+    kept = [] if loses_disk else [b"v"]  # without the disk that had applied the write, n3 returns to the state of n2
+    assert cluster.found(cluster.read(N3, b"new")).values == kept and same_rows(cluster)
 
 
 @pytest.mark.parametrize("has_state", [True, False])
