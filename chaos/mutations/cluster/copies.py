@@ -1,6 +1,6 @@
 """Rules for data directories that are copied, that return, or that the cluster does not know yet."""
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.node.members.address_book import AddressBook
 from kvstore.node.multileader import offline_leaders
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -18,6 +18,16 @@ RULES = (
         "duplicates-are-refused",
         "A copy of a member's directory is refused while that member runs.",
         replace_with(DuplicateDetector, "check", lambda *arguments, **options: None),
+    ),
+    Rule(
+        "unchanged-copies-are-refused",
+        "A second process of a running member is refused, although it names the member's address.",
+        replace_with(DuplicateDetector, "_displaces", lambda self, name, address, stored: address == stored),
+    ),
+    Rule(
+        "copies-give-way",
+        "A copy that has started while its member was down does not lock that member out.",
+        replace_with(DuplicateDetector, "_displaces", return_false),
     ),
     Rule(
         "kept-logs-undo-no-deletes",

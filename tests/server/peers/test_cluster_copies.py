@@ -114,6 +114,36 @@ async def test_a_copy_of_a_running_member_is_refused_and_ends(original, copy):
     assert not original.runtimes["n1"].ended.done()
 
 
+async def start_unchanged(original, copy):
+    """Start the copy of n1 with the member's lines. Other ports stand for its other machine."""
+    config = original.config("n1")
+    elsewhere = copy.config("n1")
+    return await copy.start("n1", replace(config, node=elsewhere.node, listen=elsewhere.listen))
+
+
+@pytest.mark.detects("unchanged-copies-are-refused")
+async def test_an_unchanged_copy_of_a_running_member_is_refused_and_ends(original, copy):
+    peers = [original.runtimes[name].node.liveness for name in ("n2", "n3")]
+    await until(lambda: all(each.reaches("n1") for each in peers), "n1 is not connected")
+    duplicate = await start_unchanged(original, copy)
+    assert "this second process has a copy" in await asyncio.wait_for(duplicate.ended, TIMEOUT_S)
+    assert not original.runtimes["n1"].ended.done()
+
+
+@pytest.mark.detects("copies-give-way")
+async def test_an_unchanged_copy_ends_when_its_member_returns(original, copy):
+    await original.stop("n1")
+    duplicate = await start_unchanged(original, copy)
+    peers = [original.runtimes[name].node.liveness for name in ("n2", "n3")]
+    await until(lambda: all(each.peers["n1"].boot == duplicate.identity.boot for each in peers), "no copy got in")
+    await until(lambda: not any(each.reaches("n1") for each in peers), "the copy hears its peers")
+
+    member = await original.start("n1")
+    await asyncio.wait([duplicate.ended, member.ended], timeout=TIMEOUT_S, return_when=asyncio.FIRST_COMPLETED)
+    assert duplicate.ended.done() and not member.ended.done()
+    await original.ready()
+
+
 async def test_all_nodes_move_one_by_one_with_outdated_lines_of_the_others(original):
     first_lines = original.members
     for name in NAMES:
