@@ -210,3 +210,23 @@ async def test_sync_reports_writes_that_the_cluster_has_lost_and_cannot_get_back
             while not isinstance((await db.sync_status()).error, DivergedLeader):  # noqa: ASYNC110 - there is no event
                 await asyncio.sleep(0.05)
         assert await db.get("ada:1") == b"later"
+
+
+@pytest.mark.detects("first-join-hides-no-keys")
+async def test_a_folder_with_keys_refuses_its_first_join(cluster: InProcessCluster, tmp_path: Path) -> None:
+    notes = {"join": url(cluster), "keyspace": "notes"}
+    async with await kvstore.open_async(tmp_path / "old") as db:
+        await db.put("1", b"tea")
+    with pytest.raises(InvalidRequest, match="join from an empty folder"):
+        await kvstore.open_async(tmp_path / "old", **notes)
+    with pytest.raises(InvalidRequest, match="join from an empty folder"):
+        await asyncio.to_thread(kvstore.open, tmp_path / "old", **notes)
+
+    async with (
+        await kvstore.open_async(tmp_path / "old") as old,
+        await kvstore.open_async(tmp_path / "new", **notes) as new,
+    ):
+        await new.put("1", await old.get("1"))
+        await new.keyspace("default").put("local", b"by choice")
+    async with await kvstore.open_async(tmp_path / "new", **notes) as new:  # only the first join is refused
+        assert await new.get("1") == b"tea"

@@ -1,6 +1,7 @@
 """Rules for data directories that are copied, that return, or that the cluster does not know yet."""
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
+from kvstore.embedded.database import EmbeddedTransportFactory
 from kvstore.node.members.address_book import AddressBook
 from kvstore.node.multileader import offline_leaders
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -45,6 +46,12 @@ RULES = (
         "older-copies-are-refused",
         "Where the last writer wins, a copy of an offline leader is refused if it lacks confirmed writes.",
         replace_with(sync_service, "_check_not_behind", do_nothing),
+        mode="multileader",
+    ),
+    Rule(
+        "first-join-hides-no-keys",
+        "A folder with local keys does not join a cluster, after which they would read as absent.",
+        replace_with(EmbeddedTransportFactory, "would_hide_keys", return_false),
         mode="multileader",
     ),
     Rule(
