@@ -11,6 +11,7 @@ import pytest
 import kvstore
 from kvstore.core.errors import (
     ClonedLeader,
+    ConsistencyNotSupported,
     DeadlineExceeded,
     DivergedLeader,
     InvalidRequest,
@@ -230,3 +231,19 @@ async def test_a_folder_with_keys_refuses_its_first_join(cluster: InProcessClust
         await new.keyspace("default").put("local", b"by choice")
     async with await kvstore.open_async(tmp_path / "new", **notes) as new:  # only the first join is refused
         assert await new.get("1") == b"tea"
+
+
+@pytest.mark.detects("offline-leaders-refuse-quorums")
+async def test_an_offline_leader_refuses_to_wait_for_other_disks(cluster: InProcessCluster, tmp_path: Path) -> None:
+    async with await kvstore.open_async(tmp_path / "laptop", join=url(cluster), keyspace="notes") as db:
+        for level in ("quorum", "all", 2):
+            with pytest.raises(ConsistencyNotSupported):
+                await db.put("contract", b"signed", write=level)
+        with pytest.raises(ConsistencyNotSupported, match=r"call sync\(\)"):
+            async with db.with_options(write="quorum").transaction(level="causal") as tx:
+                await tx.put("contract", b"signed")
+        assert await db.get("contract") is None
+        await db.put("contract", b"signed", write="one")
+
+    async with kvstore.AsyncClient(url(cluster), keyspace="notes", timeout=TIMEOUT_S) as client:
+        await client.put("draft", b"the only replica of a cluster is a quorum", write="quorum")

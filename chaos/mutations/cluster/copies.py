@@ -3,7 +3,7 @@
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.embedded.database import EmbeddedTransportFactory
 from kvstore.node.members.address_book import AddressBook
-from kvstore.node.multileader import offline_leaders
+from kvstore.node.multileader import offline_leaders, partition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.replication.multileader.garbage import Garbage
 from kvstore.server.offline_leaders import sync_service
@@ -52,6 +52,12 @@ RULES = (
         "first-join-hides-no-keys",
         "A folder with local keys does not join a cluster, after which they would read as absent.",
         replace_with(EmbeddedTransportFactory, "would_hide_keys", return_false),
+        mode="multileader",
+    ),
+    Rule(
+        "offline-leaders-refuse-quorums",
+        "An offline leader acknowledges no write that asks for more than its own disk.",
+        replace_with(partition, "check_one_disk_suffices", do_nothing),
         mode="multileader",
     ),
     Rule(

@@ -141,7 +141,7 @@ def _open(context: Context, connection: Connection, name: str) -> "Space[bytes]"
         raise CommandRefused(f"the restore of keyspace {name} has not ended", remedy)
 
     if info.mode == "multileader":
-        return space.with_options(write="all")
+        return space.with_options(write="all") if info.replicas > 1 else space  # an offline leader refuses "all"
     if info.mode == "leaderless":
         return space.with_options(read="all", write="all")
     return space.with_options(consistency="linearizable")

@@ -30,6 +30,15 @@ def required_disks(request: WriteRequest, settings: Settings, leaders: int) -> i
     return settings.w if request.acks == Acks.DEFAULT else 1
 
 
+def check_one_disk_suffices(request: WriteRequest) -> None:
+    """Raise ConsistencyNotSupported if a write at an offline leader asks for the disks of its cluster."""
+    if request.write_quorum > 1 or request.acks in (Acks.MAJORITY, Acks.ALL):
+        raise ConsistencyNotSupported(
+            "an offline leader acknowledges a write with its own disk, and cannot wait for a quorum; nothing was "
+            "written: leave `write` out, and call sync() afterwards"
+        )
+
+
 def wants_second_copy(request: WriteRequest, settings: Settings) -> bool:
     """Return whether a write waits for a near replica, because neither it nor its keyspace names a quorum."""
     return settings.wants_second_copy and not request.write_quorum and request.acks == Acks.DEFAULT
