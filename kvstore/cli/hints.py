@@ -50,6 +50,7 @@ EQUIVALENTS = {
 """By command: its arguments, the command of kvstore that has the same purpose, and a remark. `...` are all others."""
 
 OPTIONS = {
+    "--bootstrap": "leave it out; for a new cluster, run once: kvstore node bootstrap --config FILE, or --peers HOSTS",
     "--endpoints": "-c kv://HOST:PORT names the cluster",
     "--escape-formulas": "formulas in CSV are always escaped: leave the option out, or see --keep-formulas",
     "--from-key": "scan --from KEY lists keys from one on",

@@ -23,7 +23,7 @@ def test_nodes_that_have_lost_all_disks_wait_for_a_request(count):
             cluster.start(node, wait=False)
         cluster.sleep(10)
         assert_serves_nothing(cluster, "n1")
-        with pytest.raises(NotConnected, match=r"answers, but names no cluster yet.*--bootstrap"):
+        with pytest.raises(NotConnected, match=r"answers, but names no cluster yet.*node bootstrap"):
             cluster.client().get("balance")
 
         cluster.bootstrap()

@@ -73,9 +73,9 @@ RULES = (
         wrap_with(search, "decide", _search_with_permit),
     ),
     Rule(
-        "bootstrap-option-works-once",
-        "A command line with --bootstrap gives no second permit after its disk was lost.",
-        replace_with(bootstrap_permit, "_write_record", do_nothing),
+        "founded-nodes-get-no-permit",
+        "`node bootstrap` leaves no permit in a directory that has a cluster.",
+        replace_with(bootstrap_permit, "read_manifest", do_nothing),
     ),
     Rule(
         "permit-needs-all-answers",

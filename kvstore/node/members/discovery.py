@@ -32,7 +32,7 @@ LISTEN_MS: Final = 3_000
 """How long a node listens before it bootstraps. Members that are not listed dial it within this time."""
 NO_PERMIT: Final = (
     "no listed node has a cluster. If their volumes are not mounted, mount them and restart the nodes. To begin a new "
-    "cluster, run `kvstore node bootstrap` or start one node with --bootstrap; cluster.bootstrap = false forbids both"
+    "cluster, run `kvstore node bootstrap`; cluster.bootstrap = false forbids that"
 )
 
 

@@ -36,8 +36,8 @@ LOST_INCARNATION: Final = 0
 """What a wiped node records as the incarnation with which it first belonged to the cluster."""
 WAITING_WITHOUT_PERMIT: Final = (
     "this node has no data, and waits for the other nodes of its cluster. If its volume is not mounted, mount it and "
-    "restart the node. If the cluster is new, or no node has a disk left, give --bootstrap to `kvstore node run`, "
-    "`node install` or `cluster install`"
+    "restart the node. If the cluster is new, or no node has a disk left, run `kvstore node bootstrap --config FILE`, "
+    "or give --bootstrap to `node install` or `cluster install`"
 )
 
 

@@ -118,6 +118,18 @@ def test_any_text_survives_the_shown_configuration(kvstore, tmp_path):
     assert tomllib.loads(kvstore("node", "show-config", str(file)).text)["node"]["data"] == '/a\x7f\x1b"\\b'
 
 
+def test_no_line_that_starts_a_node_can_bootstrap_a_cluster(kvstore, tmp_path):
+    run = kvstore("node", "run", "--config", str(tmp_path / "n1.toml"), "--bootstrap")
+    assert run.code == 2 and "kvstore node bootstrap --config FILE" in run.err
+
+
+def test_a_bootstrap_with_the_file_of_a_node_leaves_the_request_in_its_directory(kvstore, tmp_path):
+    file = tmp_path / "n1.toml"
+    file.write_text(kvstore("node", "show-config").text)
+    assert kvstore("node", "bootstrap", "--config", str(file)).code == 0
+    assert (tmp_path / "n1" / "bootstrap").exists()
+
+
 def test_a_bootstrap_needs_a_list_whose_nodes_answer(kvstore):
     assert "needs the list of the nodes" in kvstore("node", "bootstrap").err
 

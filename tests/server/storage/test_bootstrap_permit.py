@@ -12,14 +12,13 @@ import pytest
 import kvstore
 from kvstore.core.errors import ConfigError
 from kvstore.local.process import readiness_problem
-from kvstore.server.storage.bootstrap_permit import has_permit, write_permit_once
+from kvstore.server.storage.bootstrap_permit import has_permit, permit_unless_founded
 from kvstore.testing import LocalCluster
-from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
 
 
 @pytest.fixture
-def config(tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+def config(tmp_path):
     return InProcessCluster(tmp_path, 1).config("n1")
 
 
@@ -31,38 +30,26 @@ def wait_until(holds):
 
 
 def waits_for_permit(http):
-    return "--bootstrap" in readiness_problem(http)
+    return "kvstore node bootstrap" in readiness_problem(http)
 
 
-@pytest.mark.detects("bootstrap-option-works-once")
-def test_the_option_gives_one_permit_for_each_directory(config):
-    warnings = []
-    for _ in range(2):  # the first start may fail for another reason
-        write_permit_once(config, warnings.append)
-        assert has_permit(config) and not warnings
+@pytest.mark.detects("founded-nodes-get-no-permit")
+async def test_only_a_directory_without_a_cluster_gets_the_permit(config, tmp_path):
+    assert permit_unless_founded(config) and has_permit(config)
 
-    shutil.rmtree(config.node.data)
-    write_permit_once(config, warnings.append)
-    assert not has_permit(config) and "has no effect" in warnings[0]
+    async with running_cluster(tmp_path / "founded", 1) as cluster:
+        founded = cluster.config("n1")
+        assert not permit_unless_founded(founded) and not has_permit(founded)
 
 
 @pytest.mark.parametrize("setting", [{"bootstrap": False}, {"join": ("127.0.0.1:1",)}])
 def test_settings_can_forbid_it(config, setting):
     forbidding = replace(config, cluster=replace(config.cluster, **setting))
-    with pytest.raises(ConfigError, match="leave one of them out"):
-        write_permit_once(forbidding, print)
+    with pytest.raises(ConfigError, match="nothing was changed"):
+        permit_unless_founded(forbidding)
 
-    write_permit_once(config, print)
+    permit_unless_founded(config)
     assert not has_permit(forbidding)
-
-
-@pytest.mark.parametrize("state", ["n1/state", "file"])
-def test_there_is_no_permit_without_a_lasting_record(config, tmp_path, monkeypatch, state):
-    (tmp_path / "file").touch()
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / state))
-    with pytest.raises(ConfigError, match="set XDG_STATE_HOME"):
-        write_permit_once(config, print)
-    assert not has_permit(config)
 
 
 @pytest.mark.cluster
@@ -74,15 +61,15 @@ def test_a_command_line_that_is_repeated_on_an_empty_disk_waits(config, tmp_path
 
     @contextmanager
     def running():
-        with subprocess.Popen(
-            [sys.executable, "-m", "kvstore", "node", "run", "--config", file, "--bootstrap"]
-        ) as node:
+        with subprocess.Popen([sys.executable, "-m", "kvstore", "node", "run", "--config", file]) as node:
             try:
                 yield
             finally:
                 node.kill()
 
     with running():
+        wait_until(lambda: waits_for_permit(member.http))
+        subprocess.run([sys.executable, "-m", "kvstore", "node", "bootstrap", "--config", file], check=True)
         wait_until(lambda: not readiness_problem(member.http))
         with kvstore.connect(f"kv://{member.client}") as db:
             db.put("balance", b"100")
