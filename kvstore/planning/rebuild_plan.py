@@ -29,8 +29,14 @@ class RebuildPlan(NamedTuple):
     """For each node that keeps replicas: the first of these, and why it stays."""
 
 
-def plan_rebuild(ring: Ring, goal: Goal, away: Collection[NodeId], down: Collection[NodeId]) -> RebuildPlan:
-    """Plan the moves that follow the changes in progress. `down` includes the nodes that are away."""
+def plan_rebuild(
+    ring: Ring, goal: Goal, away: Collection[NodeId], absent: Collection[NodeId], down: Collection[NodeId]
+) -> RebuildPlan:
+    """Plan the moves that follow the changes in progress.
+
+    The replicas of the nodes in `away` move, and no move waits for those in `absent`. Each of the three collections
+    includes the one before it.
+    """
     replica_sets = list(_replica_sets(ring, goal))
     targets = _Targets(ring, goal, down)
     for _, replicas, items in replica_sets:
@@ -45,7 +51,7 @@ def plan_rebuild(ring: Ring, goal: Goal, away: Collection[NodeId], down: Collect
             if after is not None:
                 # A Raft group needs no confirmation of a single replica.
                 is_raft = ring.place_of(replica_set_id) is None
-                without = () if is_raft else tuple(each for each in replicas if each in away)
+                without = () if is_raft else tuple(each for each in replicas if each in absent)
                 plan.tasks.append(ChangeMembers(replica_set_id, replicas, after, tuple(items), without))
                 replicas = after
             elif node not in plan.obstacles:

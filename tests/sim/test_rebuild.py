@@ -10,6 +10,7 @@ import pytest
 from kvstore.client.cluster_view import combine_reports
 from kvstore.core.errors import KvError
 from kvstore.faults import Partition
+from kvstore.node.metadata import rebuild
 from kvstore.partitioning.hand_over import Stage
 from kvstore.testing import SimCluster
 
@@ -116,6 +117,55 @@ def test_a_drained_node_keeps_its_replicas_until_its_maintenance_ends():
 
         db.cluster.undrain(victim)
         await_rebuild(cluster, db, victim)
+
+
+@pytest.mark.detects("maintenance-blocks-no-rebuild")
+@pytest.mark.parametrize(("mode", "is_drained"), [("multileader", True), ("leaderless", True), ("multileader", False)])
+def test_a_node_that_keeps_its_replica_does_not_hold_up_the_rebuild_of_another(mode, is_drained):
+    """There is one spare node, so an undrained second node keeps its replica, too."""
+    with SimCluster(6, settings=SETTINGS, mode=mode, replicas=5, partitions=1) as cluster:
+        before = replicas_of(cluster.client())
+        stopped = sorted(before)[-2:]  # the metadata group keeps its majority
+        db = cluster.client(near=next(node for node in before if node not in stopped))
+        db.put("key", b"value")
+        if is_drained:
+            db.cluster.drain(stopped[0])
+        for node in stopped:
+            cluster.kill(node)
+
+        wait_for(cluster, lambda: set(replicas_of(db)) != set(before))
+        (kept,) = set(stopped).intersection(replicas_of(db))
+        assert kept == stopped[0] or not is_drained
+
+        db.put("later", b"value")
+        cluster.start(kept)
+        wait_for(cluster, lambda: cluster.client(near=kept).get("later", read=1) == b"value")
+
+
+@pytest.mark.detects("waiting-deliveries-block-no-others")
+def test_a_maintenance_hides_no_write_of_a_node_that_returns(monkeypatch):
+    monkeypatch.setattr(rebuild, "DELIVERIES_MAX", 1)
+    with SimCluster(5, settings=SETTINGS, mode="multileader", replicas=3, partitions=8) as cluster:
+        site, db = cluster.client(near="n1"), cluster.client(near="n2")
+        db.cluster.set_balancing(False)
+        keys = [key for key in map(str, range(40)) if any(each.id == "n1" for each in site.where(key).replicas)]
+        cluster.partition(["n1"])
+        cluster.sleep(3)
+        site.put_many(dict.fromkeys(keys, b"unsent"))
+        await_rebuild(cluster, db, "n1")
+
+        db.cluster.drain("n5")
+        cluster.stop("n5")
+        db.cluster.pause()  # so that no delivery continues without n5
+        cluster.heal()
+        wait_for(cluster, lambda: db.get_many(keys) == dict.fromkeys(keys, b"unsent"))
+
+        # The deliveries end without the stopped node, which gets the writes from its peers when it is back.
+        db.cluster.resume()
+        wait_for(cluster, lambda: not db.cluster.plan().moves)
+        cluster.start("n5")
+        wait_for(cluster, lambda: db.status().healthy)
+        assert cluster.client(near="n5").get_many(keys) == dict.fromkeys(keys, b"unsent")
 
 
 @pytest.mark.detects("former-replicas-are-kept")

@@ -33,6 +33,10 @@ def _as_plain_change(configuration_of: Callable[..., Configuration]) -> Callable
     return lambda replica_set: configuration_of(replica_set)._replace(is_delivery=False)
 
 
+def _only_nodes_that_are_away(absent: Callable[..., list[NodeId]]) -> Callable[..., list[NodeId]]:
+    return lambda self, metadata, down: [node for node in absent(self, metadata, down) if node in metadata.plan.away]
+
+
 _NO_NODE_IS_IGNORED_AFTERWARDS = replace_with(ReplicaSet, "ignored", property(_only_during_changes))
 
 RULES = (
@@ -60,6 +64,16 @@ RULES = (
         "rebuild-yields-to-operators",
         "Nothing is rebuilt for a drained node, during a pause, or below the format level that it needs.",
         replace_with(rebuild.Rebuilder, "_hold_on", do_nothing),
+    ),
+    Rule(
+        "maintenance-blocks-no-rebuild",
+        "A node that stays down holds up no rebuild and no delivery, even if its own replicas do not move.",
+        wrap_with(rebuild.Rebuilder, "_absent", _only_nodes_that_are_away),
+    ),
+    Rule(
+        "waiting-deliveries-block-no-others",
+        "A delivery that waits for a node that is down does not keep those of other partitions from beginning.",
+        replace_with(rebuild, "_is_delivering", lambda change, down: change.is_delivery),
     ),
     Rule(
         "former-replicas-are-kept",

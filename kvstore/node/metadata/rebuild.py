@@ -2,7 +2,8 @@
 
 `PlanCoordinator` calls `step` at every heartbeat on the leader of the metadata group. A node that has been down for
 `replacement.after_s` is recorded as *away* in the plan. Its replicas then move (`planning/rebuild_plan.py`), by replica
-changes that run *without* it. It stays a member.
+changes that run *without* it. It stays a member. A node that is drained, or whose replicas have no other place, keeps
+them. But after the same time it is *absent* like one that is away: changes run without it, so that it holds up none.
 
 No failure detector can tell a lost node from one that is cut off and still acknowledges writes. So safety does not
 depend on the node being gone. A Raft group needs nothing more. In the other modes, the `Lineage` of a partition records
@@ -43,7 +44,7 @@ from kvstore.planning.rebuild_plan import RebuildPlan, lacks_quorum, plan_rebuil
 REVIEW_INTERVAL_MS: Final = 10_000
 """Planning takes long in a large cluster, so its result is kept for this time."""
 DELIVERIES_MAX: Final = 8
-"""Deliveries that run at a time."""
+"""Deliveries that run at a time, besides those that wait for a node that is down."""
 NAMES_MAX: Final = 5
 
 
@@ -73,7 +74,7 @@ class _Review(NamedTuple):
     inputs: object
     expires_at: int
     preview: RebuildPlan
-    """The plan if all nodes that are down stay so."""
+    """The plan if all nodes that are down stay so. Those on hold take no place that another one needs."""
 
 
 class Rebuilder:
@@ -102,41 +103,59 @@ class Rebuilder:
             return command or _change_of_course(metadata, outages, ())
 
         holds = {node: self._hold_on(metadata, node) for node in outages}
-        away = [node for node in metadata.plan.away if node in outages and not holds[node]]
-        preview = self._reviewed(now, metadata, away, outages)
+        movable = [node for node in sorted(outages) if not holds[node]]
+        absent = self._absent(metadata, outages)
+        preview = self._reviewed(now, metadata, movable, absent, outages)
         self.outlooks = [self._outlook(metadata, node, outages[node], holds[node], preview) for node in sorted(outages)]
 
         due = [each.node for each in self.outlooks if each.due_in_s == 0 and each.node not in metadata.plan.away]
         if command is None and due:
             return SetPlan(replace(metadata.plan, away=(*metadata.plan.away, *due)))
-        return command or _change_of_course(metadata, outages, away) or self._next_move(now, metadata, outages)
+        return command or _change_of_course(metadata, outages, absent) or self._next_move(now, metadata, outages)
 
     # ── nodes that are down ──────────────────────────────────────────────────────────────────────────────────────
 
     def _hold_on(self, metadata: Metadata, node: NodeId) -> str:
         """Return why no replica of a node may move, whatever its outage is."""
+        is_drained = any(each.id == node and each.drained for each in metadata.nodes)
+        maintenance = f"it is drained for maintenance; `cluster undrain {node}` ends that" if is_drained else ""
+        return self._hold_on_all(metadata) or maintenance
+
+    def _hold_on_all(self, metadata: Metadata) -> str:
         if not self._after_s:
             return "replacement.after_s is 0"
         if not REBUILDS.is_at(metadata.level):
             return f"that needs format level {REBUILDS.level}; see `cluster level`"
-        if any(each.id == node and each.drained for each in metadata.nodes):
-            return f"it is drained for maintenance; `cluster undrain {node}` ends that"
         return "moves are paused; run `cluster resume`" if metadata.plan.is_paused else ""
 
-    def _reviewed(self, now: Millis, metadata: Metadata, away: list[NodeId], down: Collection[NodeId]) -> RebuildPlan:
+    def _absent(self, metadata: Metadata, outages: Mapping[NodeId, Outage]) -> list[NodeId]:
+        """Return the nodes that no replica change waits for, whether or not their own replicas move."""
+        if self._hold_on_all(metadata):
+            return []
+        return [
+            node
+            for node, outage in sorted(outages.items())
+            if node in metadata.plan.away or (outage.down_ms >= self._after_s * 1000 and not outage.reached_by)
+        ]
+
+    def _reviewed(
+        self, now: Millis, metadata: Metadata, movable: list[NodeId], absent: list[NodeId], down: Collection[NodeId]
+    ) -> RebuildPlan:
         """Plan the tasks and the preview again, if what they depend on has changed or they are old."""
-        inputs = (away, set(down), metadata.nodes, metadata.next_group, bool(self.tasks or metadata.changes))
+        away = [node for node in movable if node in metadata.plan.away]
+        is_busy = bool(self.tasks or metadata.changes)
+        inputs = (away, movable, absent, set(down), metadata.nodes, metadata.next_group, is_busy)
         review = self._review
         if review is not None and review.inputs == inputs and now < review.expires_at:
             return review.preview
 
         ring = metadata.ring()
         goal = self._measure(metadata.plan)
-        preview = plan_rebuild(ring, goal, down, down)
+        preview = plan_rebuild(ring, goal, movable, down, down)
         self._review = _Review(inputs, now + REVIEW_INTERVAL_MS, preview)
         self._tasks = None
         if away:
-            plan = preview if len(away) == len(down) else plan_rebuild(ring, goal, away, down)
+            plan = preview if len(away) == len(down) else plan_rebuild(ring, goal, away, absent, down)
             self._tasks = TaskList(MovePlan(tuple(plan.tasks), (), ring.voters), goal, self._measure)
         return preview
 
@@ -146,7 +165,7 @@ class Rebuilder:
         is_changing = any(node in change.before + change.after for change in metadata.changes)
         has_work = is_changing or any(task.leaving == node for task in preview.tasks)
 
-        if node in metadata.plan.away and not has_work:
+        if node in metadata.plan.away and not has_work and (not hold or node in metadata.plan.vacated):
             return Outlook(node, command, obstacle, 0, is_rebuilt=True)
         if hold or not has_work:
             return Outlook(node, command, hold or obstacle or "it has none")
@@ -172,7 +191,7 @@ class Rebuilder:
         """Return the command for a node that has learnt of a change that it has missed, or that never will."""
         members = {node.id for node in metadata.nodes if node.is_member}
         changing = {change.replica_set_id for change in metadata.changes}
-        may_deliver = sum(change.is_delivery for change in metadata.changes) < DELIVERIES_MAX
+        may_deliver = sum(_is_delivering(change, down) for change in metadata.changes) < DELIVERIES_MAX
 
         for replica_set_id, lineage in metadata.lineages.items():
             for node, epoch in lineage.missed.items():
@@ -185,6 +204,11 @@ class Rebuilder:
                 if may_deliver or not has_rows:
                     return Readmit(replica_set_id, node, has_rows)
         return None
+
+
+def _is_delivering(change: ReplicaChange, down: Collection[NodeId]) -> bool:
+    """Return whether a change is a delivery that can end. One that waits for a node must not keep others waiting."""
+    return change.is_delivery and not any(node in down and node not in change.without for node in change.before)
 
 
 def _has_stored(report: NodeReport, epoch: int) -> bool:
@@ -210,16 +234,16 @@ def _return_of_nodes(metadata: Metadata, down: Collection[NodeId]) -> SetPlan | 
 
 
 def _change_of_course(
-    metadata: Metadata, down: Collection[NodeId], away: Collection[NodeId]
+    metadata: Metadata, down: Collection[NodeId], absent: Collection[NodeId]
 ) -> CancelReplicaChange | ContinueWithout | None:
-    """Return the command for a running change that waits for a node that is away, or ignores one that is back."""
+    """Return the command for a running change that waits for an absent node, or ignores one that is back."""
     for change in metadata.changes:
         # The cancellation lets the node count for quorums again, which may be needed if another one has failed.
         is_back = any(each.id in change.without and each.is_member and each.id not in down for each in metadata.nodes)
-        if change.present_step.can_cancel and (is_back or any(node in away for node in change.arriving)):
+        if change.present_step.can_cancel and (is_back or any(node in absent for node in change.arriving)):
             return CancelReplicaChange(change.number)
 
-        awaited = [node for node in away if node in change.before + change.after and node not in change.without]
+        awaited = [node for node in absent if node in change.before + change.after and node not in change.without]
         if awaited and change.kind != Kind.RAFT and _can_continue(metadata, change, down):
             return ContinueWithout(change.number, tuple(awaited))
     return None
