@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import suppress
-from itertools import count
+from itertools import count, takewhile
 from random import Random
 
 import pytest
@@ -10,6 +10,7 @@ import pytest
 from kvstore.client.cluster_view import combine_reports
 from kvstore.core.errors import KvError
 from kvstore.faults import Partition
+from kvstore.node.feeds import feed_delivery
 from kvstore.node.metadata import rebuild
 from kvstore.partitioning.hand_over import Stage
 from kvstore.testing import SimCluster
@@ -216,6 +217,66 @@ def test_a_leaderless_delivery_reaches_every_replica():
         db.cluster.wait(timeout=60)
         for node in replicas_of(db):
             assert cluster.client(near=node).get("key", read=1) == b"unsent"
+
+
+def read_events(cluster, db):
+    """Return the values that the consumer group gets within some seconds. That of a delete is None."""
+    until = cluster.now + 5
+    with db.watch(group="ledger", progress=0.5) as events:
+        return [event.value for event in takewhile(lambda _: cluster.now < until, events) if event.key]
+
+
+def write_in_isolation(cluster, db, values):
+    """Overwrite one key on a replica that is cut off, and return its node after the rebuild."""
+    victim, lonely, _ = cut_off_with_unsent_write(cluster, "other")
+    version = None
+    for value in values:
+        version = lonely.put("key", value, context=version, write=1)
+    await_rebuild(cluster, db, victim)
+    return victim
+
+
+@pytest.mark.detects("deliveries-include-the-feed")
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+def test_a_group_gets_every_event_of_a_node_that_returns(mode):
+    values = [b"placed", b"paid", b"shipped"]
+    with one_partition(4, mode) as cluster:
+        db = cluster.client(near=replicas_of(cluster.client())[1])
+        db.cluster.set_balancing(False)
+        read_events(cluster, db)
+        write_in_isolation(cluster, db, values)
+        assert set(read_events(cluster, db)) == {b"value"}
+
+        cluster.heal()
+        db.settle()
+        for node in replicas_of(db):  # each replays its log, which now has the earlier writes behind the last one
+            cluster.kill(node)
+            cluster.start(node)
+            assert cluster.client(near=node).get("key", read=1) == b"shipped"
+
+        events = [each for each in read_events(cluster, db) if each != b"unsent"]
+        assert set(events) == set(values)
+        assert events[-1] == b"shipped"
+
+
+@pytest.mark.detects("delivered-feeds-are-not-trimmed")
+def test_a_returning_node_delivers_events_that_are_older_than_the_retention(monkeypatch):
+    values = [bytes([number]) * 4_000 for number in range(40)]
+    settings = SETTINGS | {"leaderless": {"log_bytes_max": 4_096}, "storage": {"flush_interval_ms": 100}}
+    retention = {"feed_retention": "5s", "feed_bytes_max": 1_000_000}
+    with SimCluster(4, settings=settings, mode="leaderless", partitions=1, **retention) as cluster:
+        db = cluster.client(near=replicas_of(cluster.client())[1])
+        db.cluster.set_balancing(False)
+        write_in_isolation(cluster, db, values)
+
+        monkeypatch.setattr(feed_delivery, "PAGES_AT_ONCE", 0)  # a large feed takes this long
+        cluster.heal()
+        cluster.sleep(8)
+        with db.watch(progress=0.5) as events:
+            next(events)
+            monkeypatch.setattr(feed_delivery, "PAGES_AT_ONCE", 1)
+            until = cluster.now + 3
+            assert {event.value for event in takewhile(lambda _: cluster.now < until, events)} >= set(values)
 
 
 @pytest.mark.detects("missed-changes-keep-tombstones")

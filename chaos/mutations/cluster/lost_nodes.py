@@ -5,6 +5,7 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.core.ids import NodeId
+from kvstore.node.feeds.feed_delivery import FeedDeliveries
 from kvstore.node.leaderless import partition
 from kvstore.node.metadata import rebuild
 from kvstore.node.metadata.commands import replicas
@@ -85,6 +86,18 @@ RULES = (
         "deliveries-compare-records",
         "In a leaderless delivery, each replica fetches the records that only the former one has.",
         wrap_with(partition, "configuration_of", _as_plain_change),
+        mode="leaderless",
+    ),
+    Rule(
+        "deliveries-include-the-feed",
+        "A former leaderless replica is deleted only when the others have the events that only its feed had.",
+        replace_with(FeedDeliveries, "waits_for", lambda self, change: ""),
+        mode="leaderless",
+    ),
+    Rule(
+        "delivered-feeds-are-not-trimmed",
+        "A former leaderless replica keeps its whole feed, although the retention has advanced without it.",
+        replace_with(partition.LeaderlessPartition, "is_delivering", property(return_false)),
         mode="leaderless",
     ),
     Rule(

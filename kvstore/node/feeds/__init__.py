@@ -28,6 +28,7 @@ Keeping feeds through moves, splits, and lost or full disks:
     archive_retentions.py tells the archives how far back they are kept
     feed_copy.py          fetches it in the other modes, from `feed_source.py`
     missed_writes.py      adds the writes that a leaderless source has missed
+    feed_delivery.py      adds those of a leaderless replica that was rebuilt while its node was away
     split_feeds.py        divides a parent's feed among its children
 
 Of the node's packages, it may use `step`, `peers`, `storage`, `leader`, `causal`, `multileader`, `leaderless`,

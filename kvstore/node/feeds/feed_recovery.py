@@ -23,11 +23,13 @@ from kvstore.node.feeds.archive_copy import ArchiveCopies
 from kvstore.node.feeds.archive_moves import ArchiveMoves
 from kvstore.node.feeds.archive_retentions import follow_retention
 from kvstore.node.feeds.feed_copy import FeedCopies
+from kvstore.node.feeds.feed_delivery import FeedDeliveries
 from kvstore.node.feeds.feed_peers import FeedPeers
 from kvstore.node.peers.forwards import Forwards
 from kvstore.node.peers.liveness import Liveness
 from kvstore.node.replicas.metadata_presence import MetadataPresence
 from kvstore.node.replicas.registry import Replicas
+from kvstore.node.step.cluster_requests import FeedCopyPage
 from kvstore.node.step.output import StepOutput
 from kvstore.node.upkeep.disk_space import DiskSpace
 from kvstore.partitioning.keyspace_table import NO_KEYSPACES
@@ -55,6 +57,7 @@ class FeedRecovery:
         self._keyspaces = NO_KEYSPACES
         self.peers = FeedPeers(liveness, disk_space, engine)
         self.feed_copies = FeedCopies(me, replicas, liveness, forwards, self.peers)
+        self.deliveries = FeedDeliveries(me, replicas, forwards, self.peers)
         self.archive_copies = ArchiveCopies(me, replicas, forwards, self.peers)
         self.archive_moves = ArchiveMoves(me, replicas, liveness, forwards)
 
@@ -62,9 +65,14 @@ class FeedRecovery:
         self.peers.on_heartbeat()
         self._follow_keyspaces()
         self.feed_copies.on_heartbeat(out)
+        self.deliveries.on_heartbeat(out)
         self.archive_copies.on_heartbeat(out)
         self.archive_moves.on_heartbeat(out)
         self._liveness.announce_feeds(are_lacking=self.archive_copies.is_behind)
+
+    def on_feed_page(self, out: StepOutput, page: FeedCopyPage) -> None:
+        if not self.deliveries.on_page(page):
+            self.feed_copies.on_page(out, page)
 
     def _follow_keyspaces(self) -> None:
         keyspaces = self._replicas.metadata.keyspaces
@@ -99,6 +107,8 @@ class FeedRecovery:
 
     def waits_for(self, change: ReplicaChange) -> str:
         """Return what a move waits for when its new replicas have their rows; "" if nothing."""
+        if change.is_delivery:
+            return self.deliveries.waits_for(change)
         if change.present_step.name != "copying":
             return ""
         return self.feed_copies.waits_for(change) or self.archive_moves.waits_for(change)

@@ -5,7 +5,7 @@ from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import NEVER, NodeId
 from kvstore.data_model.change_feed import encode_feed, encode_row
 from kvstore.node.causal.inherited_feed import PastBatch
-from kvstore.node.feeds.feed_copy import feed_for_copy
+from kvstore.node.feeds.feed_copy import feed_for_copy, is_delivering
 from kvstore.node.peers.forwards import Forwards
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step.cluster_requests import FeedCopyPage, FeedCopyRequest
@@ -25,7 +25,7 @@ class FeedSource:
         replica = self._replicas.causal_partition(request.group)
         if replica is None:
             return
-        is_copying = replica.kept_feed.inherited.header.is_wanted
+        is_copying = replica.kept_feed.inherited.header.is_wanted and not is_delivering(replica)
         lost_upto_ms = NEVER if is_copying else replica.kept_feed.lost_upto_ms(out.now.wall)
         if request.is_inquiry:
             reach = FeedCopyPage(request.group, request.copy, b"", b"", b"", False, b"", lost_upto_ms=lost_upto_ms)

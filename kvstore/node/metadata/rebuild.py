@@ -15,7 +15,8 @@ that the node has *missed* a change, with these effects:
 
 When the node reports that it has the change on disk, it is *readmitted*. If it has rows, a *delivery* follows: a
 replica change that consists of the last steps of a move, in which the replicas get all writes of the one that leaves.
-Balancing then gives the node a share again, like one that has joined.
+That includes its feed (`feeds/feed_delivery.py`). Balancing then gives the node a share again, like one that has
+joined.
 """
 
 from collections.abc import Collection, Mapping, Sequence

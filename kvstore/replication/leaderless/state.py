@@ -259,6 +259,15 @@ class ReplicaState:
             except Corruption:
                 self.on_damage(record[0])
 
+    def log_past_writes(self, records: list[Record]) -> None:
+        """Log earlier records, and then the present ones, which count for a replay and end a watch's events.
+
+        A key without a record is left out. All replicas had its tombstone, and a replay would bring it back.
+        """
+        present = {key: self.table.record(key) for key, _ in records}
+        self.step_log.log([(key, record) for key, record in records if present[key] and record != present[key]])
+        self.step_log.log([(key, record) for key, record in present.items() if record])
+
     def merge_versions(self, key: bytes, known: Versions, theirs: Versions, new_writes: list[Sibling]) -> Versions:
         """Merge `theirs` into `known`; return `theirs` itself if `known` adds nothing to it.
 
