@@ -16,7 +16,7 @@ def lose_disks(cluster, nodes):
     cluster.sleep(10)
 
 
-@pytest.mark.detects("empty-leaders-wait", "empty-leaderless-replicas-wait")
+@pytest.mark.detects("empty-leaders-wait", "empty-leaderless-replicas-wait", "lost-partitions-take-no-writes")
 @pytest.mark.parametrize(("nodes", "replicas"), [(3, 1), (5, 2)])
 def test_a_partition_that_has_lost_all_disks_waits_for_the_operator(nodes, replicas):
     with SimCluster(nodes, seed=1) as cluster:
@@ -28,6 +28,8 @@ def test_a_partition_that_has_lost_all_disks_waits_for_the_operator(nodes, repli
 
             with pytest.raises(KvError):
                 db.keyspace(mode).get("balance", timeout=2)
+            with pytest.raises(KvError):
+                db.keyspace(mode).put("other", b"1", write=1, timeout=2)
             status = db.status()
             assert not status.healthy
             advice = "only replica of some partitions: kvstore cluster recover" if replicas == 1 else "cluster recover"
@@ -62,3 +64,17 @@ def test_a_new_keyspace_gets_no_only_replica_on_a_node_that_recovers():
         db.create_keyspace("later", mode="leaderless", replicas=1, partitions=8)
         assert ["n3"] in [list(each.replicas) for each in db.keyspace("later").partitions()]
         db.keyspace("later").put_many(values)
+
+
+def test_a_new_keyspace_gets_no_only_replica_on_a_node_whose_disk_is_being_replaced():
+    with SimCluster(3, seed=1) as cluster:
+        db = cluster.client()
+        cluster.stop("n3")
+        cluster.wipe("n3")
+        cluster.sleep(5)
+        for mode in MODES:
+            db.create_keyspace(mode, mode=mode, replicas=1, partitions=4)
+        cluster.start("n3")
+
+        for mode in MODES:
+            db.keyspace(mode).put_many({b"%d" % number: b"value" for number in range(40)})

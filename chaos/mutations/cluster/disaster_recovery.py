@@ -49,6 +49,12 @@ RULES = (
         mode="leaderless",
     ),
     Rule(
+        "lost-partitions-take-no-writes",
+        "A leaderless partition that waits for an operator acknowledges no write, which the recovery would delete.",
+        replace_with(LeaderlessRecovery, "may_be_given_up", property(lambda self: False)),
+        mode="leaderless",
+    ),
+    Rule(
         "new-partitions-avoid-lost-disks",
         "A new partition does not get all its replicas on nodes that would take them for lost ones.",
         wrap_with(keyspace_planning, "_nodes_for", _on_any_node),

@@ -32,6 +32,8 @@ class ReplicaRebuild:
         self._missing = max(1, others)
         self._ends_at: int | None = None
         """The log entry with the last of the copied records."""
+        self.has_found_source = False
+        """Whether a complete replica has answered. Until then, all may have lost their disks."""
 
     def tick(self, state: ReplicaState, now: Instant, out: Effects) -> None:
         """Begin or resume the copies that are needed, and repeat lost requests."""
@@ -77,6 +79,7 @@ class ReplicaRebuild:
             self._postpone(peer)
             return True
 
+        self.has_found_source = True
         state.merge_each(reply.records)
         if not reply.upto:
             self._on_copied(state, peer)
