@@ -3,11 +3,13 @@
 from collections.abc import Collection
 from typing import Any
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true
 from kvstore.node.metadata import keyspace_planning
 from kvstore.node.multileader import partition
+from kvstore.node.peers.pings import _ChannelTransit
 from kvstore.node.peers.round_trip import RoundTrip
 from kvstore.partitioning.nodes import NodeInfo
+from kvstore.replication.multileader import second_copy
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.writes import OpenWrites
 from kvstore.server.admin import writer_stop
@@ -35,8 +37,32 @@ RULES = (
         mode="multileader",
     ),
     Rule(
+        "slow-replicas-are-awaited",
+        "A write waits for a near replica that is in contact, however slow its disk is.",
+        replace_with(_ChannelTransit, "is_in_contact", return_false),
+        mode="multileader",
+    ),
+    Rule(
+        "contact-needs-both-directions",
+        "Writes stop waiting for a replica that is heard, but does not hear their leader.",
+        replace_with(_ChannelTransit, "_reports_as_up", return_true),
+        mode="multileader",
+    ),
+    Rule(
+        "full-replicas-become-overdue",
+        "Writes stop waiting for a replica that confirms none of them, and says that its disk is full.",
+        replace_with(_ChannelTransit, "has_full_disk", return_false),
+        mode="multileader",
+    ),
+    Rule(
+        "refusing-replicas-become-overdue",
+        "Writes stop waiting for a replica that gets them, and applies none.",
+        replace_with(second_copy, "REFUSALS_MAX", 1 << 60),
+        mode="multileader",
+    ),
+    Rule(
         "silent-replicas-become-overdue",
-        "Writes stop waiting for a replica that confirms none of them.",
+        "Writes stop waiting for a replica that is silent.",
         replace_with(Link, "is_overdue", property(lambda self: False)),
         mode="multileader",
     ),

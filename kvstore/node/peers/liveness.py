@@ -91,6 +91,7 @@ class Peer:
     needed_level: int = 0
     members_epoch: int = 0
     disk_condition: DiskCondition = DiskCondition.GOOD
+    is_disk_full: bool = False
     lacks_feeds: bool = False
     timings: Timings | None = None
     is_avoided: bool = False
@@ -160,6 +161,7 @@ class Liveness:
         self.timeline = TimelineId(0)
         """Heartbeats announce this, `has_recovered`, `disk_condition` and `lacks_feeds` (see `NodeHeartbeat`)."""
         self.disk_condition = DiskCondition.GOOD
+        self.is_disk_full = False
         self.lacks_feeds = False
         self.timings: Timings | None = None
         self.avoided_for: Part | None = None
@@ -171,7 +173,7 @@ class Liveness:
         self.peers = {peer: Peer(PhiAccrualDetector(heartbeat_ms)) for peer in peers}
         self.refused: dict[NodeId, str] = {}
         """The nodes whose connections are refused, with the reasons."""
-        self.pings = Pings(self.peers)
+        self.pings = Pings(identity.me, self.peers, heartbeat_ms)
         self._heartbeat_ms = heartbeat_ms
         self._timeout_ms = timeout_ms
         self.extension = TimeoutExtension(timeout_ms)
@@ -227,8 +229,9 @@ class Liveness:
         """Announce for good that the replicas have recovered, as soon as they have."""
         self.has_recovered = self.has_recovered or have_all_recovered()
 
-    def announce_disk_condition(self, condition: DiskCondition) -> None:
+    def announce_disk_condition(self, condition: DiskCondition, *, is_full: bool) -> None:
         self.disk_condition = condition
+        self.is_disk_full = is_full
 
     def announce_feeds(self, *, are_lacking: bool) -> None:
         self.lacks_feeds = are_lacking
@@ -288,6 +291,7 @@ class Liveness:
             has_recovered=self.has_recovered,
             timeline=self.timeline,
             disk_condition=self.disk_condition,
+            is_disk_full=self.is_disk_full,
             lacks_feeds=self.lacks_feeds,
             monotonic=now.monotonic,
             echo=known.monotonic_clock.at(now.monotonic),
@@ -370,6 +374,7 @@ class Liveness:
         peer.members_epoch = heartbeat.members_epoch
         peer.leader_zone = heartbeat.leader_zone
         peer.disk_condition = heartbeat.disk_condition
+        peer.is_disk_full = heartbeat.is_disk_full or heartbeat.disk_condition is DiskCondition.FULL  # as 1.0 says it
         peer.lacks_feeds = heartbeat.lacks_feeds
 
         self._record_times(sender, heartbeat, now)

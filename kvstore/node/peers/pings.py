@@ -4,7 +4,7 @@ When a replica asks, the node sends a `Ping` on the channel of that message. The
 after its disk writes, as it does to the message itself. A channel keeps its order. So once the reply is here, a message
 that was sent before the ping and has no response will not get one. The speed of the link plays no part.
 
-Safety does not depend on this module: a wrong result causes a needless repetition, or delays a needed one.
+A wrong result causes a needless repetition, or delays a needed one.
 """
 
 from collections.abc import Mapping
@@ -27,13 +27,15 @@ UNDER_WAY_MS_MAX: Final = 60_000
 class Pings:
     """The pings of one node."""
 
-    def __init__(self, peers: Mapping[NodeId, "Peer"]) -> None:
+    def __init__(self, me: NodeId, peers: Mapping[NodeId, "Peer"], heartbeat_ms: int) -> None:
+        self._me = me
         self._peers = peers
+        self._heartbeat_ms = heartbeat_ms
         self._unsent: list[tuple[NodeId, Ping]] = []
 
     def transit(self, channel: Channel) -> Transit:
         """Return the view for the replicas whose messages use this channel."""
-        return _ChannelTransit(channel, self._peers, self._unsent)
+        return _ChannelTransit(channel, self._me, self._peers, self._heartbeat_ms, self._unsent)
 
     def send(self, out: StepOutput) -> None:
         """Send the pings that replicas have asked for in this step."""
@@ -52,9 +54,18 @@ class Pings:
 
 
 class _ChannelTransit(Transit):
-    def __init__(self, channel: Channel, peers: Mapping[NodeId, "Peer"], unsent: list[tuple[NodeId, Ping]]) -> None:
+    def __init__(
+        self,
+        channel: Channel,
+        me: NodeId,
+        peers: Mapping[NodeId, "Peer"],
+        heartbeat_ms: int,
+        unsent: list[tuple[NodeId, Ping]],
+    ) -> None:
         self._channel = channel
+        self._me = me
         self._peers = peers
+        self._heartbeat_ms = heartbeat_ms
         self._unsent = unsent
 
     def is_under_way(self, peer: NodeId, sent_at: Millis, now: Millis) -> bool:
@@ -69,6 +80,13 @@ class _ChannelTransit(Transit):
             known.pinged_at[channel] = now
             self._unsent.append((peer, Ping(channel, now)))
         return True
+
+    def is_in_contact(self, peer: NodeId, since: Millis) -> bool:
+        # A peer is not silent before its next heartbeat is due.
+        return self._reports_as_up(peer, self._me) and self._peers[peer].was_heard_within(self._heartbeat_ms, since)
+
+    def has_full_disk(self, peer: NodeId) -> bool:
+        return peer in self._peers and self._peers[peer].is_disk_full
 
     def are_connected(self, one: NodeId, other: NodeId) -> bool:
         return self._reports_as_up(one, other) and self._reports_as_up(other, one)

@@ -129,6 +129,8 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """The format level to which the sender lets the cluster rise despite holds (`members/level_raise.py`)."""
     lacks_feeds: bool = False
     """Whether the sender lacks past writes that another replica has, so that others should lead in its place."""
+    is_disk_full: bool = False
+    """`disk_condition` does not show that if the disk has also stalled, as it does when its reserve is used up."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

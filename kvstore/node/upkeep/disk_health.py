@@ -80,7 +80,7 @@ class DiskHealth:
 
         conditions = {name: peer.disk_condition for name, peer in self._liveness.peers.items() if peer.up}
         conditions[self._me] = self._rate()
-        self._liveness.announce_disk_condition(conditions[self._me])
+        self._liveness.announce_disk_condition(conditions[self._me], is_full=self._space.is_full)
         before = self._bad
         self._bad = {name: each for name, each in conditions.items() if each is not DiskCondition.GOOD}
 

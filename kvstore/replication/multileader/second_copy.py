@@ -4,8 +4,15 @@ So the loss of one disk loses no acknowledged write, and a leader that is alone 
 the number of disks in either case.
 
 A *candidate* for the copy is another serving replica that is up, near, and neither fetches a state nor is *overdue*.
-Without a candidate, writes do not wait. If the candidates confirm no waiting write for `SILENCE_MS`, they become
-overdue until they have caught up. So a cut causes one pause, however long the failure detector takes.
+Without a candidate, writes do not wait. They wait for a slow one however long it takes, and fail at their deadline. The
+wait ends without a copy only if each candidate is one of these for `SILENCE_MS`:
+
+    silent     Nothing arrives from it, or its heartbeats say that nothing arrives from this node.
+    refusing   It confirms nothing, and says that its disk is full. Or it has got the writes `REFUSALS_MAX` times, and
+               has applied nothing although its disk was done each time: it may have no replica that can take them.
+
+The candidates then become overdue until they have caught up. So a cut causes one pause, however long the failure
+detector takes.
 
 A replica applies a write only after those that it depends on. Their writer may have failed, or its messages may take a
 long way. So a leader that waits sends a candidate everything that it lacks, whatever the topology assigns to it.
@@ -24,16 +31,11 @@ if TYPE_CHECKING:
     from kvstore.replication.multileader.writes import Write
 
 SILENCE_MS: Final = 600
-WAIT_MS_MAX: Final = 3_000
-"""The longest wait of one write, for a candidate that confirms writes more slowly than they arrive."""
+REFUSALS_MAX: Final = 50
+"""These take at least three seconds. A node also drops writes for a moment when its flushes fall behind."""
 CHECK_MS: Final = 20
 COUNTED_MS_MAX: Final = 100
 """A longer time between two checks is a pause of this node, after which confirmations may still be unread."""
-
-
-class _Waiting(NamedTuple):
-    write: "Write"
-    since_ms: int
 
 
 class _Standstill(NamedTuple):
@@ -41,6 +43,8 @@ class _Standstill(NamedTuple):
 
     vector: Context
     since: Millis
+    refusals: int = 0
+    """How often the writes were sent again since it last applied any."""
 
 
 def candidates(state: ReplicaState) -> list[Link]:
@@ -57,12 +61,14 @@ class SecondCopies:
     """The writes that are on this leader's disk, and wait for that of a candidate."""
 
     def __init__(self) -> None:
-        self._waiting: deque[_Waiting] = deque()
+        self._waiting: deque[Write] = deque()
+        self.has_dropped_writes = False
+        """Whether writes before the first waiting one were dropped after their deadline, and may lack their copy."""
         self._standstills: dict[Link, _Standstill] = {}
         self._clock_ms = 0
         """The time that writes have waited, without the pauses of this node. Each check advances it."""
-        self._confirmed_ms = 0
-        """The time of that clock at which the last wait ended."""
+        self._contact_ms = 0
+        """The time of that clock at which a wait last ended, or a candidate was neither silent nor refusing."""
         self.check_at = NEVER
 
     def __len__(self) -> int:
@@ -70,18 +76,19 @@ class SecondCopies:
 
     @property
     def writes(self) -> list["Write"]:
-        return [each.write for each in self._waiting]
+        return list(self._waiting)
 
     def add(self, write: "Write") -> None:
-        self._waiting.append(_Waiting(write, self._clock_ms))
+        self._waiting.append(write)
 
     def pop_finished(self, state: ReplicaState) -> list["Write"]:
         """Remove and return the writes that a candidate has on disk; all, if there is no candidate."""
         links = candidates(state)
         finished = []
-        while self._waiting and (not links or _is_copied(self._waiting[0].write, links)):
-            finished.append(self._waiting.popleft().write)
-            self._confirmed_ms = self._clock_ms
+        while self._waiting and (not links or _is_copied(self._waiting[0], links)):
+            finished.append(self._waiting.popleft())
+            self._contact_ms = self._clock_ms
+            self.has_dropped_writes = False
         return finished
 
     def follow_up(self, state: ReplicaState, now: Millis, out: Effects) -> bool:
@@ -100,12 +107,14 @@ class SecondCopies:
         return self.check_at <= now and self._check(state, links, now, out)
 
     def _check(self, state: ReplicaState, links: list[Link], now: Millis, out: Effects) -> bool:
-        self._clock_ms += min(now - self.check_at + CHECK_MS, COUNTED_MS_MAX)
+        checked_at = Millis(self.check_at - CHECK_MS)
+        self._clock_ms += min(now - checked_at, COUNTED_MS_MAX)
         self.check_at = Millis(now + CHECK_MS)
+        self._drop_late_writes(now)
 
-        is_silent = self._clock_ms - self._confirmed_ms >= SILENCE_MS
-        is_too_slow = self._clock_ms - self._waiting[0].since_ms >= WAIT_MS_MAX
-        if is_silent or is_too_slow:
+        if any(self._is_awaited(state, link, checked_at) for link in links):
+            self._contact_ms = self._clock_ms
+        if self._clock_ms - self._contact_ms >= SILENCE_MS:
             for link in links:
                 link.overdue = state.vector
             return True
@@ -114,16 +123,33 @@ class SecondCopies:
             self._resend_if_stuck(state, link, now, out)
         return False
 
+    def _drop_late_writes(self, now: Millis) -> None:
+        """Bound the queue beside a disk that hangs. The last late write stays: its copy proves the earlier ones."""
+        waiting = self._waiting
+        while len(waiting) > 1 and max(waiting[0].request.deadline, waiting[1].request.deadline) <= now:
+            waiting.popleft()
+            self.has_dropped_writes = True
+
+    def _is_awaited(self, state: ReplicaState, link: Link, since: Millis) -> bool:
+        """Return whether a candidate has been neither silent nor refusing since a time."""
+        standstill = self._standstills.get(link)
+        if standstill is not None and standstill.refusals >= REFUSALS_MAX:
+            return False
+        transit = state.settings.transit
+        return transit.is_in_contact(link.peer, since) and not transit.has_full_disk(link.peer)
+
     def _resend_if_stuck(self, state: ReplicaState, link: Link, now: Millis, out: Effects) -> None:
         """Send a candidate what it lacks, if it has received the earlier messages and applied no write of this one."""
         before = self._standstills.get(link)
+        refusals = 0
         if before is not None and before.vector.get(state.actor) == link.vector.get(state.actor):
             if state.settings.transit.is_under_way(link.peer, before.since, now):
                 return
             missing = (actor for actor, count in state.vector.items() if link.vector.get(actor, 0) < count)
             stuck = {actor for actor in missing if before.vector.get(actor) == link.vector.get(actor)}
             link.forward(state, stuck, out, again=True)
-        self._standstills[link] = _Standstill(link.vector, now)
+            refusals = before.refusals + 1 if before.vector == link.vector else 0
+        self._standstills[link] = _Standstill(link.vector, now, refusals)
 
 
 def _is_copied(write: "Write", links: list[Link]) -> bool:

@@ -12,6 +12,8 @@ from kvstore.node.step.requests import CreateKeyspaceRequest
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.partitioning.nodes import NodeInfo
 from kvstore.planning.ring_plan import default_replicas, plan_replica_lists
+from kvstore.replication.multileader.inbox import Inbox
+from kvstore.replication.multileader.second_copy import SecondCopies
 from kvstore.testing import SimCluster
 from tests.support.node.multileader import put as put_request
 from tests.support.node.three_nodes import SteppedCluster
@@ -236,6 +238,87 @@ def test_writes_wait_for_replicas_whose_disks_are_slow():
         cluster.inject(SlowDisk("n2", 150_000, 200_000))
         cluster.inject(SlowDisk("n3", 150_000, 200_000))
         assert min(map(min, cluster.run(main(cluster)))) == 2
+
+
+def slow_down_near_disks(cluster, seconds):
+    for node in ("n2", "n3"):
+        cluster.inject(SlowDisk(node, seconds * 1_000_000, seconds * 1_000_000))
+
+
+@pytest.mark.detects("slow-replicas-are-awaited")
+@pytest.mark.parametrize("fsync_s", [1, 4])
+def test_a_write_waits_for_a_replica_in_contact_however_slow_its_disk_is(fsync_s):
+    with SimCluster(mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near="n1", timeout=60)
+        db.put("connect", b"")
+        slow_down_near_disks(cluster, fsync_s)
+
+        assert min(timed_write(cluster, db, f"order-{nth}")[0] for nth in range(3)) >= 2
+
+
+def test_writes_beside_disks_that_hang_time_out_and_do_not_pile_up(monkeypatch):
+    def note(self, write):
+        add_write(self, write)
+        waiting.append(len(self))
+
+    waiting, add_write = [], SecondCopies.add
+    monkeypatch.setattr(SecondCopies, "add", note)
+    with SimCluster(mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        db.put("connect", b"")
+        slow_down_near_disks(cluster, 30)
+
+        errors = []
+        for nth in range(8):
+            with pytest.raises(DeadlineExceeded) as late:
+                db.put(f"order-{nth}", b"v", timeout=0.5)
+            errors.append(late.value)
+        assert max(waiting) <= 3
+
+        cluster.mend()
+        cluster.sleep(35)
+        assert db.outcome(errors[0]).written
+        assert timed_write(cluster, db)[0] >= 2
+
+
+@pytest.mark.detects("contact-needs-both-directions")
+@pytest.mark.parametrize("links", [(("n1", "n2"), ("n1", "n3")), (("n2", "n1"), ("n3", "n1"))], ids=["out", "in"])
+def test_a_cut_in_one_direction_pauses_writes_once(links):
+    with SimCluster(mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        db.put("connect", b"")
+        cluster.inject(Partition("one way", links))
+
+        began = cluster.now
+        receipts = [db.write(f"order-{nth}", b"v").receipt for nth in range(5)]
+        assert {(each.node, each.on_disk) for each in receipts} == {("n1", 1)}
+        assert cluster.now - began < 2
+
+
+@pytest.mark.detects("full-replicas-become-overdue")
+def test_replicas_whose_disks_are_full_pause_writes_once():
+    with SimCluster(mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        db.put("connect", b"")
+        for node in ("n2", "n3"):
+            cluster.inject(FullDisk(node))
+        for nth in range(30):
+            db.put(f"filler-{nth}", bytes(200_000), write=1)
+        cluster.sleep(5)  # without their reserve, the disks also count as stalled
+
+        (first, paused_s), (second, took_s) = timed_write(cluster, db), timed_write(cluster, db)
+        assert (first, second) == (1, 1) and paused_s < 1 and took_s < 0.02
+
+
+@pytest.mark.detects("refusing-replicas-become-overdue")
+def test_replicas_that_get_writes_and_apply_none_pause_them_once(monkeypatch):
+    with SimCluster(mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near="n1", timeout=20)
+        db.put("connect", b"")
+        monkeypatch.setattr(Inbox, "accept", lambda *arguments, **options: False)
+
+        (first, paused_s), (second, took_s) = timed_write(cluster, db), timed_write(cluster, db)
+        assert (first, second) == (1, 1) and 2 < paused_s < 5 and took_s < 0.02
 
 
 @pytest.mark.detects("second-copies-get-their-causes")
