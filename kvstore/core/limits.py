@@ -38,3 +38,5 @@ TTL_MS_MAX = 10 * 365 * 86_400_000
 
 OUTCOME_WINDOW_MS = 15 * 60 * 1000
 """How long the outcome of a write is stored, in hybrid time of its partition. Users are guaranteed 10 minutes."""
+HELD_OUTCOME_BYTES_MAX = 1 << 30
+"""Of the outcomes that a replica keeps for longer because another one is away: at least 20 million writes."""

@@ -7,14 +7,20 @@ from typing import Any
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.clocks import causality
 from kvstore.clocks.causality import Context, Dot, Sibling, Versions
+from kvstore.core.ids import Millis, NodeId
 from kvstore.crdt.merge_functions.merger import Merger
+from kvstore.node.causal.causal_partition import CausalPartition
+from kvstore.node.storage.client_table import ClientTable
 from kvstore.replication import write_rules
 from kvstore.replication.leaderless import early_writes, record_store
 from kvstore.replication.leaderless import state as leaderless_state
+from kvstore.replication.leaderless.anti_entropy.horizon import Horizon as LeaderlessHorizon
 from kvstore.replication.multileader import corrections
 from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.corrections import Corrections
+from kvstore.replication.multileader.horizon import Horizon as MultileaderHorizon
 from kvstore.replication.multileader.state import ReplicaState
+from kvstore.storage.engine import DiskBatch
 
 
 def _find_none(*args: Any) -> list[Any]:
@@ -35,6 +41,18 @@ def _stop_before_dot(seen: Context, sibling: Sibling) -> None:
 
 def _keep_actor(state: ReplicaState) -> Dot:
     return Dot(state.actor, state.counter + 1)
+
+
+def _advance_unheard(self: LeaderlessHorizon, state: leaderless_state.ReplicaState, now: Millis) -> list[NodeId]:
+    self.timestamp = state.table.timestamp
+    return []
+
+
+def _sweep_by_age(original: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: ClientTable, batch: DiskBatch, timestamp: int, rows_max: int, feed_start: Any = None) -> None:
+        original(self, batch, timestamp, rows_max)
+
+    return broken
 
 
 _merge_rule = partial(Rule, mode="merge")
@@ -100,6 +118,32 @@ RULES = (
         "writes-replace-twins",
         "A write that replaces one attempt of another write replaces the second one, too.",
         replace_with(write_rules, "replaced_twins", _find_none),
+    ),
+    _multileader_rule(
+        "leaders-keep-ids-for-absent-replicas",
+        "A leader forgets no operation id that a replica which is away may have, too.",
+        replace_with(MultileaderHorizon, "_is_round_over", return_true),
+    ),
+    Rule(
+        "replicas-keep-ids-for-absent-replicas",
+        "A leaderless replica forgets no operation id that a replica which is away may have, too.",
+        replace_with(LeaderlessHorizon, "begin_round", _advance_unheard),
+        mode="leaderless",
+    ),
+    _multileader_rule(
+        "sweeps-stop-at-the-horizon",
+        "The rows of operation ids stay on disk until all replicas have been heard.",
+        wrap_with(ClientTable, "sweep", _sweep_by_age),
+    ),
+    _multileader_rule(
+        "restarts-forget-no-ids",
+        "A replica that starts forgets no operation id until all replicas have been heard.",
+        replace_with(CausalPartition, "_hold_operations", do_nothing),
+    ),
+    _multileader_rule(
+        "held-ids-have-a-bound",
+        "A replica refuses writes when it keeps too many operation ids for a replica that is away.",
+        replace_with(CausalPartition, "_check_operation_ids", do_nothing),
     ),
     Rule(
         "merges-drop-both-twins",

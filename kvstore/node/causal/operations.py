@@ -6,16 +6,21 @@ as in leader mode. If a caller of gRPC has chosen the id, a fingerprint (a hash 
 tells a retry from a reuse of the id.
 
 Writes of other replicas arrive in any order of their timestamps. So the age of an operation is counted from the largest
-timestamp that was ever recorded, and it is forgotten at the age of `WINDOW_TIMESTAMPS`.
+timestamp that was ever recorded. Clients can retry and look up an operation until the age of `WINDOW_TIMESTAMPS`.
+
+A replica that is away may have another attempt of the operation, which must not bring a deleted value back. So the
+operation is forgotten only when it is that much older than the *horizon*: the time up to which this replica has the
+writes of all others (`horizon.py` of both protocols).
 """
 
 from contextlib import suppress
 
 from kvstore.clocks.causality import Sibling
+from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.errors import Corruption
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import StoredResult, WriteBatch, encode
-from kvstore.node.storage.answers import CommandAnswer
+from kvstore.node.storage.answers import TIMESTAMP, CommandAnswer
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS, ClientTable, expired
 from kvstore.replication.leaderless.messages import OperationRun
 
@@ -29,6 +34,17 @@ class RecentOperations:
         self._client_table = client_table
         self.timestamp = timestamp
         """The largest timestamp that was ever recorded."""
+        self.horizon: int = TIMESTAMP_MAX
+
+    @property
+    def _oldest(self) -> int:
+        """The timestamp before which operations are forgotten."""
+        return min(self.timestamp, self.horizon) - WINDOW_TIMESTAMPS
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of the operations on disk while the horizon keeps them much longer than usual; otherwise 0."""
+        return self._client_table.kept_bytes if self.horizon < self.timestamp - WINDOW_TIMESTAMPS else 0
 
     def remember(self, client: int, sequence: int, timestamp: int) -> None:
         """Record an operation whose write was accepted. Until the next flush, the log must have it, too."""
@@ -38,7 +54,7 @@ class RecentOperations:
             if sequence > window.sequence_max:  # it has arrived in order, and can be stored in a compact run
                 window.written(sequence, 1, timestamp)
                 return
-        elif timestamp < self.timestamp - WINDOW_TIMESTAMPS:
+        elif timestamp < self._oldest:
             return  # outdated already
         # It has arrived out of order. The table keeps answers in the order of their third field, the time of their
         # decision, so this answer gets the latest timestamp there.
@@ -66,13 +82,13 @@ class RecentOperations:
 
     def remember_fingerprint(self, write: Sibling) -> None:
         """Record the fingerprint of a write whose operation was just remembered. The first one of an id stays."""
-        is_recent = write.timestamp >= self.timestamp - WINDOW_TIMESTAMPS
+        is_recent = write.timestamp >= self._oldest
         if is_recent and not self.fingerprint(write.client, write.sequence):
             self._client_table.record_fingerprint(write.client, write.sequence, write.fingerprint, self.timestamp)
 
     def fingerprint(self, client: int, sequence: int) -> int:
         """Return the fingerprint of an operation; 0 if none is known."""
-        return self._client_table.fingerprint(client, sequence, self.timestamp + 1)
+        return self._client_table.fingerprint_since(client, sequence, self._oldest)
 
     def encode_outcome(self, client: int, sequence: int, outcome: CommandAnswer | None) -> bytes:
         """Encode an outcome for a client, with the fingerprint if there is one."""
@@ -93,7 +109,7 @@ class RecentOperations:
         if answer is None:
             return None
         status, timestamp = answer[:2]
-        return (status, timestamp) if timestamp >= self.timestamp - WINDOW_TIMESTAMPS else None
+        return (status, timestamp) if timestamp >= self._oldest else None
 
     def runs_below(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes]:
         """Return a page of the flushed operations below the timestamp `bound`, and the `start` of the next page."""
@@ -102,6 +118,8 @@ class RecentOperations:
     def known_outcome(self, client: int, sequence: int) -> CommandAnswer | None:
         """Like `outcome`, but None means that it was not executed. Raises OperationExpired if that is unknown."""
         answer = self.outcome(client, sequence)
+        if answer is not None and answer[TIMESTAMP] < self.timestamp - WINDOW_TIMESTAMPS:
+            raise expired(client, sequence)  # what a client gets must not depend on the horizon
         if answer is None and not self.is_new(client, sequence):
             if self._client_table.recorded(client, sequence) is not None:
                 raise expired(client, sequence)

@@ -359,7 +359,8 @@ class CausalState:
         """
         assert self._flush is not None, "no flush is in progress"
         # The timestamp is that of the last complete flush, because a crash may undo later ones.
-        self._client_table.sweep(batch, self._meta.timestamp, self._client_table.rows_to_sweep(rows_max))
+        swept_max = self._client_table.rows_to_sweep(rows_max)
+        self._client_table.sweep(batch, self._meta.timestamp, swept_max, lambda: self.operations.horizon)
         flush = self._flush
         rows = flush.put_rows(batch, rows_max)
         if not flush.has_rows:

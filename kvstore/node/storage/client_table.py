@@ -147,6 +147,13 @@ class ClientTable:
         """Where the present round over the rows continues; None before the first."""
         self._next_sweep_at = 0
         """The timestamp from which another round over the rows is worthwhile."""
+        self._last_round_bytes = self._round_bytes = 0
+        """The size of the rows that the last round has kept for their answers, and the present one so far."""
+
+    @property
+    def kept_bytes(self) -> int:
+        """The size of the rows whose answers are not forgotten, as far as `sweep` has seen them."""
+        return max(self._last_round_bytes, self._round_bytes)
 
     def set_alone(self, alone: bool) -> None:
         self._is_single_replica = alone
@@ -224,6 +231,15 @@ class ClientTable:
         """Return an operation's fingerprint; 0 if it has none, or is forgotten at `timestamp`. Raises Corruption."""
         answer = self.known_answer(_fingerprints_of(client), sequence, timestamp)
         return 0 if answer is None else answer[TIMESTAMP]
+
+    def fingerprint_since(self, client: int, sequence: int, oldest: int) -> int:
+        """Return an operation's fingerprint, if that was recorded from the timestamp `oldest` on; otherwise 0."""
+        owner = _fingerprints_of(client)
+        try:
+            answer = self.recorded(owner, sequence) if sequence <= self.window(owner).sequence_max else None
+        except Corruption:
+            return 0
+        return 0 if answer is None or answer[DECIDED] < oldest else answer[TIMESTAMP]
 
     def is_reused(self, client: int, sequence: int, fingerprint: int, timestamp: int) -> bool:
         """Return whether the operation id is known with another fingerprint. Raises Corruption."""
@@ -477,7 +493,7 @@ class ClientTable:
     ) -> None:
         """Examine the next few rows, and delete those forgotten at `timestamp`. A client's last row is kept longer.
 
-        `feed_start` returns the timestamp at which a retained feed begins.
+        `feed_start` returns the timestamp at which a retained feed begins, or the horizon of a causal replica.
         """
         self._rows_put = 0
         if timestamp < self._next_sweep_at:
@@ -493,6 +509,7 @@ class ClientTable:
             start = b""
         if self._sweep_tables(batch, start, forgotten_at, rows_max):
             self._sweep_from = b""
+            self._last_round_bytes, self._round_bytes = self._round_bytes, 0
             self._next_sweep_at = timestamp + SWEEP_TIMESTAMPS
 
     def _arbitrary_key(self, timestamp: int) -> bytes:
@@ -521,6 +538,7 @@ class ClientTable:
 
             newest = int.from_bytes(record[_ROW_LATEST_TIMESTAMP], "big")
             if newest >= horizon or key in self._slice_rows or not _is_undamaged(record):
+                self._round_bytes += len(key) + len(record)
                 previous = b""  # its latest timestamp, at its end, still counts; or it was just written, or is damaged
                 continue
 

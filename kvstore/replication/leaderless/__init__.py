@@ -69,6 +69,7 @@ Work in the background, and the whole:
     anti_entropy/scheduler.py         when to compare with which replica; requests and timeouts
     anti_entropy/merkle_exchange.py   the active side of a comparison
     anti_entropy/responder.py         the passive side of a comparison
+    anti_entropy/horizon.py           up to when a replica has the writes of all others
 
 Anti-entropy finds the differences that hints and reads did not repair, because a node was away for too long or a key is
 never read. It compares Merkle trees (`replication/merkle.py`).

@@ -4,7 +4,7 @@ The Merkle tree is rebuilt after a crash. Until it covers all records, the repli
 to other replicas that it is busy.
 
 The `ticket` of an exchange (`merkle_exchange.py`) routes its result: to a client's repair request with that id, to the
-catch-up of a replica change (`catch_up.py`), or to `reconcile`. Scheduled exchanges have 0.
+catch-up of a replica change (`catch_up.py`), to `reconcile`, or to `horizon.py`. Scheduled exchanges have 0.
 """
 
 from collections.abc import Collection
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
+from kvstore.replication.leaderless.anti_entropy.horizon import Horizon
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts, Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.configuration import ReplicaChangeStep
@@ -35,6 +36,7 @@ CATCH_UP_TICKET: Final = -(1 << 62)
 GATHER_TICKET: Final = CATCH_UP_TICKET - 1
 SPREAD_TICKET: Final = CATCH_UP_TICKET - 2
 """Mark the two rounds of `reconcile`. The second passes on what the first has pulled, if anything."""
+HORIZON_TICKET: Final = CATCH_UP_TICKET - 3
 
 
 class CountedTree(Protocol):
@@ -137,6 +139,7 @@ class AntiEntropyDriver:
         self._reconciling = 0
         """The exchanges that `reconcile` has requested and that have not ended."""
         self._must_spread = False
+        self.horizon = Horizon()
 
     @property
     def counts(self) -> Counts:
@@ -160,6 +163,15 @@ class AntiEntropyDriver:
         self._apply_effects(replica, now, self._ensure_scheduler(replica, now).on_time_passed(now), out)
         for request_id in [request_id for request_id, each in self._repairs.items() if each.deadline <= now.monotonic]:
             self._answer(request_id, now.monotonic, out)
+        self._advance_horizon(replica, now, out)
+
+    def _advance_horizon(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
+        if replica.state.settings.lww:  # its retries need no operation ids
+            return
+        if peers := self.horizon.begin_round(replica.state, now.monotonic):
+            scheduler = self._ensure_scheduler(replica, now)
+            done = scheduler.request_exchanges(now, HORIZON_TICKET, peers=peers, catch_up=True)
+            self._apply_effects(replica, now, done, out)
 
     def request_ids(self) -> list[int]:
         """Return the ids of the client requests that wait for comparisons."""
@@ -254,6 +266,7 @@ class AntiEntropyDriver:
         if isinstance(message, CompareTrees) and self._counted.is_complete and message.root == self._counted.tree.root:
             replica.hints.clear_overflow(sender)
         self._apply_effects(replica, now, self._ensure_scheduler(replica, now).on_message(now, sender, message), out)
+        self._advance_horizon(replica, now, out)  # a replica that begins no regular exchange may have no alarm
 
     def on_peer_up(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
         if self._scheduler is not None:
@@ -269,6 +282,9 @@ class AntiEntropyDriver:
             if outcome.ticket == CATCH_UP_TICKET:
                 if replica.recovery.catch_up is not None:
                     replica.recovery.catch_up.on_compared(replica.state, outcome)
+                continue
+            if outcome.ticket == HORIZON_TICKET:
+                self.horizon.on_compared(outcome)
                 continue
             if outcome.ticket in (GATHER_TICKET, SPREAD_TICKET):
                 self._on_reconciled(replica, now, outcome, out)

@@ -1,0 +1,129 @@
+"""While a replica is away, the others forget no operation id, so that its attempt of a write undoes no delete."""
+
+import asyncio
+
+import pytest
+
+from kvstore.clocks.hybrid_clock import COUNTER_BITS
+from kvstore.errors import StorageFull
+from kvstore.node.causal import causal_partition, operations
+from kvstore.node.storage import client_table
+from kvstore.replication.leaderless.anti_entropy import horizon
+from kvstore.testing import SimCluster
+
+BOTH_MODES = pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+WINDOW_S = 4
+SETTINGS = {"storage": {"flush_interval_ms": 500}, "leaderless": {"exchange_interval_ms": 1_000}}
+
+
+@pytest.fixture(autouse=True)
+def short_window(monkeypatch):
+    for module in (operations, client_table):
+        monkeypatch.setattr(module, "WINDOW_TIMESTAMPS", WINDOW_S * 1_000 << COUNTER_BITS)
+    monkeypatch.setattr(client_table, "SWEEP_TIMESTAMPS", 0)
+    monkeypatch.setattr(horizon, "INTERVAL_MS", 1_000)
+
+
+def cluster_of(mode, **options):
+    return SimCluster(mode=mode, partitions=1, settings=SETTINGS, **options)
+
+
+def keep_writing(cluster, db, seconds, keys=100):
+    for _ in range(seconds):
+        db.put_many({f"other-{cluster.now}-{nth}": b"" for nth in range(keys)})
+        cluster.sleep(1)
+
+
+def retry_beside_n1(cluster, write):
+    """Let n1 store a write and fail before it has sent anything. Return the client, which has retried elsewhere."""
+
+    async def main():
+        db = cluster.async_client(near="n1")
+        await write(db, "ada")
+        await asyncio.sleep(2)
+        cluster.partition(["n1"])
+        attempt = asyncio.ensure_future(write(db, "carl"))
+        await asyncio.sleep(0.02)
+        cluster.kill("n1")
+        cluster.heal()
+        await attempt
+
+        # The last row of a client's ids stays for a week, so this one needs further rows.
+        await asyncio.gather(*(write(db, f"filler-{nth}") for nth in range(300)))
+
+    cluster.run(main())
+    cluster.sleep(1)
+
+
+@pytest.mark.detects("leaders-keep-ids-for-absent-replicas", "replicas-keep-ids-for-absent-replicas")
+@pytest.mark.detects("sweeps-stop-at-the-horizon", "restarts-forget-no-ids")
+@BOTH_MODES
+def test_a_deleted_value_stays_away_however_long_its_first_attempt_was_away(mode):
+    with cluster_of(mode) as cluster:
+        retry_beside_n1(cluster, lambda db, name: db.put(name, b"admin"))
+        db = cluster.client(near="n2")
+        db.delete("carl")
+        keep_writing(cluster, db, 2 * WINDOW_S)
+        for node in ("n2", "n3"):
+            cluster.kill(node)
+            cluster.start(node)
+        keep_writing(cluster, db, WINDOW_S)
+
+        cluster.start("n1")
+        cluster.settle()
+
+        assert [cluster.client(near=node).get("carl") for node in cluster.nodes] == [None] * 3
+
+
+@BOTH_MODES
+def test_so_does_a_removed_element(mode):
+    with cluster_of(mode, conflicts="crdt") as cluster:
+        retry_beside_n1(cluster, lambda db, name: db.set("admins" if name == "carl" else name).add(name))
+        db = cluster.client(near="n2")
+        db.set("admins").remove("carl")
+        for _ in range(2 * WINDOW_S):
+            db.counter("visits").add(1)
+            cluster.sleep(1)
+
+        cluster.start("n1")
+        cluster.settle()
+
+        assert not db.set("admins").value()
+
+
+@pytest.mark.detects("held-ids-have-a-bound")
+@BOTH_MODES
+def test_too_many_kept_ids_refuse_writes_until_the_named_replica_is_back(mode, monkeypatch):
+    monkeypatch.setattr(causal_partition, "HELD_OUTCOME_BYTES_MAX", 100)
+    with cluster_of(mode) as cluster:
+        db = cluster.client(near="n2")
+        keep_writing(cluster, db, 3 * WINDOW_S)
+        cluster.kill("n1")
+
+        with pytest.raises(StorageFull, match=r"nothing was written.*Bring n1 back"):
+            keep_writing(cluster, db, 3 * WINDOW_S)
+        db.delete("other")
+
+        cluster.start("n1")
+        cluster.settle()
+        keep_writing(cluster, db, 2)
+
+
+@BOTH_MODES
+def test_ids_are_forgotten_when_all_replicas_have_been_heard(mode, monkeypatch):
+    def note(self, *arguments):
+        sweep(self, *arguments)
+        kept_bytes[self] = self.kept_bytes
+
+    kept_bytes, sweep = {}, client_table.ClientTable.sweep
+    monkeypatch.setattr(client_table.ClientTable, "sweep", note)
+    with cluster_of(mode) as cluster:
+        db = cluster.client(near="n2")
+        cluster.kill("n1")
+        keep_writing(cluster, db, 8 * WINDOW_S, keys=256)
+        while_away = max(kept_bytes.values())
+
+        cluster.start("n1")
+        keep_writing(cluster, db, 4 * WINDOW_S, keys=256)
+
+        assert max(kept_bytes.values()) < while_away / 2
