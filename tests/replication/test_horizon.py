@@ -55,7 +55,7 @@ def retry_beside_n1(cluster, write):
     cluster.sleep(1)
 
 
-@pytest.mark.detects("leaders-keep-ids-for-absent-replicas", "replicas-keep-ids-for-absent-replicas")
+@pytest.mark.detects("replicas-keep-ids-for-absent-replicas")
 @pytest.mark.detects("sweeps-stop-at-the-horizon", "restarts-forget-no-ids")
 @BOTH_MODES
 def test_a_deleted_value_stays_away_however_long_its_first_attempt_was_away(mode):
@@ -75,6 +75,7 @@ def test_a_deleted_value_stays_away_however_long_its_first_attempt_was_away(mode
         assert [cluster.client(near=node).get("carl") for node in cluster.nodes] == [None] * 3
 
 
+@pytest.mark.detects("leaders-keep-ids-for-absent-replicas")
 @BOTH_MODES
 def test_so_does_a_removed_element(mode):
     with cluster_of(mode, conflicts="crdt") as cluster:
