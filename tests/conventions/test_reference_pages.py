@@ -55,6 +55,7 @@ SIZES = {
         f"{RECORD_BYTES_MAX // MIB} MiB",
         f"{limits.RECORD_BYTES_MAX // MIB} MiB",
     ],
+    "ids of writes while a replica is away": [f"{limits.HELD_OUTCOME_BYTES_MAX // GIB} GiB"],
     "partitions in mode `leader`": [f"{limits.PARTITIONS_MAX:,}", f"{limits.SHARED_PARTITIONS_MAX:,}"],
     "partitions in the other modes": [
         f"{PARTITIONS.keyspace_partitions_max}",
