@@ -78,3 +78,24 @@ def test_a_new_keyspace_gets_no_only_replica_on_a_node_whose_disk_is_being_repla
 
         for mode in MODES:
             db.keyspace(mode).put_many({b"%d" % number: b"value" for number in range(40)})
+
+
+def test_a_replica_takes_no_write_after_it_has_lost_the_source_of_its_copy():
+    with SimCluster(5, seed=1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("carts", mode="leaderless", replicas=2, partitions=1)
+        carts = db.keyspace("carts")
+        for part in range(8):
+            carts.put_many({f"{part}/{number}": bytes(20_000) for number in range(100)}, write="all")
+
+        copying, source = (replica.id for replica in carts.where("ann").replicas)
+        cluster.kill(copying)
+        cluster.wipe(copying)
+        cluster.slow(source, 200)
+        cluster.start(copying, wait=False)
+        cluster.sleep(3)
+        cluster.heal()
+        lose_disks(cluster, [source])
+
+        with pytest.raises(KvError):
+            carts.put("ann", b"tea", write=1)

@@ -51,7 +51,7 @@ RULES = (
     Rule(
         "lost-partitions-take-no-writes",
         "A leaderless partition that waits for an operator acknowledges no write, which the recovery would delete.",
-        replace_with(LeaderlessRecovery, "may_be_given_up", property(lambda self: False)),
+        replace_with(LeaderlessRecovery, "may_be_given_up", lambda self, state: False),
         mode="leaderless",
     ),
     Rule(

@@ -32,8 +32,12 @@ class ReplicaRebuild:
         self._missing = max(1, others)
         self._ends_at: int | None = None
         """The log entry with the last of the copied records."""
-        self.has_found_source = False
-        """Whether a complete replica has answered. Until then, all may have lost their disks."""
+        self._complete: set[NodeId] = set()
+        """The sources whose last response was that of a complete replica."""
+
+    def has_source(self, state: ReplicaState) -> bool:
+        """Return whether a complete replica is known to be up. Otherwise all may have lost their disks."""
+        return not self._complete.issubset(state.down)
 
     def tick(self, state: ReplicaState, now: Instant, out: Effects) -> None:
         """Begin or resume the copies that are needed, and repeat lost requests."""
@@ -76,10 +80,11 @@ class ReplicaRebuild:
         copy.fetch_id = 0
         if reply.recovering:
             copy.cursor = b""
+            self._complete.discard(peer)
             self._postpone(peer)
             return True
 
-        self.has_found_source = True
+        self._complete.add(peer)
         state.merge_each(reply.records)
         if not reply.upto:
             self._on_copied(state, peer)

@@ -52,10 +52,9 @@ class Recovery:
         elif old is None or self.rebuild is None or _sources_differ(old, new):
             self.rebuild = _rebuild_from(state)
 
-    @property
-    def may_be_given_up(self) -> bool:
+    def may_be_given_up(self, state: ReplicaState) -> bool:
         """Whether the partition may have no complete replica. `cluster recover` would then empty this one."""
-        return self.rebuild is not None and not self.rebuild.has_found_source
+        return self.rebuild is not None and not self.rebuild.has_source(state)
 
     def compare_for_feed(self, state: ReplicaState, source: NodeId) -> None:
         """Compare with a replica as a new one does with its source, unless other work is going on."""
