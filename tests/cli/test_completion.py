@@ -115,7 +115,7 @@ def test_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ),
         ("get a -k ", "-k NAME   the keyspace (default: 'default')", "-k NAME"),
         ("keyspace ", "keyspace create | list | describe | spread | accept | drop | alter | cancel-split | copy", None),
-        ("keyspace drop ", "keyspace drop NAME [--if-exists] [--force]", "NAME"),
+        ("keyspace drop ", "keyspace drop NAME [--if-exists] [--force] [--keep-grants]", "NAME"),
         ("\\watch 2 where ", "where KEY...", "KEY..."),
         ("\\demo kill ", "local kill NODE...", "NODE..."),
         ("\\q", "\\q   quit; Ctrl-D does the same", None),

@@ -92,6 +92,7 @@ def test_consumers_of_both_releases_take_turns_in_one_group(old, db, mode):
         else:
             with space.watch(prefix="mail:", group="mailer", timeout=60) as events:
                 assert {next(events).key for _ in keys} == keys
+                events.confirm()
 
 
 def test_a_backup_job_of_the_last_release_takes_backups_that_both_versions_restore(old, db, tmp_path):

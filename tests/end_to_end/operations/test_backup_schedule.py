@@ -57,7 +57,7 @@ def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
         assert not list(target.glob("*/manifest.json"))
         assert eventually(lambda: db.backup_schedule().last_node) != first
     with kvstore.open(tmp_path / "restored") as db:
-        name = db.restore(target).backup
+        name = db.restore(target, users=False).backup
         assert list(Catalog(open_target(target)).get(name).access.users) == ["root"]
         assert all(dict(db.keyspace(mode).scan()) == ROWS for mode in MODES)
         assert db.backup_schedule() is None

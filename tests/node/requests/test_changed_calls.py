@@ -67,7 +67,7 @@ def use_crdts(space, exported):
     space.map("map").flag("flag").disable()
     space.map("map").remove("low")
     space.delete("counter")
-    space.counter("counter").add(1)
+    space.counter("counter", ttl="1h" if space.info().ttl_ms else None).add(1)
 
 
 def update_crdts(space):
@@ -97,6 +97,8 @@ def use_edits(space):
 
 
 def use_transactions(cluster, space):
+    if space.info().ttl_ms:  # the transactions could not create it
+        space.counter("t2", ttl="1h").add(1)
     for options in ({"strategy": "optimistic"}, {"strategy": "pessimistic"}, {"level": "snapshot"}):
         for keyspace in ("tested", "other"):
             with space.transaction(**options) as transaction:

@@ -496,6 +496,11 @@ async def add_to_set(run):
     key = run.key(run.set_keys)
     data = run.data()
     run.needs_room()
+    if run.world.default_ttl_s and not run.model.visible(key):
+        with pytest.raises(errors.InvalidRequest, match="default ttl"):
+            await run.space.set(key).add(*data)
+        return
+
     await run.space.set(key).add(*data)
     (before,) = run.model.visible(key) or [Value(frozenset())]
     run.model.put(key, Value(before.data | data, before.expiry))
