@@ -15,6 +15,7 @@ _SUBSTITUTES: Final = {
     "begin_scan": "scan(…)",
     "first_chunk": "scan(…)",
     "chunk": "scan(…)",
+    "route_for_update": "update(…)",
     "read_for_update": "update(…)",
     "write": "put(…)",
     "resolve": "put(…)",
