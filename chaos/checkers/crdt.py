@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import Self
 
-from chaos.checkers.excuses import Excused, Reason, returned_write
+from chaos.checkers.excuses import Excused, returned_write
 from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
-from chaos.models.crdt import UNFOLDED_MAX, KeyHistory, Value
+from chaos.models.crdt import KeyHistory, Value
 
 _MISSING = "is missing, which was never removed"
 _WRONG_SUM = "is certain, and no subset of"
@@ -200,9 +200,7 @@ def _element_errors(history: KeyHistory, value: object, must: Rule, may: Rule) -
         if element not in present and must(include) and not any(map(may, excludes)):
             yield f"{element} {_MISSING}: {include}"
         if element in present and any(map(must, excludes)):
-            if excludes[0].kind == "take" and len(history.includes) > UNFOLDED_MAX:
-                history.excused.add(Excused(Reason.FOLDED_VALUE, str(include)))
-            elif include.output is False:
+            if include.output is False:
                 yield f"{element} is back: {next(filter(must, excludes))}"
             else:
                 history.excused.add(returned_write(include))

@@ -20,8 +20,6 @@ class Reason(enum.StrEnum):
     """
     UNANSWERED_WRITE = "unanswered write returned"
     """The same for a write that ended with an unknown outcome."""
-    FOLDED_VALUE = "folded value returned"
-    """A fold that was concurrent with its delete has merged it with values that the delete had not seen."""
     RETRIED_DELETE = "retried delete removed a later write"
     """A late copy of a delete without a context, or with last writer wins that of any delete or expiring value."""
     UNREACHED_VERSION = "returned version stayed as a sibling"
@@ -46,7 +44,6 @@ class Reason(enum.StrEnum):
 _MEANINGS = {
     Reason.RETRIED_WRITE: "A replaced value came back, because a retry had stored it at a second node.",
     Reason.UNANSWERED_WRITE: "A replaced value came back, because its unanswered write had reached two nodes.",
-    Reason.FOLDED_VALUE: "A deleted value came back, because another node had merged it with later ones meanwhile.",
     Reason.RETRIED_DELETE: "A late copy of a retried delete removed a newer value.",
     Reason.UNREACHED_VERSION: "A value stayed as a sibling of the next write, whose node had not received it yet.",
     Reason.OLDER_DISK: "A read of one replica was stale, because its node had started on an old copy of its disk.",

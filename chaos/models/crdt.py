@@ -9,8 +9,7 @@
 
 A counter is the sum of all acknowledged adds and of some of those without a response. An element is in a set if it was
 included and no client that had seen it excluded it. An include that was tried again may have two dots, of which the
-excluding client may have seen only one: such an element may reappear, which is excused and counted. So is a
-taken element, if its list has had enough elements for a fold.
+excluding client may have seen only one: such an element may reappear, which is excused and counted.
 """
 
 from collections.abc import Hashable, Iterable
@@ -20,8 +19,6 @@ from chaos.checkers.excuses import Excused
 from chaos.history import Operation, Outcome
 
 Value = int | tuple[str, ...]
-UNFOLDED_MAX = 10
-"""No fold is made of a list with at most this many elements."""
 
 
 @dataclass(slots=True)

@@ -4,8 +4,7 @@ A client that writes without a context writes the new element alone. A client th
 before, writes the element together with everything that it has seen, and replaces that. So a missing element was either
 replaced by a client that had not seen it, or lost by the merge function.
 
-The inbox gets only writes without a context, which are large enough to be folded soon. A client takes what it has read
-of it, by a delete with that context.
+The inbox gets only writes without a context. A client takes what it has read of it, by a delete with that context.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,8 +21,6 @@ from kvstore.clocks.causality import Versions
 FUNCTION: Final = "lines@1"
 ELEMENTS_MAX: Final = 100
 """Approximate length of a list before a new one replaces it: every write contains the whole list."""
-PADDING: Final = b"\n" * 3_300
-"""The merge function drops empty lines. Eleven values with these are folded (`crdt/merge_functions/merger.py`)."""
 
 
 class ObservedValue(NamedTuple):
@@ -84,7 +81,7 @@ class Lists(MergedValues):
         carried = () if seen is None else seen.elements
 
         async def put(db: AsyncSpace[bytes]) -> CallResult:
-            data = "\n".join((*carried, element)).encode() + (PADDING if key == self._inbox else b"")
+            data = "\n".join((*carried, element)).encode()
             written = await db.write(key, data, context=None if seen is None else seen.context)
             self._written[me.name, key] = ObservedValue((*carried, element), written)
             return CallResult(written.receipt.repeated, written.receipt)

@@ -27,7 +27,7 @@ of a write that its client has not seen, and would replace it on replicas where 
 one twin replaced removes the other (`replication/leaderless/record_store.py`, `multileader/corrections.py`). A delete
 is a write without a value (a tombstone).
 
-With a merge function, a *fold* takes the place of old siblings, its *parts* (`crdt/merge_functions/merger.py`). It has
+Up to release 1.0, a *fold* took the place of old siblings, its *parts* (`crdt/merge_functions/merger.py`). It has
 a dot of its own, which contexts from before the fold lack. So it names its parts, and goes when all are replaced.
 
 A value may have an expiry time. From that instant on readers see a tombstone. The state of the replicas does not change

@@ -112,8 +112,9 @@ def write_error(refusal: WriteRefusal, key: bytes) -> KvError:
         case TooManySiblings(count):
             return SiblingsExceeded(
                 f"{key!r} has {count} unresolved siblings, too many or too large for one more; nothing was "
-                "written: put with replace=True, or read the key, and put one value with context=record; for many "
-                "concurrent writers of a key, create a keyspace with conflicts='lww'"
+                "written: put with replace=True, or read the key, and put one value with context=record, as `update` "
+                "does; a merge function needs that too since 2.0; for many concurrent writers of a key, create a "
+                "keyspace with conflicts='lww' or 'crdt'"
             )
         case InseparableDelete():
             return PreconditionFailed(

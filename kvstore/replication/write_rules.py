@@ -58,8 +58,8 @@ _WRITTEN: Final = int(Status.WRITTEN)
 _TOO_MANY: Final = int(Status.TOO_MANY_SIBLINGS)
 _NOT_EXECUTED: Final = int(Status.NOT_EXECUTED)
 _NOTHING_SEEN: Final = encode_context({})
-FOLDED_LIMIT_FACTOR: Final = 10
-"""With a merge function, a key may have this many times more siblings: those of all sites meet before the next fold."""
+MERGED_LIMIT_FACTOR: Final = 10
+"""With a merge function, a key may have this many times more siblings, because readers get them as one value."""
 
 
 class Settings(Protocol):
@@ -119,7 +119,7 @@ class Resolution(NamedTuple):
     after: Versions
     seen_by_client: Context
     counter: int
-    """The last counter that the write uses. A fold takes one beyond that of `sibling`."""
+    """The last counter that the write uses."""
     lost: Sequence[DroppedValue]
     renewed: tuple[Sibling, ...] = ()
     """The values whose expiry a renewal changes. Its `sibling` is not stored."""
@@ -170,7 +170,7 @@ def exceeds_limits(settings: Settings, known: Versions, after: Versions, wall: M
     # Hidden values have a limit of their own (`hidden_values.py`).
     known = without_expired(known, wall)
     after = without_expired(after, wall)
-    siblings_max = settings.siblings_max * (1 if settings.merger is None else FOLDED_LIMIT_FACTOR)
+    siblings_max = settings.siblings_max * (1 if settings.merger is None else MERGED_LIMIT_FACTOR)
     if len(after.siblings) > max(siblings_max, len(known.siblings)):
         return True
     return sum(map(len, after.values)) > max(settings.record_bytes_max, sum(map(len, known.values)))

@@ -18,7 +18,7 @@ from kvstore.node import config
 from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX
 from kvstore.partitioning.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import RECORD_BYTES_MAX, SIBLINGS_MAX
-from kvstore.replication.write_rules import FOLDED_LIMIT_FACTOR
+from kvstore.replication.write_rules import MERGED_LIMIT_FACTOR
 from kvstore.server.http.bodies import WAIT_S_MAX
 from kvstore.server.http.connection import HEAD_BYTES_MAX, HEADERS_MAX
 from kvstore.transactions.messages import DURATION_MS_MAX, OPERATIONS_MAX
@@ -51,7 +51,7 @@ SIZES = {
     "element of a CRDT set, register in a map": [f"{limits.ELEMENT_BYTES_MAX // KIB} KiB"],
     "siblings of a key": [
         f"{SIBLINGS_MAX}",
-        f"{SIBLINGS_MAX * FOLDED_LIMIT_FACTOR:,}",
+        f"{SIBLINGS_MAX * MERGED_LIMIT_FACTOR:,}",
         f"{RECORD_BYTES_MAX // MIB} MiB",
         f"{limits.RECORD_BYTES_MAX // MIB} MiB",
     ],

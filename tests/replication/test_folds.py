@@ -1,25 +1,23 @@
-"""A value that a client has deleted or replaced does not return through a fold, and a fold loses no value."""
+"""No write stores a merged value. The folds that release 1.0 has made lose no value, and bring back none."""
 
 import asyncio
 from random import Random
 
 import pytest
 
-from kvstore.crdt.merge_functions import merger
-from kvstore.crdt.merge_functions.functions import lines
-from kvstore.errors import PreconditionFailed
+from kvstore.errors import PreconditionFailed, SiblingsExceeded
+from kvstore.replication import write_rules
+from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.testing import SimCluster
-from tests.support.leaderless.cluster import LeaderlessCluster
-from tests.support.node.carts import N1, N2, N3
+from tests.support.old_folds import SURPLUS, fold_as_release_1_0
 from tests.support.seeds import heavy_after
 
 BOTH_MODES = pytest.mark.parametrize("mode", ["multileader", "leaderless"])
-SURPLUS = 8
 
 
 @pytest.fixture
-def early_folds(monkeypatch):
-    monkeypatch.setattr(merger, "SURPLUS_SIBLINGS", SURPLUS)
+def old_folds(monkeypatch):
+    fold_as_release_1_0(monkeypatch)
 
 
 def lists(mode, **options):
@@ -41,9 +39,44 @@ def lines_at(db, **options):
     return set((db.get("list", **options) or b"").split())
 
 
+@pytest.mark.detects("merged-values-are-not-stored")
+@BOTH_MODES
+def test_deletes_on_both_sides_of_a_cut_hold_however_much_each_side_adds(mode):
+    with lists(mode) as cluster:
+        london, _, tokyo = everywhere = sites(cluster)
+        tea, jam = london.put("list", b"tea\n", write="all"), tokyo.put("list", b"jam\n", write="all")
+
+        cluster.partition(["n3"])
+        london.delete("list", context=tea)
+        tokyo.delete("list", context=jam, write=1)
+        new = add(london, "london", 70) | add(tokyo, "tokyo", 70, write=1)
+        cluster.heal()
+        cluster.settle()
+
+        assert [lines_at(db) for db in everywhere] == [new] * 3
+
+
+@BOTH_MODES
+def test_a_key_at_its_limit_refuses_a_put_until_an_update_has_replaced_its_siblings(mode, monkeypatch):
+    monkeypatch.setattr(write_rules, "MERGED_LIMIT_FACTOR", 1)
+    with lists(mode) as cluster:
+        db = cluster.client()
+        added = add(db, "line", SIBLINGS_MAX)
+
+        with pytest.raises(SiblingsExceeded, match="`update`"):
+            db.put("list", b"more\n")
+        db.update("list", lambda value: value + b"more\n")
+        db.put("list", b"last\n")
+
+        assert lines_at(db) == {b"more", b"last", *added}
+
+
+# ── folds of release 1.0 ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
 @pytest.mark.detects("folds-are-corrected")
-@pytest.mark.parametrize("old", [8, 100])
-def test_a_delete_holds_however_much_the_other_side_of_a_cut_adds(old):
+@pytest.mark.parametrize("old", [4, 20])
+def test_a_delete_holds_however_much_the_other_side_of_a_cut_adds(old, old_folds):
     with lists("multileader") as cluster:
         london, _, tokyo = everywhere = sites(cluster)
         add(london, "old", old)
@@ -51,7 +84,7 @@ def test_a_delete_holds_however_much_the_other_side_of_a_cut_adds(old):
 
         cluster.partition(["n3"])
         tokyo.delete("list", context=tokyo.read("list"))
-        new = add(london, "london", 150) | add(tokyo, "tokyo", 70)
+        new = add(london, "london", 30) | add(tokyo, "tokyo", 10)
         cluster.heal()
         cluster.settle()
 
@@ -59,7 +92,7 @@ def test_a_delete_holds_however_much_the_other_side_of_a_cut_adds(old):
 
 
 @pytest.mark.detects("corrections-contain-other-folds")
-def test_sites_that_fold_the_same_values_lose_none(early_folds):
+def test_sites_that_fold_the_same_values_lose_none(old_folds):
     with lists("multileader") as cluster:
         london, _, tokyo = everywhere = sites(cluster)
         shared = add(london, "shared", SURPLUS)
@@ -73,7 +106,7 @@ def test_sites_that_fold_the_same_values_lose_none(early_folds):
         assert [lines_at(db) for db in everywhere] == [shared | new] * 3
 
 
-def test_sites_that_have_each_folded_what_the_other_deleted_stop_correcting(early_folds):
+def test_sites_that_have_each_folded_what_the_other_deleted_stop_correcting(old_folds):
     with lists("multileader") as cluster:
         london, _, tokyo = everywhere = sites(cluster)
         first, second = london.put("list", b"first\n"), london.put("list", b"second\n")
@@ -93,7 +126,7 @@ def test_sites_that_have_each_folded_what_the_other_deleted_stop_correcting(earl
 
 @pytest.mark.detects("folds-go-with-their-parts")
 @BOTH_MODES
-def test_a_context_from_before_a_fold_removes_it(mode, early_folds):
+def test_a_context_from_before_a_fold_removes_it(mode, old_folds):
     with lists(mode) as cluster:
         db = cluster.client()
         add(db, "old", SURPLUS)
@@ -107,7 +140,7 @@ def test_a_context_from_before_a_fold_removes_it(mode, early_folds):
 
 @pytest.mark.detects("partly-covered-folds-refuse")
 @BOTH_MODES
-def test_a_context_that_covers_a_part_of_a_fold_is_refused(mode, early_folds):
+def test_a_context_that_covers_a_part_of_a_fold_is_refused(mode, old_folds):
     with lists(mode) as cluster:
         db = cluster.client()
         version = db.put("list", b"mine\n")
@@ -123,7 +156,7 @@ def test_a_context_that_covers_a_part_of_a_fold_is_refused(mode, early_folds):
 
 
 @BOTH_MODES
-def test_an_update_begins_again_if_what_it_has_read_was_folded(mode, early_folds):
+def test_an_update_begins_again_if_what_it_has_read_was_folded(mode, old_folds):
     with lists(mode) as cluster:
         db, other = cluster.client(), cluster.client()
         db.put("list", b"mine\n")
@@ -150,7 +183,7 @@ async def replace_in_batch(db):
     [lambda db: db.delete("list"), lambda db: db.put("list", b"new\n", replace=True), replace_in_batch],
     ids=["delete", "replace", "batch"],
 )
-def test_a_write_without_a_condition_succeeds_on_a_key_that_is_folded_all_the_time(mode, overwrite, early_folds):
+def test_a_write_without_a_condition_succeeds_on_a_key_that_is_folded_all_the_time(mode, overwrite, old_folds):
     with lists(mode) as cluster:
         db, other = cluster.async_client(), cluster.async_client()
         is_done = asyncio.Event()
@@ -175,7 +208,7 @@ def test_a_write_without_a_condition_succeeds_on_a_key_that_is_folded_all_the_ti
 
 @pytest.mark.detects("writers-have-not-seen-the-parts")
 @BOTH_MODES
-def test_the_version_of_a_put_beside_a_fold_replaces_only_that_put(mode, early_folds):
+def test_the_version_of_a_put_beside_a_fold_replaces_only_that_put(mode, old_folds):
     with lists(mode) as cluster:
         db = cluster.client()
         others = add(db, "other", SURPLUS + 1)
@@ -186,7 +219,7 @@ def test_the_version_of_a_put_beside_a_fold_replaces_only_that_put(mode, early_f
 
 
 @pytest.mark.detects("merges-drop-obsolete-folds")
-def test_a_leaderless_fold_goes_when_it_meets_the_delete_of_its_parts(early_folds):
+def test_a_leaderless_fold_goes_when_it_meets_the_delete_of_its_parts(old_folds):
     with lists("leaderless") as cluster:
         london, _, tokyo = sites(cluster)
         add(london, "old", SURPLUS, write=3)
@@ -200,25 +233,9 @@ def test_a_leaderless_fold_goes_when_it_meets_the_delete_of_its_parts(early_fold
         assert lines_at(london, read=3) == new
 
 
-@pytest.mark.detects("coordinators-look-before-folding")
-def test_a_leaderless_coordinator_does_not_fold_what_a_quorum_has_deleted(early_folds):
-    cluster = LeaderlessCluster(merger=merger.Merger(lines))
-    cluster.write(N1, b"k", b"old", needed=3)
-    old = cluster.settled_read(N1, b"k")
-    cluster.misses = N1
-    cluster.write(N3, b"k", None, old.context)
-    cluster.settle()
-
-    for number in range(SURPLUS):
-        cluster.write(N1, b"k", b"%d" % number)
-        cluster.settle()
-
-    assert b"old" not in b"".join(cluster.settled_read(N2, b"k").values)
-
-
 @BOTH_MODES
 @pytest.mark.parametrize("seed", heavy_after(1, range(6)))
-def test_random_cuts_lose_no_line_and_return_none(mode, seed, early_folds):
+def test_random_cuts_lose_no_line_and_return_none(mode, seed):
     """All sites add lines, and one of them deletes what it reads."""
     rng = Random(seed)
     added, deleted = set(), set()

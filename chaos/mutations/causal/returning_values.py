@@ -7,19 +7,21 @@ from typing import Any
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.clocks import causality
 from kvstore.clocks.causality import Context, Dot, Sibling, Versions
-from kvstore.core.ids import Millis, NodeId
+from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.crdt.merge_functions.merger import Merger
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.replication import write_rules
-from kvstore.replication.leaderless import early_writes, record_store
+from kvstore.replication.leaderless import record_store
 from kvstore.replication.leaderless import state as leaderless_state
 from kvstore.replication.leaderless.anti_entropy.horizon import Horizon as LeaderlessHorizon
-from kvstore.replication.multileader import corrections
+from kvstore.replication.multileader import corrections, writes
 from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.corrections import Corrections
+from kvstore.replication.multileader.effects import WriteRequested
 from kvstore.replication.multileader.horizon import Horizon as MultileaderHorizon
 from kvstore.replication.multileader.state import ReplicaState
+from kvstore.replication.write_rules import Proposal, Ruling
 from kvstore.storage.engine import DiskBatch
 
 
@@ -55,6 +57,20 @@ def _sweep_by_age(original: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
+def _store_merged_value(original: Callable[..., list[Ruling]]) -> Callable[..., list[Ruling]]:
+    def broken(state: ReplicaState, now: Instant, request: WriteRequested, proposals: list[Proposal]) -> list[Ruling]:
+        rulings = original(state, now, request, proposals)
+        key = proposals[0].command.key
+        known = state.table.known(key)
+        merger = state.settings.merger if len(known.siblings) > 2 else None
+        if merger and (fold := merger.build_fold(known.siblings, _keep_actor(state), now.wall)):
+            change = Change(key, fold, known.context)
+            state.step_log.write(state, change, state.settings.policy.after(known, change))
+        return rulings
+
+    return broken
+
+
 _merge_rule = partial(Rule, mode="merge")
 _multileader_rule = partial(Rule, mode="multileader")
 
@@ -79,10 +95,10 @@ RULES = (
         "A leaderless merge drops a fold if the other side has replaced all its parts.",
         replace_with(causality, "_has_replaced_parts", return_false),
     ),
-    _merge_rule(
-        "coordinators-look-before-folding",
-        "A leaderless coordinator fetches the records of other replicas before it folds siblings.",
-        replace_with(early_writes._Lookup, "awaited_peers", _find_none),
+    _multileader_rule(
+        "merged-values-are-not-stored",
+        "A leader does not store the merged value of siblings, which another leader may be deleting.",
+        wrap_with(writes, "_write", _store_merged_value),
     ),
     _multileader_rule(
         "folds-are-corrected",

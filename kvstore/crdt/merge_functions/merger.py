@@ -1,8 +1,8 @@
 """Merger: applies a merge function to the siblings of a key. If the function fails, the siblings stay as they are.
 
-A key must not grow with each put without a context, so a write replaces surplus siblings by a *fold*: a sibling with
-their merged value. No function can take a part out of that value again. So folds are made late and of old siblings, and
-a context that covers only some parts is refused (`replication/write_rules.py`).
+Only readers get the merged value. A stored one could bring back a value that another replica deletes at the same time,
+because no function can take a part out again. Releases up to 1.0 stored such values, called *folds*, in place of old
+siblings. A context that covers only some parts of a fold is refused (`replication/write_rules.py`).
 
 `MergeFunctionRegistry` has the functions of a node, and the reasons why others were refused.
 
@@ -16,22 +16,17 @@ standard library, nor a function that catches `BaseException` and continues.
 
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial, reduce
+from heapq import heappop, heappush
 from types import FrameType
 from typing import Any, Final
 
 import msgspec
 
 from kvstore.clocks.causality import (
-    Context,
     Dot,
     Sibling,
     Span,
-    Versions,
-    after_write,
     context_for_reader,
-    without_overwritten,
-    write_order,
 )
 from kvstore.clocks.encoding import decode, encode_merged, have_single_sibling
 from kvstore.core.errors import KvError, MergeFunctionMissing, UnknownMergeFunction
@@ -47,11 +42,6 @@ _FAILED_STEPS_MAX: Final = 10 * STEPS_MAX
 """After this many steps in failed merges, a function gets only `STEPS_MIN` …"""
 _STEPS_RECOVERED_PER_MS: Final = 30
 """… until the count has decreased again, by this many steps per millisecond."""
-
-SURPLUS_SIBLINGS: Final = 64
-"""If a key has more siblings than this, a write folds the older half."""
-_SURPLUS_BY_SIZE: Final = ((10, 32 << 10), (2, 1 << 20))
-"""It also does above one of these numbers of siblings and of bytes. Readers must merge the rest within the budget."""
 
 
 class Merger:
@@ -85,39 +75,11 @@ class Merger:
         shown = context_for_reader(known)
         return encode_merged(known.context, one, first_expiry, one.expires, None if shown == known.context else shown)
 
-    def fold_surplus(self, after: Versions, written: Dot, wall: Millis) -> Versions:
-        """Return the state after the write `written`, with surplus siblings folded; without any, `after` itself."""
-        fold = self.build_surplus_fold(after.siblings, written, Dot(written.actor, written.counter + 1), wall)
-        return after if fold is None else after_write(after, *fold)
-
-    def build_surplus_fold(
-        self, siblings: Sequence[Sibling], written: Dot, dot: Dot, wall: Millis
-    ) -> tuple[Sibling, Context] | None:
-        """Return a fold with the dot `dot` and the context that it replaces; None without a surplus, or if it fails.
-
-        The write `written` and the newest siblings stay apart, so that the context of a recent read covers all parts.
-        Expiring values stay apart, too, until they expire.
-        """
-        if not has_surplus([each.value for each in siblings]):
-            return None
-        newest = sorted(siblings, key=write_order, reverse=True)[: min(len(siblings), SURPLUS_SIBLINGS) // 2]
-
-        # A context that covers a write covers the earlier ones of its actor, too. So nothing may be folded that its
-        # actor has written after a value that stays apart.
-        first_apart: dict[int, int] = {}
-        for each in (*newest, *(each for each in siblings if each.expires or each.dot == written)):
-            first_apart[each.actor] = min(each.counter, first_apart.get(each.actor, each.counter))
-        surplus = [each for each in siblings if each.counter < first_apart.get(each.actor, each.counter + 1)]
-
-        shown = without_overwritten(tuple(siblings))
-        parts = [each for each in surplus if each in shown]
-        fold = self.build_fold(parts, dot, wall) if parts and len(surplus) > 1 else None
-        if fold is None:
-            return None
-        return fold, {each.actor: each.counter for each in sorted(surplus, key=lambda each: each.counter)}
-
     def build_fold(self, parts: Sequence[Sibling], dot: Dot, wall: Millis) -> Sibling | None:
-        """Return a sibling with this dot and the merged value of the parts; None if the merge fails."""
+        """Return a sibling with this dot and the merged value of the parts; None if the merge fails.
+
+        It serves only to correct a fold that a node of 1.0 has made (`multileader/corrections.py`).
+        """
         one = self._merge_siblings(parts, wall)
         if one is None:
             return None
@@ -164,16 +126,6 @@ class Merger:
             return None
         self.merges += 1
         return value
-
-
-def has_surplus(values: Sequence[bytes | None]) -> bool:
-    """Return whether siblings with these values are so many that a write folds the older ones."""
-    if len(values) <= 2:
-        return False  # the usual case
-    size = sum(len(value or b"") for value in values)
-    return len(values) > SURPLUS_SIBLINGS or any(
-        len(values) > count and size > most for count, most in _SURPLUS_BY_SIZE
-    )
 
 
 # ── functions of a node ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -307,12 +259,17 @@ def merged(function: MergeFunction, steps: InstructionBudget, one: bytes, other:
 
 
 def merged_all(function: MergeFunction, steps: InstructionBudget, values: Iterable[bytes]) -> bytes:
-    """Merge several values, one after the other. Raises Failed.
+    """Merge several values. Raises Failed.
 
-    Short values come first: usually one is long, and so it is merged only once. The order depends only on the values,
-    so that all nodes use the same one, whatever the dots are.
+    The two shortest always come next, so that long ones are merged only a few times, even among a thousand. The order
+    depends only on the values, so that all nodes use the same one, whatever the dots are.
     """
-    return reduce(partial(merged, function, steps), sorted(values, key=lambda value: (len(value), value)))
+    waiting = sorted((len(value), value) for value in values)
+    while len(waiting) > 1:
+        (_, one), (_, other) = heappop(waiting), heappop(waiting)
+        both = merged(function, steps, one, other)
+        heappush(waiting, (len(both), both))
+    return waiting[0][1]
 
 
 def bytes_max(one: bytes, other: bytes) -> int:

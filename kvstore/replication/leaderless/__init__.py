@@ -33,8 +33,8 @@ replaced, so they would not report them.
 To update a CRDT (`kvstore.crdt`), a coordinator joins all siblings, applies the update, and replaces them with the
 result (`crdt_updates.py`). Everything else treats such values like any other.
 
-Replicas use merge functions (`crdt/merge_functions`) only when a key has many siblings. The replica that accepts a
-write merges the siblings that the write did not replace. Readers get one value from the node.
+Replicas store and exchange the siblings even if there is a merge function (`crdt/merge_functions`). Readers
+get one value from the node.
 
 A crash never loses what a replica has acknowledged, because its log entry is on disk before `Stored` leaves. Other
 replicas may still have what it sent before that, so it writes as a new actor afterwards (`clocks/causality.py`).

@@ -8,7 +8,6 @@ from kvstore.clocks.causality import (
     Context,
     Versions,
     as_single_writes,
-    covers,
     includes,
     lacks_named_write,
 )
@@ -24,7 +23,6 @@ from kvstore.core.errors import (
     NotReady,
 )
 from kvstore.core.ids import Instant
-from kvstore.crdt.merge_functions.merger import has_surplus
 from kvstore.data_model.commands import Command, Kind
 from kvstore.replication.leaderless.crdt_updates import has_expired, hides_content
 from kvstore.replication.leaderless.state import ReplicaState
@@ -100,8 +98,6 @@ def keys_to_fetch(state: ReplicaState, now: Instant, proposals: list[Proposal]) 
         if settings.merges and (has_expired(known, wall) or (are_all_up and hides_content(known, certain))):
             # With None, the write waits for the records of all replicas that are up.
             missing.append((command.key, None))
-        elif settings.merger is not None and _will_fold(command, context, known):
-            missing.append((command.key, None))
         elif needs_all and not includes(known.context, context):
             # `early_writes.py` waits only for writes that are named singly.
             missing.append((command.key, as_single_writes(context)))
@@ -109,12 +105,6 @@ def keys_to_fetch(state: ReplicaState, now: Instant, proposals: list[Proposal]) 
         elif not (settings.merges or settings.lww) and lacks_named_write(known, context):
             missing.append((command.key, context))
     return missing
-
-
-def _will_fold(command: Command, context: Context, known: Versions) -> bool:
-    """Return whether a write leaves surplus siblings."""
-    left = [each.value for each in known.siblings if not covers(context, each.dot)]
-    return command.kind != _EDIT and has_surplus([*left, command.value])
 
 
 def check_has_seen_values(state: ReplicaState, proposals: list[Proposal]) -> None:

@@ -4,7 +4,7 @@ A write replaces the dots that its client has seen. But a value can get a second
 
     twin   A client has retried the write at another leader. If a leader has applied one attempt, and that is gone, it
            removes the other. Of an update of a CRDT it removes what went to a place that has been emptied since.
-    fold   Another leader has merged the value with others (`crdt/merge_functions/merger.py`). A leader that gets the
+    fold   A leader of 1.0 has merged the value with others (`crdt/merge_functions/merger.py`). A leader that gets the
            fold has applied all its parts. If the fold has more than is left of them, it folds those again.
 
 Only the leaders that have applied the replacement in time can know this. So they do not just drop the copy: they make

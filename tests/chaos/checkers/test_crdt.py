@@ -51,14 +51,13 @@ def test_a_counter_is_nothing_else(value: int | None) -> None:
     assert verdict.answer is Answer.INVALID and "no subset of 2 more adds" in str(verdict)
 
 
-@pytest.mark.parametrize(("count", "answer", "excused"), [(10, Answer.INVALID, 0), (11, Answer.VALID, 1)])
-def test_a_taken_element_may_return_only_in_a_fold(count, answer, excused) -> None:
-    elements = tuple(map(str, range(count)))
+def test_a_taken_element_may_not_return_however_long_its_list_is() -> None:
+    elements = tuple(map(str, range(100)))
     history = HistoryBuilder()
     for element in elements:
         history = history("include", (element, *ALWAYS), False)
     verdict = crdt.check_final(history("take", (("0",), *ALWAYS)).histories, {"k": elements})
-    assert (verdict.answer, len(verdict.excused)) == (answer, excused)
+    assert (verdict.answer, len(verdict.excused)) == (Answer.INVALID, 0)
 
 
 def shopped(*, again: bool = False) -> HistoryBuilder:

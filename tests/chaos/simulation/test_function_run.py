@@ -1,9 +1,6 @@
 """Whole runs of a keyspace with a merge function: a few seeds, every kind of call."""
 
-from collections.abc import Sequence
 from dataclasses import replace
-from itertools import count
-from typing import Any
 
 import pytest
 
@@ -12,9 +9,6 @@ from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, run_seed
 from chaos.workloads.merge_function import FUNCTION, elements_in
-from kvstore.clocks.causality import Sibling
-from kvstore.crdt.merge_functions import merger
-from kvstore.crdt.merge_functions.merger import Merger, has_surplus
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 from tests.support.seeds import heavy_after
@@ -26,24 +20,6 @@ def test_a_run_with_faults_passes(seed: int) -> None:
         report = run_seed(seed, 5, mode="merge")
     assert report.valid, report.message
     assert report.seconds > 5, "it ended early"
-
-
-def test_replicas_agree_although_some_find_a_function_over_its_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A pile is merged by the one that takes a write, and others get that as a write: they do not merge again."""
-    merge, tries = Merger.build_surplus_fold, count()
-
-    def fails_sometimes(self: Merger, siblings: Sequence[Sibling], *rest: Any) -> Any:
-        return (
-            None if has_surplus([each.value for each in siblings]) and next(tries) % 2 else merge(self, siblings, *rest)
-        )
-
-    monkeypatch.setattr(merger, "SURPLUS_SIBLINGS", 2)
-    monkeypatch.setattr(Merger, "build_surplus_fold", fails_sometimes)
-    for seed in (1_000, 1_001, 1_002):
-        with forbid_nondeterminism():
-            report = run_seed(seed, 5, mode="merge")
-        assert report.valid, report.message
-    assert next(tries) > 5
 
 
 def test_every_kind_of_call_succeeds_without_faults() -> None:

@@ -1,5 +1,6 @@
 """The merger: readers get one value, siblings are reduced, and a failing function changes nothing."""
 
+import re
 import runpy
 import sys
 from random import Random
@@ -9,22 +10,19 @@ import pytest
 from kvstore.clocks.causality import (
     EMPTY_VERSIONS,
     Context,
-    Dot,
     Sibling,
     Versions,
     after_write,
     context_for_writer,
-    covers,
     merged,
 )
 from kvstore.clocks.encoding import decode, encode
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import Millis
-from kvstore.crdt.merge_functions.functions import lines, merge_function
+from kvstore.crdt.merge_functions.functions import json_union, lines, merge_function
 from kvstore.crdt.merge_functions.merger import (
     STEPS_MAX,
     STEPS_MIN,
-    SURPLUS_SIBLINGS,
     Failed,
     InstructionBudget,
     MergeFunctionRegistry,
@@ -115,7 +113,7 @@ class Replica:
         one = Sibling(self.actor, self.counter + 1, self.timestamp, value, self.actor, self.timestamp)
         after = after_write(self.known, one, context)
         seen = context_for_writer(after, one.dot)
-        self.known = self.merger.fold_surplus(after, one.dot, NOW)
+        self.known = after
         self.counter = self.known.context[self.actor]
         return seen
 
@@ -123,58 +121,15 @@ class Replica:
         return decode(self.merger.merge_for_reader(encode(self.known), NOW)).values
 
 
-def test_blind_writes_do_not_pile_up_and_none_is_lost() -> None:
-    replica = Replica(1)
-    for number in range(200):
-        replica.put(b"%03d" % number, {})
-        assert len(replica.known.siblings) <= SURPLUS_SIBLINGS
-    assert replica.values_read() == [b"".join(b"%03d\n" % number for number in range(200))]
-
-
-def test_a_write_beside_merged_siblings_replaces_only_its_own_value() -> None:
-    replica = Replica(1)
-    for number in range(SURPLUS_SIBLINGS):
-        replica.put(b"%d" % number, {})
-    seen = replica.put(b"mine", {})
-    assert len(replica.known.siblings) == 1 + SURPLUS_SIBLINGS // 2, "the fold, and the newer half"
-    assert not any(covers(seen, Dot(1, counter)) for counter in range(1, SURPLUS_SIBLINGS + 1)) and covers(
-        seen, Dot(1, SURPLUS_SIBLINGS + 1)
-    )
-    replica.put(b"better", seen)
-    assert set(replica.values_read()[0].split()) == {b"better", *(b"%d" % number for number in range(SURPLUS_SIBLINGS))}
-
-
-def test_values_that_expire_are_not_merged() -> None:
-    known = siblings(*(b"%d" % number for number in range(SURPLUS_SIBLINGS)))
-    brief = Versions({**known.context, 500: 1}, (*known.siblings, Sibling(500, 1, 0, b"brief", 7, 1, 2_000)))
-    after = after_write(brief, Sibling(600, 1, 999, b"new", 7, 99), {})
-    *_, kept, written, fold = Merger(lines).fold_surplus(after, Dot(600, 1), NOW).siblings
-    assert (kept.value, written.value, fold.dot, fold.expires) == (b"brief", b"new", (600, 2), 0)
-    assert b"brief" not in fold.value
-
-
-@pytest.mark.parametrize(("count", "size"), [(11, 4 << 10), (3, 400 << 10)])
-def test_large_values_are_folded_sooner(count, size) -> None:
-    replica = Replica(1)
-    for number in range(count):
-        assert len(replica.known.siblings) == number
-        replica.put(b"%d" % number + b"x" * size, {})
-    assert len(replica.known.siblings) == 1 + count // 2
-
-
-def test_siblings_that_cannot_be_merged_stay() -> None:
-    known = siblings(*(b"\xff%d" % number for number in range(SURPLUS_SIBLINGS + 1)))
-    assert Merger(lines).fold_surplus(known, known.siblings[0].dot, NOW) is known
-
-
-def test_concurrent_deletes_merge_into_one() -> None:
-    after = siblings(*([None] * (SURPLUS_SIBLINGS + 1)))
-    left = Merger(lines).fold_surplus(after, after.siblings[-1].dot, NOW)
-    assert [each.value for each in left.siblings] == [None] * (1 + SURPLUS_SIBLINGS // 2)
+@pytest.mark.parametrize(("function", "form"), [(lines, b"%d"), (json_union, b'{"%d": 1}')])
+def test_as_many_siblings_as_a_key_can_have_are_merged_within_the_budget(function, form) -> None:
+    known = siblings(*(form % number for number in range(1_000)))
+    (value,) = decode(Merger(function).merge_for_reader(encode(known), NOW)).values
+    assert set(re.findall(rb"\d+", value)) == {b"%d" % number for number in range(1_000)}
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_replicas_that_merge_siblings_independently_converge(seed: int) -> None:
+def test_replicas_converge_on_all_that_was_written(seed: int) -> None:
     """Blind writes, writes that have seen their own, and replicas that merge at random times."""
     rng = Random(seed)
     replicas, written = [Replica(actor) for actor in (1, 2, 3)], set()

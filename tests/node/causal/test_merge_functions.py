@@ -10,7 +10,7 @@ from kvstore.clocks.encoding import decode_context
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import NodeId
 from kvstore.crdt.merge_functions.functions import BUILT_IN, lines, merge_function
-from kvstore.crdt.merge_functions.merger import SURPLUS_SIBLINGS, MergeFunctionRegistry
+from kvstore.crdt.merge_functions.merger import MergeFunctionRegistry
 from kvstore.data_model.commands import Command, Kind, PutBatch, batch_of, decode_results, encode
 from kvstore.node.node import Node
 from kvstore.node.peers.identity import Identity
@@ -93,31 +93,28 @@ def test_a_function_that_hangs_leaves_siblings_and_the_node_keeps_running() -> N
     assert carts.read(N3, b"k").values == [b"milk"]
 
 
-def test_writers_without_contexts_never_run_into_the_limit_of_siblings() -> None:
+def test_a_key_may_have_more_siblings_than_without_a_function() -> None:
     carts = Merged()
     written = [b"%03d" % number for number in range(150)]
     for number, value in enumerate(written):
         carts.write(carts.names[number % 3], b"k", value)
     carts.run(500)
     assert len(carts.read(N1, b"k").siblings) == 1
-    replica = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
-    assert replica is not None and len(replica.state.known(b"k").siblings) <= SURPLUS_SIBLINGS
     assert carts.read(N2, b"k").values == [b"".join(value + b"\n" for value in written)]
 
 
-@pytest.mark.detects("merged-piles-take-dots", "writers-have-not-seen-the-pile")
+@pytest.mark.detects("writers-have-not-seen-the-pile")
 def test_a_write_beside_merged_siblings_replaces_nothing_that_it_has_not_seen() -> None:
     carts = Merged()
-    for number in range(SURPLUS_SIBLINGS):
+    for number in range(8):
         carts.write(N1, b"k", b"%d" % number)
     replica = carts.nodes[N1].replicas.leaderless_partition(carts.partition_id())
     assert replica is not None
     pile = replica.state.known(b"k").siblings
     seen = carts.context_after(N1, b"mine")
-    assert len(replica.state.known(b"k").siblings) == 1 + SURPLUS_SIBLINGS // 2
     assert not any(covers(seen, each.dot) for each in pile), "another replica may still have it as it was"
     carts.context_after(N1, b"better", seen)
-    assert set(carts.read(N1, b"k").values[0].split()) == {b"better", *(b"%d" % n for n in range(SURPLUS_SIBLINGS))}
+    assert set(carts.read(N1, b"k").values[0].split()) == {b"better", *(b"%d" % n for n in range(8))}
 
 
 def test_puts_encoded_by_columns_are_merged_as_well() -> None:
@@ -131,8 +128,6 @@ def test_puts_encoded_by_columns_are_merged_as_well() -> None:
     carts.run(500)
     for key in (b"a", b"b"):
         assert carts.read(N3, key).values == [b"".join(b"%02d\n" % number for number in range(40))]
-        replica = carts.nodes[N3].replicas.leaderless_partition(carts.partition_id())
-        assert replica is not None and len(replica.state.known(key).siblings) <= SURPLUS_SIBLINGS
 
 
 def test_multileader_keyspaces_merge_in_the_same_way() -> None:
@@ -147,9 +142,6 @@ def test_multileader_keyspaces_merge_in_the_same_way() -> None:
     cluster.run(1_000)
     for name in cluster.names:
         assert known(cluster, name, partition_id).values == [b"".join(b"%03d\n" % number for number in range(150))]
-        assert len(host(cluster, name, partition_id).state.known(b"k").siblings) <= 3 * SURPLUS_SIBLINGS, (
-            "each leader has its own pile"
-        )
     assert len({host(cluster, name, partition_id).state.record(b"k") for name in cluster.names}) == 1
 
 
@@ -159,10 +151,10 @@ def test_a_retry_beside_merged_siblings_gets_the_first_answer() -> None:
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
     cluster.run(300)
     partition_id = cluster.partition_id_of(b"k", "notes")
-    for number in range(1, SURPLUS_SIBLINGS + 1):
+    for number in range(1, 9):
         cluster.answer(N1, put(cluster, partition_id, b"%d" % number))
     first = cluster.sequence
-    both = [Command(first, Kind.PUT, b"k", b"%d" % SURPLUS_SIBLINGS), Command(first + 1, Kind.PUT, b"k", b"new")]
+    both = [Command(first, Kind.PUT, b"k", b"8"), Command(first + 1, Kind.PUT, b"k", b"new")]
     answer = cluster.answer(N1, WriteRequest(partition_id, encode(batch_of(77, 0, both))))
     assert isinstance(answer, Written), answer
     again, new = decode_results(answer.results)
