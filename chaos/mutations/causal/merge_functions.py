@@ -3,15 +3,13 @@
 from collections.abc import Iterable
 from functools import partial
 
-from chaos.mutations.patching import Rule, combine, replace_with
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with
 from kvstore.clocks.causality import Context, Dot, Versions
-from kvstore.crdt.merge_functions import merger
-from kvstore.crdt.merge_functions.functions import MergeFunction
-from kvstore.crdt.merge_functions.merger import InstructionBudget
+from kvstore.crdt.merge_functions.merge_tree import MergeTree, PartialResults
 from kvstore.replication.leaderless import plain_puts, writes
 
 
-def _return_last(function: MergeFunction, steps: InstructionBudget, values: Iterable[bytes]) -> bytes:
+def _return_last(self: MergeTree, values: Iterable[bytes]) -> bytes:
     return list(values)[-1]
 
 
@@ -25,7 +23,12 @@ RULES = (
     _merge_rule(
         "all-siblings-are-merged",
         "A merge function receives all siblings.",
-        replace_with(merger, "merged_all", _return_last),
+        replace_with(MergeTree, "merge", _return_last),
+    ),
+    _merge_rule(
+        "merges-continue",
+        "A merge that is too long for one turn continues at the next attempt, so that the key stays readable.",
+        replace_with(PartialResults, "add", do_nothing),
     ),
     _merge_rule(
         "writers-have-not-seen-the-pile",

@@ -92,8 +92,8 @@ def merge_function(
     are tested on them and on similar values. If the result of the function changes, it needs a new version. Raises
     ConfigError for an invalid name, version, form or sample.
 
-    If the function raises an exception, or executes over 100,000 lines and calls, readers get the siblings instead.
-    Avoid C code and catching `BaseException`, because the node cannot interrupt those.
+    If the function raises an exception, or executes over 100,000 lines and calls for two values, readers get the
+    siblings instead. Avoid C code and catching `BaseException`, because the node cannot interrupt those.
 
     >>> @merge_function("highest", form="json", samples=[1, 2])
     ... def highest(one, other):

@@ -17,8 +17,7 @@ from random import Random
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
-from kvstore.crdt.merge_functions.functions import Form, MergeFunction
-from kvstore.crdt.merge_functions.merger import (
+from kvstore.crdt.merge_functions.budget import (
     STEPS_MAX,
     Failed,
     InstructionBudget,
@@ -26,6 +25,7 @@ from kvstore.crdt.merge_functions.merger import (
     MergeTimedOut,
     merged,
 )
+from kvstore.crdt.merge_functions.functions import Form, MergeFunction
 
 _DERIVED_VALUES: Final = 20
 """Number of values derived from the samples."""

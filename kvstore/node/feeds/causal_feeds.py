@@ -48,6 +48,8 @@ class CausalFeed[P: CausalPartition](ABC):
         """`is_copy`: the feed is read for a new replica, which applies the merge function only if a watch asks."""
         self.partition: P = partition
         self._merger = None if is_copy else partition.merger
+        self._merged_bytes = 0
+        """Bytes of siblings that the present search has merged. They count as read, although their rows are small."""
         self._is_copy = is_copy
         self.holds_log = True
         """Whether a read makes the replica keep the entries after it for a while (`causal/reader_hold.py`)."""
@@ -80,14 +82,15 @@ class CausalFeed[P: CausalPartition](ABC):
         return Receipt(mode, self.partition.id, place.number, 0, self._me, index=self.end, stamp=self.timestamp)
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
-        """Yield the changes after a position. Raises FeedCompacted or Corruption."""
+        """Yield the changes after a position. Raises FeedCompacted, Corruption, or Overloaded during a long merge."""
         start = self.offset_in_log(position)
         batches = self._inherited_after(position) if start is None else self._log_after(*start)
-        read_bytes = 0
+        read_bytes = self._merged_bytes = 0
         for batch in batches:
             for _, row in batch.rows:
                 read_bytes += len(row)
-            yield batch._replace(ends_answer=True) if read_bytes >= READ_BYTES_MAX else batch
+            is_last = read_bytes + self._merged_bytes >= READ_BYTES_MAX
+            yield batch._replace(ends_answer=True) if is_last else batch
 
     def gap_after(self, position: Context) -> FeedCompacted | None:
         """Return the error of `after` if the feed does not reach back to a position."""
@@ -128,7 +131,9 @@ class CausalFeed[P: CausalPartition](ABC):
     def _row(self, key: bytes, record: bytes) -> tuple[bytes, msgspec.Raw]:
         """Return the row of a change, with one value if there is a merge function."""
         if record and self._merger is not None:
-            record = self._merger.merge_for_reader(record, self.partition.time_of(self.timestamp))
+            stored = record
+            record = self._merger.merge_for_reader(stored, self.partition.time_of(self.timestamp))
+            self._merged_bytes += 0 if record is stored else len(stored)
         return key, encode_row((key, record))
 
     @property

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.crdt.merge_functions.merger import InstructionBudget, OutOfSteps
+from kvstore.crdt.merge_functions.budget import InstructionBudget, OutOfSteps
 
 
 def in_a_loop(one: Any, other: Any) -> Any:

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.crdt.merge_functions.budget import bytes_max
 from kvstore.crdt.merge_functions.functions import (
     BUILT_IN,
     Form,
@@ -18,7 +19,6 @@ from kvstore.crdt.merge_functions.functions import (
     merge_function,
 )
 from kvstore.crdt.merge_functions.laws import check_laws
-from kvstore.crdt.merge_functions.merger import bytes_max
 
 CARTS = ({"milk": 1}, {"tea": 2, "milk": 3})
 Merge = Callable[[Any, Any], Any]

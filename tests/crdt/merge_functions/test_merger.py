@@ -19,16 +19,10 @@ from kvstore.clocks.causality import (
 from kvstore.clocks.encoding import decode, encode
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import Millis
+from kvstore.crdt.merge_functions.budget import STEPS_MAX, Failed
 from kvstore.crdt.merge_functions.functions import json_union, lines, merge_function
-from kvstore.crdt.merge_functions.merger import (
-    STEPS_MAX,
-    STEPS_MIN,
-    Failed,
-    InstructionBudget,
-    MergeFunctionRegistry,
-    Merger,
-    merged_all,
-)
+from kvstore.crdt.merge_functions.merge_tree import MergeTree, PartialResults
+from kvstore.crdt.merge_functions.merger import STEPS_MIN, MergeFunctionRegistry, Merger
 
 NOW = Millis(1_000)
 
@@ -64,7 +58,7 @@ def test_a_function_that_exits_does_not_end_the_node() -> None:
         raise SystemExit(1)
 
     with pytest.raises(Failed, match="raises SystemExit"):
-        merged_all(merge_function("leave")(leave), InstructionBudget(1_000), [b"a", b"b"])
+        MergeTree(merge_function("leave")(leave), PartialResults()).merge([b"a", b"b"])
 
 
 def test_the_lines_of_a_module_that_a_function_imports_are_not_counted(tmp_path, monkeypatch) -> None:
@@ -81,7 +75,7 @@ def test_the_lines_of_a_module_that_a_function_imports_are_not_counted(tmp_path,
     def first_call(*values):
         monkeypatch.delitem(sys.modules, "large_library", raising=False)
         merge = runpy.run_path(str(tmp_path / "lazy_merge.py"))["merge"]
-        return merged_all(merge_function("lazy")(merge), InstructionBudget(100), values)
+        return MergeTree(merge_function("lazy")(merge), PartialResults(), 100).merge(values)
 
     assert first_call(b"a", b"b") == b"b"
     with pytest.raises(Failed, match="does not terminate"):
