@@ -27,7 +27,7 @@ or may have compacted its log past the watch's position: the others deliver the 
 that only this replica had at that moment arrive later, by way of the others. So a source that has begun anew counts as
 complete, and may cover the gap of another, only when the watch has read a complete source to its end at least ten
 minutes later. Otherwise the watch could miss those writes. Cursors mark such a source, and a watch that resumes from
-one waits again.
+one waits again. No other source can replace one that owes the later state of a key (`merged_feeds.py`).
 
 When a replica moves, the feed of the new one continues that of an old one (`node/feeds/feed_copy.py`). So a leaderless
 request also has {actor: index} for the other sources of the partition that were read without a gap. A new replica that
@@ -66,6 +66,10 @@ REPLICA_SENT_KEY: Final = COMMANDS_OF_NEXT + 1
 """Entry of a leaderless position: how many records of the next log entry were sent."""
 BEGAN_ANEW_KEY: Final = -1
 """Entry of a leaderless position in a cursor: its source has begun anew, and may not replace another one yet."""
+DELIVERED_KEY: Final = -2
+"""The same: the largest timestamp that the watch had delivered of the partition. Release 1.0 has not written it."""
+OWES_KEY: Final = -3
+"""The same: a key may have an outdated state from this source, which only the source itself is sure to correct."""
 FEED_START: Final = encode_context({LOG: 0})
 """The position before the first write of a partition, in any mode."""
 FEED_BYTES_MAX: Final = 1 << 20
@@ -257,6 +261,8 @@ class Sources:
         """
         self.departed: set[Source] = set()
         """Those of the lost sources whose replicas have moved to other nodes."""
+        self._owing: set[Source] = set()
+        """Sources whose positions have `OWES_KEY`."""
         self._arriving: set[Source] = set()
         """Sources without a position, which may continue from those of the others."""
         self.failing: dict[Source, float] = {}
@@ -278,7 +284,7 @@ class Sources:
 
     def remove(self, source: Source) -> None:
         self.all.remove(source)
-        for each in (self.lost, self.departed, self._arriving):
+        for each in (self.lost, self.departed, self._owing, self._arriving):
             each.discard(source)
         self.failing.pop(source, None)
         self.oldest.pop(source, None)
@@ -306,10 +312,12 @@ class Sources:
         for source in sources:
             self._complete_from[source] = -inf
             self._arriving.discard(source)
+            self._owing.discard(source)
 
     def position_for(self, source: Source, positions: Mapping[Source, bytes], now: float) -> bytes:
         """Return the position for the next request to a source; the module describes that of a leaderless one."""
         partition, node = source
+        self._owing.discard(source)
         if not node or (source not in positions and self._complete_from[source] != inf):
             return positions.get(source, b"")
 
@@ -322,11 +330,16 @@ class Sources:
             at = decode_context(position)
             if at.pop(BEGAN_ANEW_KEY, 0) and self._complete_from.get(each, inf) == inf:
                 self._complete_from[each] = now + PROPAGATION_S
+            at.pop(DELIVERED_KEY, None)
+            if at.pop(OWES_KEY, 0):
+                self._owing.add(each)
             if each == source:
                 own = at
             elif not self._has_begun_anew(each):
                 others[at[ACTOR_KEY]] = max(at[LOG], others.get(at[ACTOR_KEY], 0))
 
+        if source in self._owing:  # a rebuilt replica would continue from the others, and so hide the loss
+            return encode_context(own)
         if others and not own:
             self._arriving.add(source)
         return encode_context(others | own) if others or own else b""
@@ -382,6 +395,13 @@ class Sources:
         `outage_s`, because it keeps its log across a restart.
         """
         for source in sorted(self.lost):
+            if source in self._owing:
+                self.lost &= self.departed
+                raise FeedCompacted(
+                    f"{source[1]} has sent a state of a key that may be outdated, and has lost its feed since",
+                    group=source[0],
+                )
+
             others = [each for each in self.all if each[0] == source[0] and each not in self.lost]
             if not self._arriving.isdisjoint(others) and source in self.departed:
                 continue  # a new replica may still continue from its position

@@ -5,10 +5,12 @@ covers writes that are not in its feed. So the dots of the siblings are recorded
 """
 
 from collections.abc import Callable
+from itertools import islice
 from typing import Final
 
 from kvstore.clocks.causality import Context, Versions, includes
 from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
+from kvstore.core.ids import PartitionId
 
 BLOCK_WRITES: Final = 2_048
 RECENT_BLOCKS_MAX: Final = 10_000
@@ -36,17 +38,22 @@ class SeenWrites:
 
 
 class RecentWrites:
-    """Merges the feeds of all replicas for a watch. What it has forgotten is delivered again, and never skipped."""
+    """The states that a watch has delivered lately. What it has forgotten is delivered again, and never skipped."""
 
     def __init__(self) -> None:
         self._writes = SeenWrites()
         self._contexts: dict[bytes, Context] = {}
         """The context of the last delivered state of each recent key."""
-        self._states: dict[bytes, Versions] = {}
+        self._states: dict[bytes, tuple[Versions, PartitionId]] = {}
         """The most recent of these states."""
         self._value_bytes = 0
+        self.forgotten: dict[PartitionId, int] = {}
+        """The largest timestamp in the states that were dropped."""
 
-    def to_deliver(self, key: bytes, state: Versions, *, is_crdt: bool) -> list[Versions]:
+    def has_state(self, key: bytes) -> bool:
+        return key in self._states
+
+    def to_deliver(self, partition_id: PartitionId, key: bytes, state: Versions, *, is_crdt: bool) -> list[Versions]:
         """Return the events for a state that a replica reports.
 
         Two replicas may each have a write that the other lacks: both states are delivered, and then the merged one.
@@ -62,28 +69,34 @@ class RecentWrites:
                 return []
 
             # A replica that has missed this write was read first. The key must still end with the later state.
-            # If that is not remembered, it counts as new again when this replica reports it.
+            # If that is not remembered, `merged_feeds.py` reads it.
             if key in self._states:
-                return [state, self._states[key]]
+                return [state, self._states[key][0]]
 
-        self._remember(key, state)
-        return [state]
-
-    def _remember(self, key: bytes, state: Versions) -> None:
         self._forget_key(key)
         self._contexts[key] = state.context
-        self._states[key] = state
+        self._states[key] = state, partition_id
         self._value_bytes += _value_bytes(state)
+        return [state]
 
-        if len(self._contexts) > RECENT_KEYS_MAX:
-            self._forget_key(next(iter(self._contexts)))
+    def trim(self) -> None:
+        """Drop the oldest keys and states beyond the limits. Within a page, `has_state` must stay true."""
+        for key in list(islice(self._contexts, max(0, len(self._contexts) - RECENT_KEYS_MAX))):
+            del self._contexts[key]
+            if key in self._states:
+                self._drop_state(key)
         while self._value_bytes > RECENT_VALUE_BYTES_MAX:
-            self._value_bytes -= _value_bytes(self._states.pop(next(iter(self._states))))
+            self._drop_state(next(iter(self._states)))
+
+    def _drop_state(self, key: bytes) -> None:
+        state, partition_id = self._states.pop(key)
+        self._value_bytes -= _value_bytes(state)
+        self.forgotten[partition_id] = max(newest_timestamp(state), self.forgotten.get(partition_id, 0))
 
     def _forget_key(self, key: bytes) -> None:
         self._contexts.pop(key, None)
         if key in self._states:
-            self._value_bytes -= _value_bytes(self._states.pop(key))
+            self._value_bytes -= _value_bytes(self._states.pop(key)[0])
 
     def forget(self, is_affected: Callable[[bytes], bool]) -> None:
         """Let the writes of some partitions count as new again, because their events may have been discarded."""
@@ -95,3 +108,7 @@ class RecentWrites:
 
 def _value_bytes(state: Versions) -> int:
     return sum([len(each.value or b"") for each in state.siblings])
+
+
+def newest_timestamp(state: Versions) -> int:
+    return max([each.timestamp for each in state.siblings], default=0)

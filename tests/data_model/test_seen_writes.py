@@ -12,7 +12,11 @@ def written(counter, actor=1):
 
 def delivered(*states, is_crdt=False):
     recent = RecentWrites()
-    return [each for state in states for each in recent.to_deliver(b"k", state, is_crdt=is_crdt)]
+    events = []
+    for state in states:
+        events += recent.to_deliver(1, b"k", state, is_crdt=is_crdt)
+        recent.trim()
+    return events
 
 
 def test_a_write_is_new_only_once_whichever_source_delivers_it():

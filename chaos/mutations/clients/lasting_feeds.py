@@ -11,6 +11,8 @@ from kvstore.client.recipes.mirror_state import MirrorState
 from kvstore.clocks.encoding import decode_context
 from kvstore.core.format_levels import COPIED_LOSERS, SERVED_LEVEL
 from kvstore.core.ids import Millis, PartitionId
+from kvstore.data_model.change_feed import Sources
+from kvstore.data_model.merged_feeds import MergedFeeds
 from kvstore.data_model.seen_writes import RecentWrites, SeenWrites
 from kvstore.node.causal.reader_hold import ReaderHold
 from kvstore.node.feeds import feed_copy
@@ -41,6 +43,18 @@ def _leave_out_the_present(additions: Callable[..., Any]) -> Callable[..., Any]:
     return lambda *arguments: (each for each in additions(*arguments) if min(decode_context(each.position)) < 0)
 
 
+def _check_no_keys(keys_to_check: Callable[..., list[bytes]]) -> Callable[..., list[bytes]]:
+    return lambda *arguments: keys_to_check(*arguments)[:0]
+
+
+def _ignore_debts(pop_restartable: Callable[..., Any]) -> Callable[..., Any]:
+    def pop(self: Sources, *arguments: object) -> Any:
+        self._owing.clear()
+        return pop_restartable(self, *arguments)
+
+    return pop
+
+
 _rule = partial(Rule, mode="leaderless")
 
 RULES = (
@@ -58,6 +72,16 @@ RULES = (
         "late-writes-come-not-last",
         "After such a write, a watch delivers the later state again.",
         wrap_with(RecentWrites, "to_deliver", _deliver_only_the_first),
+    ),
+    _rule(
+        "old-states-are-checked",
+        "A watch reads the key of a state that may be older than one which it has delivered and forgotten.",
+        wrap_with(MergedFeeds, "keys_to_check", _check_no_keys),
+    ),
+    _rule(
+        "owing-sources-leave-a-gap",
+        "A watch reports a gap if it loses a replica that has sent an old state, and not yet the later one.",
+        wrap_with(Sources, "pop_restartable", _ignore_debts),
     ),
     _rule(
         "copies-have-missed-writes",

@@ -290,7 +290,7 @@ class AsyncGroupWatch[V](AsyncWatch[V]):
         self._events.clear()
         self._events.extend(kept)
 
-        self._recent_writes.forget(lambda key: partition_id_of(key) in partition_ids)
+        self._merged_feeds.forget(partition_ids, partition_id_of)
         self._scanned = {
             partition_id: key for partition_id, key in self._scanned.items() if partition_id not in partition_ids
         }
