@@ -4,7 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from kvstore.clocks import running_time
 from kvstore.clocks.hybrid_clock import HybridClock, wall_of
+from kvstore.clocks.running_time import RunningTime
+from kvstore.node.leader.group import partition_group, proposals
 from kvstore.node.multileader.home_clock import HomeClock
 from kvstore.node.peers import peer_clocks
 from kvstore.node.peers.peer_clocks import PeerClocks
@@ -15,6 +18,31 @@ def _ignore_peers_that_are_down(choose_reference: Callable[..., Any]) -> Callabl
 
 
 RULES = (
+    Rule(
+        "time-does-not-stand-still",
+        "In leader mode, the time runs on from a timestamp that is far ahead of the wall clock.",
+        replace_with(RunningTime, "on_logged", do_nothing),
+    ),
+    Rule(
+        "running-time-is-logged",
+        "A time that is ahead of the wall clock is logged without writes, too.",
+        replace_with(partition_group, "LOG_INTERVAL_MS", 10**9),
+    ),
+    Rule(
+        "running-time-stops-without-logs",
+        "A node that sees no log advance does not get ahead of the others.",
+        replace_with(running_time, "UNLOGGED_MS_MAX", 10**9),
+    ),
+    Rule(
+        "heartbeats-carry-the-running-time",
+        "A node takes the time of leader mode from a peer that is further.",
+        replace_with(RunningTime, "on_heartbeat", do_nothing),
+    ),
+    Rule(
+        "expiry-dates-follow-the-running-time",
+        "A date of expiry is not reached early by a time that is ahead of the wall clock.",
+        replace_with(proposals, "with_converted_dates", lambda out, group, write: write),
+    ),
     Rule(
         "steps-use-the-peers-time",
         "No step uses a wall clock that is far ahead of most peers.",

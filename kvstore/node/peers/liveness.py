@@ -17,6 +17,7 @@ from typing import Final
 
 from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX
 from kvstore.clocks.remote_clock import RemoteClock
+from kvstore.clocks.running_time import RunningTime
 from kvstore.core import format_levels
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
 from kvstore.node.peers.failure_detector import PhiAccrualDetector
@@ -150,6 +151,7 @@ class Liveness:
         self.identity = identity
         self.leader_zone = leader_zone
         self.clocks = PeerClocks(clock_ahead_ms_max)
+        self.running_time = RunningTime(clock_ahead_ms_max, heartbeat_ms)
         self.disk_history = disk_history
         """History of this node's disk; None if none is kept."""
         self.holds_level = False
@@ -293,6 +295,7 @@ class Liveness:
             disk_condition=self.disk_condition,
             is_disk_full=self.is_disk_full,
             lacks_feeds=self.lacks_feeds,
+            running_time=self.running_time.for_peer(now, now.wall + self.clocks.correction_ms + known.clock_ahead_ms),
             monotonic=now.monotonic,
             echo=known.monotonic_clock.at(now.monotonic),
             leader_zone=self.leader_zone,
@@ -605,6 +608,10 @@ class Liveness:
         up = [-peer.clock_ahead_ms for peer in self.peers.values() if peer.up]
         known = [-peer.clock_ahead_ms for peer in self.peers.values() if peer.up or peer.boot]
         return max(self.clocks.correction_ms, min(_exceeded_by_most(up), _exceeded_by_most(known)))
+
+    def time_ahead_ms(self, now: Instant) -> int:
+        """Return how far the time of leader mode is ahead of the wall clock, outside a step."""
+        return self.running_time.distance_ms(self.clocks.corrected(now))
 
     def clock_behind_ms(self) -> int:
         """Return the milliseconds by which this node's clock is behind most peers that are up; 0 if it is not."""

@@ -12,6 +12,7 @@ members.py            the members of the cluster, and the replicas that move
 splits.py             the split of a keyspace: how long its pause lasts, and whether it was cancelled lately
 held_feeds.py         consumer groups for which a keyspace keeps much of its feed
 short_feeds.py        keyspaces whose change feeds are shorter than their retention
+time_ahead.py         how far the time of leader mode is ahead of the wall clock
 health.py             the problems that keep a node from being healthy
 overload.py           says that requests wait or are refused
 leader_zone.py        why the setting for the zone of the leaders has no effect

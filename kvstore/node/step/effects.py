@@ -131,6 +131,8 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """Whether the sender lacks past writes that another replica has, so that others should lead in its place."""
     is_disk_full: bool = False
     """`disk_condition` does not show that if the disk has also stalled, as it does when its reserve is used up."""
+    running_time: Millis = Millis(0)
+    """The time of leader mode, if it may be ahead of the receiver's wall clock (`clocks/running_time.py`); else 0."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

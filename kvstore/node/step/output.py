@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from kvstore.core.ids import Instant, NodeId, PartitionId, RaftGroupId, ReplicaSetId
+from kvstore.core.ids import Instant, Millis, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.step.effects import Addressed, Effects, LostKey, PeerMessage
 from kvstore.node.step.requests import Answer
@@ -68,6 +68,13 @@ class StepOutput(msgspec.Struct, eq=False):
     """The extension of the timeouts that this step checks (`peers/timeout_extension.py`)."""
     proposed_rows: int = 0
     """The work of applying the entries that this step has proposed (`leader/group/apply_budget.py`)."""
+    leader_ahead_ms: int = 0
+    """How far the time of leader mode is ahead of `now`, after a clock was wrong (`clocks/running_time.py`)."""
+
+    @property
+    def leader_wall(self) -> Millis:
+        """The time by which partitions in leader mode stamp writes and expire values."""
+        return Millis(self.now.wall + self.leader_ahead_ms)
 
     @property
     def rows(self) -> DiskBatch:

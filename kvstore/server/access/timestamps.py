@@ -32,6 +32,9 @@ def ms_ahead(node: "Node", wall: Millis, timestamp: int) -> int:
 
 def check_reached(node: "Node", wall: Millis, timestamp: int) -> None:
     """Raise NotReady, which clients retry, if no node's clock has reached a timestamp. Raises ClockTooFarAhead."""
+    running_time = node.liveness.running_time
+    if running_time.is_running:  # the latest timestamps are those of the logs, not of any wall clock
+        wall = max(wall, running_time.logged)
     if ahead_ms := ms_ahead(node, wall, timestamp):
         raise NotReady(
             f"the time of the request is {ahead_ms:,} ms ahead of the clocks of the nodes; nothing was done: try again "

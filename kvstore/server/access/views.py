@@ -20,7 +20,7 @@ from kvstore.v1 import admin_pb2, ring_pb2
 PUBLIC_STATUS: Final = frozenset({
     "node", "cluster", "timeline", "zone", "incarnation", "founded", "ready", "healthy", "epoch", "leads", "replicas",
     "requests_open", "bytes_open", "storage_bytes", "storage_bytes_max", "clock_ahead_ms", "peers", "hints", "hedged",
-    "scrub", "conflicts", "transactions", "format_level", "unlisted", "keyspaces", "members",
+    "time_ahead_ms", "scrub", "conflicts", "transactions", "format_level", "unlisted", "keyspaces", "members",
     "takes_backups", "leader_zone", "version", "archive_bytes", "has_expired_certificate", "emptied",
     "partitions_lacking_replicas", "operations", "call_durations", "storage_free_bytes", "storage_file_bytes", "redis",
     "undelivered",

@@ -23,6 +23,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
+from kvstore.clocks.running_time import LOG_INTERVAL_MS
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
 from kvstore.core.ids import Index, Millis, NodeId, PartitionId, RaftGroupId
 from kvstore.data_model.log_entries import ControlCommand, Entry, LogPosition, Seal
@@ -221,7 +222,7 @@ class PartitionGroup(RaftGroup):
         wait_ms = 0
         is_catching_up = self._is_catching_up
         if self._state is not None and not is_catching_up:
-            wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.now.wall)
+            wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.leader_wall)
         # An only voter is elected without any message, so no peer may have confirmed this node's clock yet.
         if self.is_single_replica and self._liveness.awaits_clock_check:
             wait_ms = CLOCK_CHECK_POLL_MS
@@ -284,6 +285,8 @@ class PartitionGroup(RaftGroup):
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
 
+        if self._state is not None and self._state.log_time > (time := self._liveness.running_time).logged:
+            time.on_logged(self._state.log_time, out.now)
         if self.changes.end:  # an entry with control commands was proposed
             self.changes.on_applied(out)
         if self.queues.blocked or self.one_phase_commits.blocked:
@@ -313,7 +316,7 @@ class PartitionGroup(RaftGroup):
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """At every heartbeat of a leader: drop locks and waiting requests whose clients have given up.
 
-        Return whether other requests can continue.
+        Return whether other requests can continue, or the time has to be logged.
         """
         self.proposals.drop_closed(is_open)
         self.reads.drop_closed(is_open)
@@ -321,13 +324,18 @@ class PartitionGroup(RaftGroup):
         can_continue |= self.queues.on_heartbeat(out, is_open)
         if can_continue and self.one_phase_commits.blocked:
             self.resume_blocked(out.now.monotonic)
+
+        # No wall clock tells a node that restarts this time, so it has to find it in the log.
+        if out.leader_ahead_ms and not self.has_proposed and out.leader_wall >= self.proposals.time + LOG_INTERVAL_MS:
+            self.advance_time(out)
+            return True
         return can_continue
 
     def reclaim(self, out: StepOutput, *, full: bool) -> None:
         super().reclaim(out, full=full)
         if self._state is not None and not self._state.is_flushing:
             may_propose = self.raft.is_leader and self.raft.commit == self.raft.last.index
-            wall = out.now.wall if may_propose else None
+            wall = out.leader_wall if may_propose else None
             self.waits_for_time = self._state.reclaim(out.rows, everything=full, wall=wall)
 
     def advance_time(self, out: StepOutput) -> None:

@@ -27,6 +27,7 @@ from kvstore.data_model.commands import TimestampRun
 from kvstore.data_model.log_entries import ControlCommand, Entry, LogPosition
 from kvstore.node.leader.group.apply_budget import ApplyBudget
 from kvstore.node.leader.rows.expiry import NEVER
+from kvstore.node.leader.serving.expiry_dates import with_converted_dates
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import ON_PROPOSAL, QueuedWrite, refuse
 from kvstore.node.peers.peer_clocks import PeerClocks
@@ -200,14 +201,16 @@ class Proposals:
         """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
         group = self._group
         count = sum([write.timestamps for write in writes])
+        if out.leader_ahead_ms:
+            writes = [with_converted_dates(out, group, write) for write in writes]
 
         # The timestamps must follow those of earlier leaders, whose clocks may have been ahead of this one.
         if (state := group.state) is not None:
             self._clock.observe(Timestamp(state.timestamp))
             group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
-        first = self._clock.reserve(out.now.wall, max(1, count))  # an entry without writes carries the log's time
+        first = self._clock.reserve(out.leader_wall, max(1, count))  # an entry without writes carries the log's time
 
-        closed = group.closed_timestamps.next_to_close(out.now.wall)
+        closed = group.closed_timestamps.next_to_close(out.leader_wall)
         payload = group.encode_payload(first, writes, closed, control_commands)
         acks = [write.acks for write in writes]
         # Unless the entry is awaited on every replica, Raft may send it later to the followers outside the quorum.
@@ -237,7 +240,7 @@ class Proposals:
 
     def propose_time(self, out: StepOutput, due: Millis) -> Millis | None:
         """Propose an entry without writes if the next expiry, at `due`, needs one now. Return when to check again."""
-        wall = out.now.wall
+        wall = out.leader_wall
         if due == NEVER or due <= self.time or self._group.queues.writing:  # an entry with that time is on its way
             return None
         if not any(partition.has_blocked_reads for partition in self._group.queues.blocked.values()):

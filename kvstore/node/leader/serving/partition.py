@@ -236,13 +236,13 @@ class LeaderPartition(LeaderPartitionReads):
                 if not isinstance(batch, PLAIN_BATCHES):
                     self._check_fence_of_owner(batch)
                     check_drop_fence(batch, self.keyspace, 0 if state is None else state.revision)
-                    write = write if state is None else _with_writes(write, state, out.now.wall)
+                    write = write if state is None else _with_writes(write, state, out.leader_wall)
                 elif write.partition_runs:
-                    check_spanning_write(self.raft_group, batch, write.partition_runs, timestamp_at(out.now.wall))
+                    check_spanning_write(self.raft_group, batch, write.partition_runs, timestamp_at(out.leader_wall))
                 elif state is None:
                     pass  # the entry that opens it is not applied yet
                 elif batch.first <= state.client_table.new_after(batch.client):  # it may be a retry
-                    _check_retry(state, batch, max(timestamp_at(out.now.wall), state.timestamp))
+                    _check_retry(state, batch, max(timestamp_at(out.leader_wall), state.timestamp))
             except (NotReady, OperationExpired, OperationReused, TransactionConflict, WrongPartition) as error:
                 self.fail(out, [write.request_id], error)
             else:
@@ -300,11 +300,11 @@ class LeaderPartition(LeaderPartitionReads):
         before = Timestamp(latest_earlier_timestamp(batch))
         if isinstance(batch, PrepareRequest):
             if (state := self.state) is not None:
-                now = max(timestamp_at(out.now.wall), state.timestamp)
+                now = max(timestamp_at(out.leader_wall), state.timestamp)
                 state.client_table.check_retry(batch.client, batch.first, now)
                 if 0 < batch.prepared_at < now - CLIENT_WINDOW_TIMESTAMPS // 2:  # the record of its abort may be gone
                     raise expired(batch.client, batch.sequence)
-            self._clock.check(out.now.wall, before)
+            self._clock.check(out.leader_wall, before)
             self.admission.admit(batch)
         self._clock.observe(before)
 

@@ -1,0 +1,21 @@
+"""Says how far the time of leader mode is ahead of the wall clock (`clocks/running_time.py`)."""
+
+from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX
+from kvstore.core.format_levels import RUNNING_TIME
+from kvstore.core.ids import Instant
+from kvstore.node.peers.liveness import Liveness
+
+
+def time_ahead_warnings(liveness: Liveness, now: Instant) -> list[str]:
+    running_ms = liveness.time_ahead_ms(now)
+    standing_ms = liveness.running_time.logged - liveness.clocks.corrected(now).wall
+
+    if running_ms >= 1_000:
+        effect = "a ttl lasts about as long as usual, but dates are off by that much until the two meet"
+    elif standing_ms > AHEAD_MS_MAX:
+        effect = f"values and locks do not expire until the two meet, or the format level is {RUNNING_TIME.level}"
+    else:
+        return []
+
+    distance_s = round((running_ms or standing_ms) / 1000)
+    return [f"the time of leader mode is {distance_s:,} s ahead of this clock, as a clock is or was wrong; {effect}"]
