@@ -20,6 +20,7 @@ from chaos.simulation.checks.split_invariants import NOTHING_LEFT
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId
 from kvstore.faults import Crash, Heal, Restart, SplitKeyspace, WipeDisk
@@ -406,8 +407,8 @@ class LeaderFinalChecks(FinalChecks):
             )
 
     def _clock_lag(self) -> Micros:
-        """Return how far the time of a log is ahead of the nodes' clocks, after a clock jump. Values expire only
-        when the clocks have caught up.
+        """Return how far the time of a log is ahead of the nodes' clocks, after a clock jump. If that is at most
+        ten seconds, values expire only when the clocks have caught up.
         """
         ahead = 0
         for machine in self._cluster.up():
@@ -415,7 +416,7 @@ class LeaderFinalChecks(FinalChecks):
             partitions = machine.node.replicas.leader_partitions() if machine.node is not None else ()
             states = [partition.state for partition in partitions]
             ahead = max(ahead, *(state.rows.log_time - wall for state in states if state is not None), 0)
-        return ahead * MILLI
+        return min(ahead, AHEAD_MS_MAX) * MILLI
 
     def _write_expiring(self, partition_id: PartitionId) -> None:
         db = self._traffic.admin.keyspace(KEYSPACE)
