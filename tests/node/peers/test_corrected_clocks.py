@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 
+from kvstore.core import format_levels
 from kvstore.testing import SimCluster
 
 JUMP_S = 7_200
@@ -179,3 +180,13 @@ def test_the_status_shows_the_distance_until_the_wall_clock_has_caught_up(nodes)
         cluster.sleep(85)
         assert times_ahead_s(db) == [0] * nodes
         assert "ahead" not in str(db.status().nodes[0]["warnings"])
+
+
+def test_beside_nodes_of_the_last_release_the_time_stands_still_and_the_status_says_so(monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", format_levels.RUNNING_TIME.level - 1)
+    with SimCluster(1) as cluster:
+        db = stamp_ahead(cluster)
+        db.put("code", b"4711", ttl=1)
+        cluster.sleep(5)
+        assert db.get("code") == b"4711"
+        assert "values and locks do not expire" in str(db.status().nodes[0]["warnings"])
