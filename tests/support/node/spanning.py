@@ -35,7 +35,7 @@ def from_node(cluster, batch, key):
     node, cluster.last_request_id = cluster.nodes[cluster.leader], cluster.last_request_id + 1
     node.open_requests.admit_internal(cluster.last_request_id, cluster.now + 5_000)
     node.replicas.partition(cluster.partition_id_of(key)).write(
-        type("Out", (), {"now": cluster.instant()}),
+        type("Out", (), {"now": cluster.instant(), "leader_wall": cluster.instant().wall}),
         cluster.last_request_id,
         WriteRequest(0, encode(batch), Acks.MAJORITY),
         batch,
