@@ -17,6 +17,10 @@ def _ignore_peers_that_are_down(choose_reference: Callable[..., Any]) -> Callabl
     return lambda self, peers, up: choose_reference(self, up, up)
 
 
+def _one_node_decides(configure: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, **settings: configure(self, **settings | {"majority": 1})
+
+
 RULES = (
     Rule(
         "time-does-not-stand-still",
@@ -35,8 +39,13 @@ RULES = (
     ),
     Rule(
         "heartbeats-carry-the-running-time",
-        "A node takes the time of leader mode from a peer that is further.",
-        replace_with(RunningTime, "on_heartbeat", do_nothing),
+        "The nodes tell each other the time of leader mode.",
+        replace_with(RunningTime, "on_report", do_nothing),
+    ),
+    Rule(
+        "running-time-needs-a-majority",
+        "A minority neither starts a time that is ahead of the wall clock, nor moves it.",
+        wrap_with(RunningTime, "configure", _one_node_decides),
     ),
     Rule(
         "expiry-dates-follow-the-running-time",

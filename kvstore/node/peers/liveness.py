@@ -295,7 +295,7 @@ class Liveness:
             disk_condition=self.disk_condition,
             is_disk_full=self.is_disk_full,
             lacks_feeds=self.lacks_feeds,
-            running_time=self.running_time.for_peer(now, now.wall + self.clocks.correction_ms + known.clock_ahead_ms),
+            running_time=self.running_time.report(now),
             monotonic=now.monotonic,
             echo=known.monotonic_clock.at(now.monotonic),
             leader_zone=self.leader_zone,
@@ -608,6 +608,10 @@ class Liveness:
         up = [-peer.clock_ahead_ms for peer in self.peers.values() if peer.up]
         known = [-peer.clock_ahead_ms for peer in self.peers.values() if peer.up or peer.boot]
         return max(self.clocks.correction_ms, min(_exceeded_by_most(up), _exceeded_by_most(known)))
+
+    def configure_running_time(self, *, is_enabled: bool) -> None:
+        majority = majority_of(len(self.peers) + 1)
+        self.running_time.configure(is_enabled=is_enabled, majority=majority, peers_up=self._peers_up())
 
     def time_ahead_ms(self, now: Instant) -> int:
         """Return how far the time of leader mode is ahead of the wall clock, outside a step."""

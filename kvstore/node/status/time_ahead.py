@@ -1,6 +1,5 @@
 """Says how far the time of leader mode is ahead of the wall clock (`clocks/running_time.py`)."""
 
-from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX
 from kvstore.core.format_levels import RUNNING_TIME
 from kvstore.core.ids import Instant
 from kvstore.node.peers.liveness import Liveness
@@ -12,8 +11,11 @@ def time_ahead_warnings(liveness: Liveness, now: Instant) -> list[str]:
 
     if running_ms >= 1_000:
         effect = "a ttl lasts about as long as usual, but dates are off by that much until the two meet"
-    elif standing_ms > AHEAD_MS_MAX:
-        effect = f"values and locks do not expire until the two meet, or the format level is {RUNNING_TIME.level}"
+    elif standing_ms > 2 * liveness.running_time.ahead_ms_max:  # two clocks that both count as right differ by less
+        effect = (
+            "values and locks do not expire until the two meet, unless most nodes have such timestamps and the format "
+            f"level is {RUNNING_TIME.level}"
+        )
     else:
         return []
 

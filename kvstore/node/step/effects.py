@@ -132,7 +132,7 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     is_disk_full: bool = False
     """`disk_condition` does not show that if the disk has also stalled, as it does when its reserve is used up."""
     running_time: Millis = Millis(0)
-    """The time of leader mode, if it may be ahead of the receiver's wall clock (`clocks/running_time.py`); else 0."""
+    """The time of leader mode, if it is far ahead of the sender's wall clock (`clocks/running_time.py`); else 0."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

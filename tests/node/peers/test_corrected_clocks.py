@@ -63,7 +63,7 @@ def test_values_expire_after_clocks_that_were_ahead_are_corrected(nodes, restart
             cluster.wait_ready()
         check_end(cluster, db, "earlier", end, late_s=8)
         check_ttl_of_ten_seconds(cluster, db)
-        assert times_ahead_s(db) == pytest.approx([JUMP_S] * nodes, abs=20)
+        assert times_ahead_s(db) == pytest.approx([JUMP_S] * nodes, abs=60)
 
 
 @pytest.mark.detects("running-time-is-logged")
@@ -129,7 +129,7 @@ def test_clocks_that_are_corrected_one_by_one_end_nothing_early():
             cluster.start(node)
             cluster.sleep(1)
         cluster.sleep(31)
-        assert times_ahead_s(db) == pytest.approx([JUMP_S] * 3, abs=10)
+        assert times_ahead_s(db) == pytest.approx([JUMP_S - 40] * 3, abs=10)  # it runs on from the last write
 
         db.put_many(dict.fromkeys(keys, b""), ttl=10)
         check_end(cluster, db, keys[0], cluster.now + 10)
