@@ -8,7 +8,7 @@ from kvstore.client.deadlines import Duration, clocks, seconds_of, time_from
 from kvstore.client.keys import version_of
 from kvstore.client.records import Record, Written
 from kvstore.client.scalars import plain_scalar
-from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX, TIMESTAMP_MAX, last_timestamp_at
+from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX, TIMESTAMP_MAX, Timestamp, last_timestamp_at, wall_of
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import Millis
@@ -113,6 +113,11 @@ def snapshot_time_of(as_of: AsOf) -> SnapshotTime:
         case str() | Version() | Record() | Written():
             return _snapshot_of_version(as_of)
     raise InvalidRequest(f"as_of {as_of!r} is not a point in time: {_AS_OF_HINT}")
+
+
+def is_far_ahead(timestamp: int) -> bool:
+    """Return whether a timestamp is so far ahead of the local clock that one of the two is wrong."""
+    return wall_of(Timestamp(timestamp)) > clocks.get().wall() * 1000 + AHEAD_MS_MAX
 
 
 def _snapshot_at(wall: int) -> SnapshotTime:

@@ -23,6 +23,8 @@ from kvstore.core.ids import Instant, Millis, NodeId
 SLEW_DIVISOR: Final = 20
 LOG_INTERVAL_MS: Final = 1_000
 UNLOGGED_MS_MAX: Final = 2_000
+IN_LOG_TIME: Final = 1 << 48
+"""In place of the time on a caller's clock: its dates are in the time of the logs. It is later than any timestamp."""
 
 
 class RunningTime:

@@ -756,7 +756,7 @@ class AdminCall(_message.Message):
     def __init__(self, method: _Optional[str] = ..., request: _Optional[bytes] = ...) -> None: ...
 
 class Write(_message.Message):
-    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms", "to_first_leader", "quota_exemptions", "bulk_calls", "bulk_keys", "only_node", "never_waits")
+    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms", "to_first_leader", "quota_exemptions", "bulk_calls", "bulk_keys", "only_node", "never_waits", "caller_wall")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     ACKS_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
@@ -772,6 +772,7 @@ class Write(_message.Message):
     BULK_KEYS_FIELD_NUMBER: _ClassVar[int]
     ONLY_NODE_FIELD_NUMBER: _ClassVar[int]
     NEVER_WAITS_FIELD_NUMBER: _ClassVar[int]
+    CALLER_WALL_FIELD_NUMBER: _ClassVar[int]
     commands: bytes
     acks: Acks
     write_quorum: int
@@ -787,7 +788,8 @@ class Write(_message.Message):
     bulk_keys: int
     only_node: str
     never_waits: bool
-    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ..., to_first_leader: _Optional[bool] = ..., quota_exemptions: _Optional[_Iterable[str]] = ..., bulk_calls: _Optional[int] = ..., bulk_keys: _Optional[int] = ..., only_node: _Optional[str] = ..., never_waits: _Optional[bool] = ...) -> None: ...
+    caller_wall: int
+    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ..., to_first_leader: _Optional[bool] = ..., quota_exemptions: _Optional[_Iterable[str]] = ..., bulk_calls: _Optional[int] = ..., bulk_keys: _Optional[int] = ..., only_node: _Optional[str] = ..., never_waits: _Optional[bool] = ..., caller_wall: _Optional[int] = ...) -> None: ...
 
 class Read(_message.Message):
     __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible", "to_first_leader", "digests", "is_validated")

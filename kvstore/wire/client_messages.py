@@ -53,6 +53,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 write.bulk_keys,
                 write.only_node,
                 write.never_waits,
+                write.caller_wall,
             )
 
         case "read":
@@ -137,6 +138,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.bulk_calls = request.bulk_calls
             call.write.bulk_keys = request.bulk_keys
             call.write.never_waits = request.never_waits
+            call.write.caller_wall = request.caller_wall
 
         case ReadRequest():
             call.read.SetInParent()

@@ -21,6 +21,10 @@ def _one_node_decides(configure: Callable[..., Any]) -> Callable[..., Any]:
     return lambda self, **settings: configure(self, **settings | {"majority": 1})
 
 
+def _ignore_callers_clock(convert: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda out, group, write: convert(out, group, write._replace(caller_wall=0))
+
+
 RULES = (
     Rule(
         "time-does-not-stand-still",
@@ -51,6 +55,11 @@ RULES = (
         "expiry-dates-follow-the-running-time",
         "A date of expiry is not reached early by a time that is ahead of the wall clock.",
         replace_with(proposals, "with_converted_dates", lambda out, group, write: write),
+    ),
+    Rule(
+        "expiry-dates-follow-the-callers-clock",
+        "A date is not moved if the caller's clock agrees with the logs.",
+        wrap_with(proposals, "with_converted_dates", _ignore_callers_clock),
     ),
     Rule(
         "steps-use-the-peers-time",

@@ -6,6 +6,7 @@ from typing import Final
 import msgspec
 
 from kvstore.client.backup.calls import GRACE_S, Calls
+from kvstore.client.backup.manifest import Manifest
 from kvstore.client.backup.pages import Row
 from kvstore.client.backup.replay import expiry_of
 from kvstore.client.options import Acks
@@ -13,6 +14,7 @@ from kvstore.client.records import WRITE_ACKS
 from kvstore.client.rpc.bulk import Bulk, WriteColumns
 from kvstore.client.rpc.request_modes import WriteMode
 from kvstore.client.rpc.routing import Route
+from kvstore.client.times import is_far_ahead
 from kvstore.clocks import encoding
 from kvstore.clocks.causality import Versions
 from kvstore.core.errors import BackupError, KvError, PreconditionFailed, Unavailable
@@ -29,11 +31,15 @@ class Loader:
     is_in_service = False
     """Whether clients can write to the keyspace. A row then replaces no value of theirs."""
 
-    def __init__(self, calls: Calls, route: Route, partition_id: PartitionId, wall_offset_ms: float) -> None:
+    def __init__(
+        self, calls: Calls, route: Route, partition_id: PartitionId, wall_offset_ms: float, source: Manifest
+    ) -> None:
         self._calls = calls
         self._route = route
         self._partition_id = partition_id
         self._wall_offset_ms = wall_offset_ms
+        has_log_dates = source.was_time_ahead or is_far_ahead(source.instant)  # the backups of 1.0 do not say it
+        self._mode = WriteMode(WRITE_ACKS[Acks.MAJORITY], has_log_dates=has_log_dates)
 
     async def write(self, rows: list[Row]) -> int:
         """Write rows. Return their number, without those that have expired."""
@@ -50,7 +56,7 @@ class Loader:
 
         columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], fields, {})
         bulk = Bulk(runtime, self._route, runtime.clock() + self._calls.patience_s)
-        for outcome in await bulk.write(columns, WriteMode(WRITE_ACKS[Acks.MAJORITY])) if rows else ():
+        for outcome in await bulk.write(columns, self._mode) if rows else ():
             if isinstance(outcome, KvError) and not isinstance(outcome, PreconditionFailed):
                 raise outcome
         return len(rows)

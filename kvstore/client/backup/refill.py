@@ -179,7 +179,9 @@ class Refill:
             for partition_id, some in by_partition.items():
                 if (loader := loaders.get(partition_id)) is None:
                     await self._wait_for_replicas(route, partition_id)
-                    loader = LOADERS[route.info.mode](self._calls, route, partition_id, self._wall_offset_ms)
+                    loader = LOADERS[route.info.mode](
+                        self._calls, route, partition_id, self._wall_offset_ms, self._manifest
+                    )
                     loader.is_in_service = True
                     loaders[partition_id] = loader
                 parts = [some]

@@ -28,3 +28,5 @@ class WriteMode(NamedTuple):
     quorum: int = 0
     sloppy: int = 0
     session: SessionTracker | None = None
+    has_log_dates: bool = False
+    """Whether the dates of expiry are in the time of the logs, even if that is ahead of the client's clock."""

@@ -123,6 +123,8 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     """Leaderless and multi-leader: the only replica that may execute it (`replication/attempts.py`); empty: any."""
     never_waits: bool = False
     """Whether a transaction in one partition is aborted if it would have to wait for a lock."""
+    caller_wall: int = 0
+    """The time on the clock to which its dates refer (`leader/serving/expiry_dates.py`); 0: the node's clock."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):

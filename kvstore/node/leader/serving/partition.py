@@ -150,7 +150,8 @@ class LeaderPartition(LeaderPartitionReads):
             assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
             runs = runs_of(self._place.keyspace, batch.keys)
             acks = max(acks, Acks.MAJORITY)
-            self._collected_writes.append(QueuedWrite(self, request_id, data, batch, len(batch), acks, None, runs))
+            write = QueuedWrite(self, request_id, data, batch, len(batch), acks, None, runs, False, request.caller_wall)
+            self._collected_writes.append(write)
             self.raft_group.queues.add_writing(self)
             return
 
@@ -181,7 +182,7 @@ class LeaderPartition(LeaderPartitionReads):
         if type(batch) is CommandBatch and is_intents(self.keyspace.name):
             acks = ON_PROPOSAL
 
-        write = QueuedWrite(self, request_id, data, batch, len(batch), acks)
+        write = QueuedWrite(self, request_id, data, batch, len(batch), acks, caller_wall=request.caller_wall)
         if not self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
             self._collected_writes.append(write)
             self.raft_group.queues.add_writing(self)

@@ -39,8 +39,8 @@ class QueuedWrite(NamedTuple):
     """The partitions of a batch that spans several (`spanning.py`)."""
     is_divisible: bool = False
     """Whether its client sends the free keys again if it is refused because others are locked."""
-    has_converted_dates: bool = False
-    """Whether an earlier proposal has put its dates into the time of the log (`expiry_dates.py`)."""
+    caller_wall: int = 0
+    """As in `WriteRequest`."""
 
     def concerns(self, partition: "LeaderPartition") -> bool:
         """Return whether it has commands for a partition."""

@@ -42,6 +42,7 @@ class OnePhaseCommit:
         addressed: LeaderPartition,
         partitions: Partitions,
         admitted: list[Branches],
+        caller_wall: int,
         *,
         may_wait: bool,
     ) -> None:
@@ -50,6 +51,7 @@ class OnePhaseCommit:
         self._addressed = addressed
         self._by_number = partitions
         self._transactions = admitted
+        self._caller_wall = caller_wall
         self._may_wait = may_wait
         self.partitions = [partitions[partition_id] for partition_id in dict.fromkeys(chain.from_iterable(admitted))]
         all_branches = [branch for branches in admitted for branch in branches.values()]
@@ -61,14 +63,16 @@ class OnePhaseCommit:
         self._answers: list[CommandAnswer | None] = []
 
     @classmethod
-    def of_one(cls, out: StepOutput, request_id: int, branches: Branches, partitions: Partitions) -> Self:
+    def of_one(
+        cls, out: StepOutput, request_id: int, branches: Branches, partitions: Partitions, caller_wall: int
+    ) -> Self:
         """Admit a checked transaction. If it is refused, it loses its locks. Raises the errors of `_admit`."""
         try:
             _admit(out, branches, partitions)
         except KvError:
             _release(out, branches, partitions)
             raise
-        return cls(request_id, partitions[next(iter(branches))], partitions, [branches], may_wait=True)
+        return cls(request_id, partitions[next(iter(branches))], partitions, [branches], caller_wall, may_wait=True)
 
     @classmethod
     def of_many(
@@ -78,6 +82,7 @@ class OnePhaseCommit:
         addressed: LeaderPartition,
         transactions: list[Branches],
         partitions: Partitions,
+        caller_wall: int,
     ) -> Self:
         """Admit those of the checked transactions that have only these partitions and need not wait."""
         for each in partitions.values():
@@ -87,7 +92,7 @@ class OnePhaseCommit:
             late = beyond_budget([range_rows(branches.values()) for branches in transactions])
             transactions = [{} if at in late else branches for at, branches in enumerate(transactions)]
         admitted = [branches if _try_to_admit(out, branches, partitions) else {} for branches in transactions]
-        return cls(request_id, addressed, partitions, admitted, may_wait=False)
+        return cls(request_id, addressed, partitions, admitted, caller_wall, may_wait=False)
 
     def writes(self) -> list[QueuedWrite]:
         """Return a write for each branch. The first of each transaction has the request id.
@@ -106,6 +111,7 @@ class OnePhaseCommit:
                 len(branch),
                 _MAJORITY,
                 self,
+                caller_wall=self._caller_wall,
             )
             for branches in self._transactions
             for position, (partition_id, branch) in enumerate(branches.items())
