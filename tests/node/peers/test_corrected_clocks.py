@@ -107,10 +107,20 @@ def test_a_node_that_has_missed_an_outage_of_the_others_ends_nothing_early():
         start(cluster, ["n1", "n2"])
         cluster.sleep(5)
 
-        db.put("session", b"", ttl=10)
-        end = cluster.now + 10
+        db.put("session", b"", ttl=30)
+        end = cluster.now + 30
         cluster.resume("n3")
-        check_end(cluster, db, "session", end)
+        cluster.sleep(2)
+
+        # Its time counts once it leads. Only it has the last write, so the remaining node cannot be elected.
+        leader = db.where("session").leader
+        follower = "n2" if leader == "n1" else "n1"
+        cluster.kill(follower)
+        db.put("visit", b"")
+        cluster.kill(leader)
+        start(cluster, [follower])
+        db.put("visit", b"")
+        check_end(cluster, db, "session", end, late_s=5)
 
 
 @pytest.mark.detects("heartbeats-carry-the-running-time")
