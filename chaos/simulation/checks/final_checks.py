@@ -407,16 +407,18 @@ class LeaderFinalChecks(FinalChecks):
             )
 
     def _clock_lag(self) -> Micros:
-        """Return how far the time of a log is ahead of the nodes' clocks, after a clock jump. If that is at most
-        ten seconds, values expire only when the clocks have caught up.
+        """Return how far the time of a log is ahead of the nodes' clocks, after a clock jump. Unless the time runs
+        on from there, values expire only when the clocks have caught up.
         """
         ahead = 0
         for machine in self._cluster.up():
             wall = machine.wall_at(self._cluster.now)
             partitions = machine.node.replicas.leader_partitions() if machine.node is not None else ()
             states = [partition.state for partition in partitions]
-            ahead = max(ahead, *(state.rows.log_time - wall for state in states if state is not None), 0)
-        return min(ahead, AHEAD_MS_MAX) * MILLI
+            lag = max((state.rows.log_time - wall for state in states if state is not None), default=0)
+            is_running = machine.node is not None and machine.node.liveness.running_time.is_running
+            ahead = max(ahead, min(lag, AHEAD_MS_MAX) if is_running else lag)
+        return ahead * MILLI
 
     def _write_expiring(self, partition_id: PartitionId) -> None:
         db = self._traffic.admin.keyspace(KEYSPACE)
