@@ -1,10 +1,10 @@
 """Hands the writes of a step to the disk, and tells the replicas when the disk has completed them.
 
 A step has up to two writes. Its *batch* has log entries and votes, and messages may wait for it. The other write has
-the rows of a flush. Their content is in the log already, so no message waits for them. Each write gets a number, its
-*ticket*, which comes back in the event `Persisted` or `RowsWritten`. A notified replica is fetched with `touch`, so
-that the node calls its `finish` at the end of the step. The `snapshot_groups` of a batch are the groups whose snapshots
-it changes.
+the rows of a flush, whose content is in the log already, and deletions of outdated rows. No message waits for those.
+Each write gets a number, its *ticket*, which comes back in the event `Persisted` or `RowsWritten`. A notified replica
+is fetched with `touch`, so that the node calls its `finish` at the end of the step. The `snapshot_groups` of a batch
+are the groups whose snapshots it changes.
 
 Peers remember how many batches this disk has written, its write sequence. With that they can prove later that it was
 restored from an older copy (`kvstore/storage/disk_history.py`).

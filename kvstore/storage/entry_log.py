@@ -21,10 +21,11 @@ from kvstore.core.ids import Index, NodeId, ReplicaSetId, Term
 from kvstore.data_model.log_entries import INITIAL_HARD_STATE, AreEntriesLoaded, Entry, HardState
 from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine, Reader
-from kvstore.storage.keys import hard_state_key, log_key, log_range
+from kvstore.storage.keys import LOG, hard_state_key, log_key, log_range
 from kvstore.storage.prefetch import Span
 
 _TERM = Struct(">Q")
+_PREFIX_BYTES = 5  # the table and the replica set
 _INDEX_BYTES = 8
 
 
@@ -39,13 +40,26 @@ def append(
 
 
 def compact(batch: DiskBatch, replica_set_id: ReplicaSetId, upto: Index) -> None:
-    """Delete the entries up to and including `upto`: the state contains them."""
-    batch.delete_range(log_range(replica_set_id)[0], log_key(replica_set_id, Index(upto + 1)))
+    """Delete the entries up to and including `upto`: the state contains them. The commit reads them all, so a replica
+    leaves this to `node/upkeep/log_sweeper.py`.
+    """
+    batch.delete_range(*range_upto(replica_set_id, upto))
+
+
+def range_upto(replica_set_id: ReplicaSetId, upto: Index) -> tuple[bytes, bytes]:
+    """Return the range of the rows with the entries up to and including `upto`."""
+    return log_range(replica_set_id)[0], log_key(replica_set_id, Index(upto + 1))
 
 
 def reset(batch: DiskBatch, replica_set_id: ReplicaSetId) -> None:
     """Delete the whole log, because a snapshot replaces it or the replica has left this node."""
     batch.delete_range(*log_range(replica_set_id))
+
+
+def shortened_by(batch: DiskBatch) -> set[ReplicaSetId]:
+    """Return the replica sets for which a batch has a `compact` or a `reset`."""
+    starts = (start for start, _, end in batch.operations if end is not None and start.startswith(LOG))
+    return {ReplicaSetId(int.from_bytes(start[1:], "big")) for start in starts if len(start) == _PREFIX_BYTES}
 
 
 def load(
@@ -103,17 +117,17 @@ def load_check(engine: Engine, replica_set_id: ReplicaSetId) -> AreEntriesLoaded
 def last(engine: Engine, replica_set_id: ReplicaSetId) -> Index:
     """Return the index of the last entry; 0 if there is none."""
     key = engine.last_key(*log_range(replica_set_id))
-    return Index(0) if key is None else _index_of(key)
+    return Index(0) if key is None else index_of(key)
 
 
-def _index_of(key: bytes) -> Index:
+def index_of(key: bytes) -> Index:
     return Index(int.from_bytes(key[-_INDEX_BYTES:], "big"))
 
 
 def decode_row(key: bytes, row: bytes) -> Entry:
     """Decode one entry from its row. Raises Corruption with the index."""
     replica_set_id = int.from_bytes(key[1:-_INDEX_BYTES], "big")
-    index = _index_of(key)
+    index = index_of(key)
     what = f"group {replica_set_id}: log entry {index}"
     try:
         body = verified_body(row, what)

@@ -223,6 +223,11 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     def as_watched(self) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, is_watched=True)
 
+    @property
+    def log_cut(self) -> Index:
+        """The index up to which no entry is needed. A leaderless replica may retain some before its `log_start`."""
+        return Index(min([self.log_start.index, *(segment.last for segment in self.retained_log[:1])]))
+
     def with_retained_log(self, segments: tuple[LogSegment, ...]) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, retained_log=segments)
 

@@ -1,10 +1,20 @@
 """Rules by which a wait for the disk delays only the work that needs the rows."""
 
-from chaos.mutations.patching import Rule, replace_with, return_false
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
+from kvstore.core.ids import Index, ReplicaSetId
 from kvstore.node.cold_data import disk_waits
 from kvstore.node.cold_data.disk_waits import DiskWaits
 from kvstore.node.leader.group.apply_waits import ApplyWaits
+from kvstore.node.step.output import StepOutput
+from kvstore.node.upkeep.log_sweeper import LogSweeper
+from kvstore.server.storage.disk_writer import NO_ORDER, DiskWriter
+from kvstore.storage import entry_log
 from kvstore.storage.prefetch import Prefetcher
+
+
+def _delete_with_batch(out: StepOutput, replica_set_id: ReplicaSetId, upto: Index) -> None:
+    entry_log.compact(out.batch, replica_set_id, upto)
+
 
 RULES = (
     Rule(
@@ -31,5 +41,20 @@ RULES = (
         "waiting-writes-keep-their-order",
         "A write does not pass one of the same client and key that waits for the disk.",
         replace_with(disk_waits, "_lanes_of", lambda request: ()),
+    ),
+    Rule(
+        "cut-entries-wait-for-their-load",
+        "The batch that cuts a log does not delete entries that are not in memory.",
+        replace_with(StepOutput, "cut_log", _delete_with_batch),
+    ),
+    Rule(
+        "entries-are-deleted-after-their-cut",
+        "The rows that delete log entries do not pass the batch with the new start of the log.",
+        replace_with(DiskWriter, "_order_of_next_batch", lambda writer: NO_ORDER),
+    ),
+    Rule(
+        "a-replaced-log-forgets-its-cuts",
+        "A cut that still waits deletes nothing of a log that was emptied or replaced meanwhile.",
+        replace_with(LogSweeper, "_forget_replaced_logs", do_nothing),
     ),
 )

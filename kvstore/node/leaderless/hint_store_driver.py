@@ -48,7 +48,7 @@ class HintStoreDriver(EventDrivenReplica):
         if effects.compact is not None:
             self.replica_metadata = self.replica_metadata.with_log_start(LogPosition(LOG_TERM, effects.compact))
             put_metadata(out.batch, self.id, self.replica_metadata)
-            entry_log.compact(out.batch, self.id, effects.compact)
+            out.cut_log(self.id, effects.compact)
         for peer, message in effects.send:
             out.send(self.id, peer, message)
         for peer, message in effects.send_after_fsync:

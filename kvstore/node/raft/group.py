@@ -340,7 +340,7 @@ class RaftGroup:
             return
         self.step_replica(out, Compact(cut))
         if self.raft.log_start != self.replica_metadata.log_start:
-            entry_log.compact(out.batch, self.id, self.raft.log_start.index)
+            out.cut_log(self.id, self.raft.log_start.index)
             self.replica_metadata = self._with_configuration().with_log_start(self.raft.log_start)
             put_metadata(out.batch, self.id, self.replica_metadata)
 

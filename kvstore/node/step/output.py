@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from kvstore.core.ids import Instant, Millis, NodeId, PartitionId, RaftGroupId, ReplicaSetId
+from kvstore.core.ids import Index, Instant, Millis, NodeId, PartitionId, RaftGroupId, ReplicaSetId
 from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.step.effects import Addressed, Effects, LostKey, PeerMessage
 from kvstore.node.step.requests import Answer
@@ -40,6 +40,8 @@ class StepOutput(msgspec.Struct, eq=False):
     messages_after_fsync: dict[NodeId, list[Addressed]] = {}
     log_ends: dict[ReplicaSetId, LogPosition] = {}
     """The log position that each replica gets as persisted when this step's batch is on disk."""
+    log_cuts: tuple[tuple[ReplicaSetId, Index], ...] = ()
+    """See `cut_log`."""
     snapshot_groups: list[RaftGroupId] = []
     """Groups that change snapshots with this batch and are notified when it is on disk."""
     pending_rows: DiskBatch | None = None
@@ -87,6 +89,10 @@ class StepOutput(msgspec.Struct, eq=False):
         """Write these rows, then notify these replicas."""
         self.rows.extend(rows)
         self.flushing += flushing
+
+    def cut_log(self, replica_set_id: ReplicaSetId, upto: Index) -> None:
+        """Have the entries up to an index deleted. The batch must store that the log begins after them."""
+        self.log_cuts += ((replica_set_id, upto),)
 
     def send(self, replica_set_id: ReplicaSetId, peer: NodeId, message: PeerMessage) -> None:
         """Send a message, which may leave at once."""

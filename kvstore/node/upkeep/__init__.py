@@ -3,7 +3,8 @@
 Writing and deleting rows:
 
     flush_scheduler.py  decides when applied values are written; start here
-    space_reclaimer.py  deletes old versions, expired values and old log entries
+    space_reclaimer.py  deletes old versions and expired values, and cuts old logs
+    log_sweeper.py      deletes the entries that were cut off a log
     archive_trimmer.py  limits the feed archives
 
 Space:

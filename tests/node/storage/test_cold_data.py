@@ -237,20 +237,6 @@ def test_commits_of_an_offline_leader(monkeypatch):
         bond.cluster.run_for(SECOND)
 
 
-@pytest.mark.parametrize("mode", ["leader", "multileader"])
-def test_cutting_a_log_reads_no_large_entries(scene):
-    for _ in range(2):
-        for disk in scene.disks:
-            disk.evict([LOG])
-        evicted = {disk: set(disk.evicted) for disk in scene.disks}
-        for key in islice(DATA, 40):
-            scene.space.put(key, bytes(100_000))
-        scene.cluster.sleep(1)
-    for disk, rows in evicted.items():
-        assert len(rows - disk.evicted) <= 2
-        assert sum(disk.machine.disk.engine.get(key) is None for key in rows) > 5
-
-
 def test_removal_of_expired_values(scene, mode):
     scene.space.put_many(DATA, ttl="2s")
     scene.cluster.sleep(1)

@@ -123,3 +123,31 @@ async def test_truncated_and_compacted_entries_do_not_come_back(harness: WriterH
         if number % 5 == 4:
             await until(lambda: harness.writer._copy_job is None, "the copy does not end")
             assert rows_after_a_crash(copied(tmp_path, tmp_path / f"copy{number}")) == rows_in(model)
+
+
+@pytest.mark.detects("entries-are-deleted-after-their-cut")
+async def test_the_deletion_of_cut_entries_follows_the_cut_and_holds_up_no_entry(
+    harness: WriterHarness, tmp_path: Path
+) -> None:
+    new_start = replica_metadata_key(GROUP)
+    may_sync, commits = threading.Event(), threading.Semaphore(0)
+    commit = harness.engine.commit_transaction
+    harness.engine.commit_transaction = lambda transaction: (commits.acquire(timeout=20), commit(transaction))
+    journal_of(harness).sync = lambda _: may_sync.wait(20)
+
+    # The cut waits for the journal, while the data file is idle. Then only one commit may end.
+    harness.writer.submit(entry(1), 1)
+    harness.writer.submit(put(new_start), 2)
+    harness.writer.submit_rows(batch_of((log_range(GROUP)[0], None, SECOND)), 0)
+    harness.writer.submit(entry(2), 3)
+    may_sync.set()
+    commits.release()
+    try:
+        assert {done.ticket for done in await harness.completed(2)} >= {1, 2}
+        assert [done.ticket for done in await harness.completed(3)] == [1, 2, 3]
+        assert rows_after_a_crash(copied(tmp_path, tmp_path / "during")).keys() == {new_start, FIRST, SECOND}
+    finally:
+        commits.release(10)
+
+    await harness.completed(4)
+    assert rows_after_a_crash(copied(tmp_path, tmp_path / "after")).keys() == {new_start, SECOND}

@@ -1,8 +1,12 @@
-"""Simulated nodes whose values are not in memory: loads take virtual time, and reads without a load are counted."""
+"""Simulated nodes whose values are not in memory: loads take virtual time, and reads without a load are counted.
+
+A commit reads the rows of the ranges that it deletes, as LMDB's engine does, and takes as long as their load would.
+"""
 
 from collections import Counter
 
 from kvstore.node.step.effects import TimePassed
+from kvstore.sim.disk import Disk
 from kvstore.sim.machine import Machine
 from kvstore.storage.keys import HISTORY, VALUE
 from kvstore.storage.prefetch import Keys, Load, Prefetcher
@@ -17,6 +21,8 @@ class ColdDisk(Prefetcher):
         self.evicted = set()
         self.faults = Counter()
         """Evicted rows that were read without a load, by the number of the step."""
+        self.commit_faults = 0
+        """Evicted rows that commits have read."""
 
     def evict(self, tables=(VALUE, HISTORY)):
         scan = self.machine.disk.engine.scan
@@ -64,6 +70,17 @@ class ColdDisk(Prefetcher):
             self.evicted.remove(key)
             self.faults[self.machine.steps] += 1
 
+    def on_commit(self, batches):
+        """Return how long a commit waits for the rows that it deletes."""
+        scan = self.machine.disk.engine.scan
+        ranges = [(start, end) for batch in batches for start, _, end in batch.operations if end is not None]
+        missing = self.evicted and self.evicted.intersection(key for bounds in ranges for key, _ in scan(*bounds))
+        if not missing:
+            return 0
+        self.evicted -= missing
+        self.commit_faults += len(missing)
+        return self.delay_us(len(missing))
+
     def watched(self, reader):
         get = reader.get
         scan = reader.scan
@@ -76,6 +93,7 @@ def use_cold_disks(monkeypatch, delay_us):
     """Give each node that starts from now on a cold disk. `delay_us` gets the number of evicted rows of a load."""
     disks = {}
     start = Machine.start
+    commit = Disk._commit_parts
 
     def start_cold(machine):
         if machine.name not in disks:
@@ -87,5 +105,13 @@ def use_cold_disks(monkeypatch, delay_us):
             snapshot = engine.snapshot
             engine.snapshot = lambda: cold.watched(snapshot())
 
+    def commit_cold(disk, generation, file, parts, *others):
+        cold = disk.engine.prefetcher
+        if isinstance(cold, ColdDisk) and (delay := cold.on_commit(parts)):
+            disk._scheduler.after(delay, commit, disk, generation, file, parts, *others)
+        else:
+            commit(disk, generation, file, parts, *others)
+
     monkeypatch.setattr(Machine, "start", start_cold)
+    monkeypatch.setattr(Disk, "_commit_parts", commit_cold)
     return disks

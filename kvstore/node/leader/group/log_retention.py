@@ -105,7 +105,7 @@ class SharedLogCompaction(LogCompaction):
         self.cut_wanted = Index(0)
         if state is None or cut <= start:
             return
-        if not (whole or self._group.are_entries_loaded(cut)):
+        if self._retained and not (whole or self._group.are_oldest_entries_loaded()):
             self.cut_wanted = cut
             return
 
