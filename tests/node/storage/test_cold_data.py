@@ -12,6 +12,7 @@ from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.errors import Overloaded
 from kvstore.data_model.commands import encode
 from kvstore.faults.units import SECOND
+from kvstore.node.leader.state.partition_flusher import PartitionFlusher
 from kvstore.node.step.cluster_requests import RestorePageRequest
 from kvstore.node.step.requests import AdminResult
 from kvstore.partitioning.keyspaces import MODES
@@ -235,6 +236,29 @@ def test_commits_of_an_offline_leader(monkeypatch):
         assert all(count <= STEP_FAULTS_MAX for name in bond.cluster.names for count in disks[name].faults.values())
         bond.until(bond.is_even)
         bond.cluster.run_for(SECOND)
+
+
+@pytest.mark.parametrize("mode", ["leader"])
+def test_a_flush_loads_rows_again_that_were_evicted_while_their_partition_waited(mode, monkeypatch):
+    monkeypatch.setattr("kvstore.node.leader.state.partition_flusher.LOADED_ROWS", 50)
+    disks = use_cold_disks(monkeypatch, lambda _: 1_000)  # the loads of both partitions end together
+    next_slice = PartitionFlusher.next_slice
+
+    def evict_after_partition(flusher, *arguments):
+        rows = next_slice(flusher, *arguments)
+        if not flusher.has_slices:
+            flusher._flush._engine.prefetcher.evict()
+        return rows
+
+    with SimCluster(settings=SETTINGS) as cluster:
+        scene = Scene(cluster, disks, mode)
+        monkeypatch.setattr(PartitionFlusher, "next_slice", evict_after_partition)
+        for disk in scene.disks:
+            disk.evict()
+        scene.space.put_many(dict.fromkeys(DATA, b"new"))
+        cluster.sleep(3)
+        assert all(node.flush_scheduler.is_idle for node in (disk.machine.node for disk in scene.disks))
+        assert all(count <= STEP_FAULTS_MAX for disk in scene.disks for count in disk.faults.values())
 
 
 def test_removal_of_expired_values(scene, mode):

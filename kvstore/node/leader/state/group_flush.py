@@ -88,6 +88,8 @@ class GroupFlush:
                 self._in_slice.append(state)
             if not state.flusher.has_slices:
                 self._unfinished.popleft()
+                if self._unfinished and prefetcher.is_cold:
+                    self._unfinished[0][1].flusher.on_turn(prefetcher)
 
         if not self._unfinished:
             self.after.put(batch, self._storage_id)

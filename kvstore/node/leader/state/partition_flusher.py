@@ -105,6 +105,15 @@ class PartitionFlusher:
             self._loaded_rows = count
         return True
 
+    def on_turn(self, prefetcher: Prefetcher) -> None:
+        """Handle that the partitions before this one are flushed. What was loaded meanwhile may be evicted by now.
+
+        A large flush loads it again. A small one takes the risk, so that it can share the slice of the others.
+        """
+        if self._flush is not None and len(self._flush.keys) > LOADED_ROWS:
+            self._loaded_rows = 0
+            prefetcher.forget(self)
+
     def next_slice(
         self, batch: DiskBatch, rows_max: int, free_bytes: int, feed_start: Callable[[], int] | None = None
     ) -> int:
