@@ -75,6 +75,27 @@ def test_a_deleted_value_stays_away_however_long_its_first_attempt_was_away(mode
         assert [cluster.client(near=node).get("carl") for node in cluster.nodes] == [None] * 3
 
 
+@pytest.mark.detects("leaders-keep-ids-for-rebuilt-replicas", "replicas-keep-ids-for-rebuilt-replicas")
+@BOTH_MODES
+def test_it_also_stays_away_if_that_replica_was_rebuilt_elsewhere_meanwhile(mode):
+    with SimCluster(mode=mode, partitions=1, settings=SETTINGS | {"replacement": {"after_s": 1}}) as cluster:
+        retry_beside_n1(cluster, lambda db, name: db.put(name, b"admin"))
+        db = cluster.client(near="n2")
+        db.delete("carl")
+        keep_writing(cluster, db, 2 * WINDOW_S, keys=5)
+        cluster.add_node(zone=cluster.zone_of("n1"))
+        cluster.slow("n4", 150)  # so that each step of the move lasts long enough for a round of the horizon
+        keep_writing(cluster, db, 4 * WINDOW_S, keys=5)
+        assert {node.id for node in db.where("carl").replicas} == {"n2", "n3", "n4"}
+
+        cluster.heal()
+        cluster.start("n1")
+        cluster.sleep(10)
+        cluster.settle()
+
+        assert db.get("carl") is None
+
+
 @pytest.mark.detects("leaders-keep-ids-for-absent-replicas")
 @BOTH_MODES
 def test_so_does_a_removed_element(mode):

@@ -14,8 +14,10 @@ from kvstore.node.storage.client_table import ClientTable
 from kvstore.replication import write_rules
 from kvstore.replication.leaderless import record_store
 from kvstore.replication.leaderless import state as leaderless_state
+from kvstore.replication.leaderless.anti_entropy import horizon as leaderless_horizon
 from kvstore.replication.leaderless.anti_entropy.horizon import Horizon as LeaderlessHorizon
 from kvstore.replication.multileader import corrections, writes
+from kvstore.replication.multileader import horizon as multileader_horizon
 from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.corrections import Corrections
 from kvstore.replication.multileader.effects import WriteRequested
@@ -27,6 +29,10 @@ from kvstore.storage.engine import DiskBatch
 
 def _find_none(*args: Any) -> list[Any]:
     return []
+
+
+def _find_no_nodes(*args: Any) -> set[NodeId]:
+    return set()
 
 
 def _hide_other_folds(original: Callable[..., None]) -> Callable[..., None]:
@@ -144,6 +150,17 @@ RULES = (
         "replicas-keep-ids-for-absent-replicas",
         "A leaderless replica forgets no operation id that a replica which is away may have, too.",
         replace_with(LeaderlessHorizon, "begin_round", _advance_unheard),
+        mode="leaderless",
+    ),
+    _multileader_rule(
+        "leaders-keep-ids-for-rebuilt-replicas",
+        "A leader keeps the operation ids until a replica that was rebuilt elsewhere has delivered its writes.",
+        replace_with(multileader_horizon, "_former_leaders", _find_none),
+    ),
+    Rule(
+        "replicas-keep-ids-for-rebuilt-replicas",
+        "A leaderless replica keeps the operation ids until one that was rebuilt elsewhere has delivered its writes.",
+        replace_with(leaderless_horizon, "_former_replicas", _find_no_nodes),
         mode="leaderless",
     ),
     _multileader_rule(

@@ -38,7 +38,7 @@ class Horizon:
                 self.timestamp = latest
 
     def _is_round_over(self, state: ReplicaState) -> bool:
-        self.unheard = []
+        self.unheard = _former_leaders(state)
         for link in state.links.values():
             if not link.is_replica:
                 continue
@@ -50,3 +50,8 @@ class Horizon:
             if answer is None or not (descends(state.vector, answer) or descends(state.vector, link.vector)):
                 self.unheard.append(link.peer)
         return not self.unheard
+
+
+def _former_leaders(state: ReplicaState) -> list[NodeId]:
+    """Return the nodes whose replicas were rebuilt elsewhere. They have no link, but still deliver their writes."""
+    return sorted(state.membership.dead)

@@ -11,6 +11,7 @@ from typing import Final
 
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
+from kvstore.replication.leaderless.configuration import Configuration
 from kvstore.replication.leaderless.state import ReplicaState
 
 INTERVAL_MS: Final = 300_000
@@ -33,7 +34,8 @@ class Horizon:
         """Return the nodes that keep the horizon from advancing."""
         if state.throttle.is_paused:
             return list(state.peers)
-        return [node for node in (*state.peers, *state.fallback_nodes) if node in state.down or node in self._failed]
+        failed = self._failed.intersection(state.peers)
+        return sorted(failed | _nodes_away(state))
 
     def begin_round(self, state: ReplicaState, now: Millis) -> list[NodeId]:
         """Begin a round if one is due. Return the peers from which the replica has to pull."""
@@ -42,9 +44,7 @@ class Horizon:
         if now < self._next_round_at or self._awaited or self.timestamp == state.table.timestamp:
             return []
 
-        # A fallback node may have the second attempt as a hint.
-        is_any_away = not state.down.isdisjoint((*state.peers, *state.fallback_nodes))
-        if is_any_away or state.throttle.is_paused or state.is_recovering:
+        if _nodes_away(state) or state.throttle.is_paused or state.is_recovering:
             return []
 
         self._next_round_at = Millis(now + INTERVAL_MS)
@@ -59,3 +59,18 @@ class Horizon:
             self._failed.add(outcome.peer)
         if not (self._awaited or self._failed):
             self.timestamp = self._next_timestamp
+
+
+def _nodes_away(state: ReplicaState) -> set[NodeId]:
+    """Return the nodes that may have a second attempt, and from which the replica cannot pull it now."""
+    down = state.down.intersection((*state.peers, *state.fallback_nodes))  # a fallback node may have it as a hint
+    return down | _former_replicas(state.configuration)
+
+
+def _former_replicas(configuration: Configuration) -> set[NodeId]:
+    """Return the nodes whose replicas are rebuilt elsewhere, and that have not delivered their writes yet.
+
+    During the last steps of that move and during the delivery, they are neither peers nor fallback nodes.
+    """
+    delivering = set(configuration.before) - set(configuration.after) if configuration.is_delivery else set()
+    return delivering | configuration.dead
