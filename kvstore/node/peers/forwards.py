@@ -42,6 +42,8 @@ DEADLINE_MS_MIN = 1
 NOTIFY_DEADLINE_MS = 1_000
 HOPS_MAX = 3
 """Number of times that a request is forwarded; then its client gets an error that names the presumed leader."""
+NAMED_LEADERS_MAX = 20_000
+"""Those of dropped partitions would stay for ever. A leader that is forgotten costs one more forward."""
 RECENT_MAX = 1_024
 """Number of requests of each peer that are recognized if their frame arrives again."""
 REPEAT_MS = 300
@@ -237,6 +239,8 @@ class Forwards:
             self._avoided_until[peer] = Millis(now + AVOID_MS)
 
     def on_leader_named(self, replica_set_id: ReplicaSetId, leader: NodeId) -> None:
+        if len(self.named_leaders) >= NAMED_LEADERS_MAX:
+            self.named_leaders.clear()
         self.named_leaders[replica_set_id] = leader
 
     def follow_membership(self, *, is_leaving: bool) -> None:

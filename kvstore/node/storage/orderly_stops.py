@@ -33,7 +33,9 @@ class OrderlyStops:
 
     def __init__(self, liveness: Liveness) -> None:
         self._liveness = liveness
-        self._opened: set[PartitionId] = set()
+        self._used_summaries: set[PartitionId] = set()
+        self._used_records: set[PartitionId] = set()
+        """The replicas that were opened with what the previous process has left. Those of later ones are not noted."""
         self._waits_until = Millis(0)
 
     # ── stop ──
@@ -61,24 +63,25 @@ class OrderlyStops:
     # ── start ──
 
     def follows(self, partition_id: PartitionId, boot: int) -> bool:
-        """Return whether nothing has run on a replica since that start of the node. Call it before `take`."""
-        disk_history = self._liveness.disk_history
-        return disk_history is not None and boot == disk_history.previous_boot and partition_id not in self._opened
+        """Return whether nothing has run on a replica that is opened since that start of the node."""
+        return self._use_once(self._used_summaries, partition_id, boot)
 
     def take(
         self, partition_id: PartitionId, record: ShutdownRecord | None, log_end: Index, now: Millis
     ) -> ShutdownRecord | None:
         """Return the stored record of a replica that is opened, if nothing has run on this folder since it was made."""
-        disk_history = self._liveness.disk_history
-        is_reopened = partition_id in self._opened
-        self._opened.add(partition_id)
-        if record is None or disk_history is None or is_reopened:
+        if record is None or not self._use_once(self._used_records, partition_id, record.boot):
             return None
         self._waits_until = Millis(now + WAIT_MS_MAX)
-        is_latest = record.boot == disk_history.previous_boot and record.disk == self._disk
-        if is_latest and log_end >= record.log_end:
-            return record
-        return None
+        return record if record.disk == self._disk and log_end >= record.log_end else None
+
+    def _use_once(self, used: set[PartitionId], partition_id: PartitionId, boot: int) -> bool:
+        """Return whether that start is the previous one, and the replica is opened for the first time since."""
+        disk_history = self._liveness.disk_history
+        if disk_history is None or boot != disk_history.previous_boot or partition_id in used:
+            return False
+        used.add(partition_id)
+        return True
 
     def is_confirmed(self, record: ShutdownRecord) -> bool:
         """Return whether the actor may continue: no later start can use the same record."""
