@@ -9,7 +9,7 @@ monotonic clock is the CLOCK_BOOTTIME of real nodes: it continues while the mach
 from array import array
 from collections.abc import Callable
 from hashlib import sha256
-from heapq import heappop, heappush
+from heapq import heapify, heappop, heappush
 from random import Random
 from typing import Any
 
@@ -71,6 +71,12 @@ class Scheduler:
         """Schedule `act(*args)` after a delay, which must not be negative."""
         self._sequence += 1
         heappush(self._heap, (self.now + delay, self._sequence, act, args))
+
+    def skip(self, duration: Micros) -> None:
+        """Let time pass without events, as if all machines were suspended. Overdue events run at its end."""
+        self.now += duration
+        self._heap[:] = [(max(at, self.now), sequence, act, args) for at, sequence, act, args in self._heap]
+        heapify(self._heap)
 
     def run_until(self, end: Micros, until: Callable[[], bool] | None = None) -> bool:
         """Run events up to `end`, or until `until()` holds (checked after each event). Return whether it held.

@@ -46,3 +46,12 @@ def test_log_lines_are_written_only_with_a_callback() -> None:
     silent.log(1, "not logged")
     result.log(1_500_000, "hello")
     assert lines == ["   1.500000 hello"]
+
+
+def test_skipped_events_run_at_the_end_of_the_skip_and_later_ones_in_time() -> None:
+    scheduler, received = Scheduler(Trace()), []
+    for at in (5, 7, 150):
+        scheduler.post(at, lambda at=at: received.append((at, scheduler.now)))
+    scheduler.skip(100)
+    scheduler.run_until(200)
+    assert received == [(5, 100), (7, 100), (150, 150)]
