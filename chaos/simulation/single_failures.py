@@ -15,6 +15,7 @@ from chaos.checkers.excuses import Excused, Reason
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE
+from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Receipt
 from kvstore.core.errors import KvError
@@ -55,8 +56,9 @@ class SingleFailures:
 
     def run(self) -> int:
         """Inject the failures, and return the number of writes that were checked. Raises Violation."""
+        self._cluster.observer = NullObserver()  # of machines that are added later
         for machine in self._cluster.machines.values():
-            machine.observer = NullObserver()
+            machine.observer = self._cluster.observer
         self._testbed.run(self._run(), 20 * TIMEOUT_S)
         return len(self._acknowledged)
 
@@ -77,7 +79,7 @@ class SingleFailures:
     # --- failures -----------------------------------------------------------------------------------------------------
 
     async def _lose_disk(self, node: NodeId) -> None:
-        await self._await_health()
+        await await_health(self._testbed, self._admin)
         earlier = set(self._acknowledged)
         async with self._writers_near(node, WRITERS):
             await asyncio.sleep(self._rng.uniform(*LOAD_S))
@@ -90,7 +92,7 @@ class SingleFailures:
 
     async def _cut_off(self, node: NodeId) -> None:
         """Let a node be alone for some seconds. In multi-leader mode it acknowledges writes with one copy."""
-        await self._await_health()
+        await await_health(self._testbed, self._admin)
         partition = isolated(node, self._cluster.names)
         self._cluster.inject(partition)
         async with self._writers_near(node, 1, pause_s=0.1):
@@ -103,7 +105,7 @@ class SingleFailures:
         In multi-leader mode it has writes that no other node has, and must deliver them when it returns.
         """
         cluster = self._cluster
-        await self._await_health()
+        await await_health(self._testbed, self._admin)
         partition = isolated(node, cluster.names)
         cluster.inject(partition)
         async with self._writers_near(node, 1, pause_s=0.1):
@@ -128,22 +130,6 @@ class SingleFailures:
                 raise Violation(REBUILDS, f"a write fails without {node} and {second}: {error}") from error
         cluster.inject(Restart((second, node)))
         cluster.inject(Mend(partition))
-
-    async def _await_health(self) -> None:
-        problems: list[str] = []
-
-        async def is_healthy() -> bool:
-            status = await self._admin.status()
-            problems[:] = (f"{node['node']}: {each}" for node in status.nodes for each in node.get("problems", ()))
-            return status.healthy
-
-        deadline = self._testbed.now() + TIMEOUT_S
-        while self._testbed.now() < deadline:
-            with suppress(KvError):
-                if await is_healthy():
-                    return
-            await asyncio.sleep(POLL_INTERVAL_S)
-        raise Violation(RECOVERS, f"it is not healthy after {TIMEOUT_S:g} s: {'; '.join(problems)}")
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
@@ -179,7 +165,7 @@ class SingleFailures:
 
     async def _check_writes(self) -> None:
         """Check that each acknowledged write is there, unless its receipt has named a single disk that was lost."""
-        await self._await_health()
+        await await_health(self._testbed, self._admin)
         try:
             await self._admin.settle(timeout=TIMEOUT_S)
             found = await self._admin.keyspace(KEYSPACE).read_many(list(self._acknowledged), timeout=TIMEOUT_S)
@@ -192,3 +178,21 @@ class SingleFailures:
             if not receipt.has_one_copy or self._cluster.machines[NodeId(receipt.node)].wipes == wipes:
                 raise Violation(NOTHING_IS_LOST, f"{key!r} is gone, although it was acknowledged: {receipt}")
             self.excused.add(Excused(Reason.ONLY_COPY, key))
+
+
+async def await_health(testbed: SimTestbed, admin: AsyncClient) -> None:
+    """Wait until the status is healthy. Raises Violation."""
+    problems: list[str] = []
+
+    async def is_healthy() -> bool:
+        status = await admin.status()
+        problems[:] = (f"{node['node']}: {each}" for node in status.nodes for each in node.get("problems", ()))
+        return status.healthy
+
+    deadline = testbed.now() + TIMEOUT_S
+    while testbed.now() < deadline:
+        with suppress(KvError):
+            if await is_healthy():
+                return
+        await asyncio.sleep(POLL_INTERVAL_S)
+    raise Violation(RECOVERS, f"it is not healthy after {TIMEOUT_S:g} s: {'; '.join(problems)}")

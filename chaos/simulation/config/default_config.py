@@ -14,6 +14,10 @@ OTHER_FAULT_KINDS: Final = ("kill", "kill-in-step", "stop", "pause", "isolate", 
 TRANSACTIONS_SHARE: Final = 0.4
 LONG_ABSENCE_SHARE: Final = 0.4
 """Of the runs with spare nodes. The ten minutes take more CPU time than all the rest of a run."""
+OUTAGES_STREAM: Final = "outages"
+LOST_IN_MOVES_STREAM: Final = "disks lost in moves"
+"""Labels of random streams. Both failures come last in a run, so they change nothing that happens before."""
+RARE_FAILURE_SHARE: Final = 0.3
 CALLS_PER_S_MAX: Final = 50
 """Of all clients together, to save CPU time. The failures at the end of the run bring their own load."""
 
@@ -51,5 +55,7 @@ def with_default_settings(config: RunConfig) -> RunConfig:
         faults_from_start=False,
         has_default_settings=True,
         has_long_absence=nodes > 3 and rng.random() < LONG_ABSENCE_SHARE,
+        has_outage=Random(f"{config.seed}/{OUTAGES_STREAM}").random() < RARE_FAILURE_SHARE,
+        loses_disk_in_move=Random(f"{config.seed}/{LOST_IN_MOVES_STREAM}").random() < RARE_FAILURE_SHARE,
     )
     return with_freezes(defaults)

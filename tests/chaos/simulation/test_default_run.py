@@ -5,20 +5,25 @@ from dataclasses import replace
 import pytest
 
 from chaos.runner.sim_cluster import SimTestbed
+from chaos.simulation.checked_writes import STAYS_DELETED
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.determinism_guard import forbid_nondeterminism
+from chaos.simulation.rare_failures import MOVES
 from chaos.simulation.run import DRAW_FUNCTIONS, SimulationRun, config_of
 from chaos.simulation.single_failures import NOTHING_IS_LOST, TWO_COPIES, SingleFailures
 from kvstore.client.records import Receipt
+from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
+from tests.support.seeds import heavy_after
 
 MODES = ("leader", "leaderless", "multileader")
 
 
 def configs(mode, *, nodes=3, has_long_absence=False):
     drawn = (config_of(seed, f"default-{mode}") for seed in range(200))
-    return [each for each in drawn if (each.cluster.nodes, each.has_long_absence) == (nodes, has_long_absence)]
+    plain = (replace(each, has_outage=False, loses_disk_in_move=False) for each in drawn)
+    return [each for each in plain if (each.cluster.nodes, each.has_long_absence) == (nodes, has_long_absence)]
 
 
 def execute(config, seconds, **options):
@@ -53,6 +58,25 @@ def test_a_seed_survives_lost_disks(mode):
 def test_a_seed_survives_a_second_failure_after_a_long_absence(mode):
     report = execute(configs(mode, nodes=5, has_long_absence=True)[0], 2)
     assert report.valid and report.seconds > 600, report.message
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_some_seeds_have_an_outage_of_hours_and_some_lose_a_disk_in_a_move(mode):
+    drawn = [config_of(seed, f"default-{mode}") for seed in range(60)]
+    assert len({(each.has_outage, each.loses_disk_in_move) for each in drawn}) == 4
+
+
+@pytest.mark.parametrize("mode", heavy_after(1, ("multileader", "leaderless", "leader")))
+def test_a_seed_survives_both(mode):
+    report = execute(replace(configs(mode)[0], has_outage=True, loses_disk_in_move=True), 1)
+    assert report.valid and report.seconds > 3_600, report.message
+    assert (report.faults["Outage of hours"], report.faults["WipeDisk in move"]) == (1, MOVES)
+
+
+def test_an_outage_of_hours_reveals_replicas_that_forget_operation_ids_by_age(monkeypatch):
+    monkeypatch.setattr(CausalPartition, "_needs_horizon", False)
+    reports = (execute(replace(config, has_outage=True), 1) for config in configs("leaderless")[:5])
+    assert any(report.check == STAYS_DELETED for report in reports)  # a seed may strand no put
 
 
 @pytest.mark.detects("leases-are-chosen")
