@@ -9,6 +9,7 @@ faults.
 `runner`, `simulation`            a run on a real or simulated cluster; runs of seeds, with invariants
 `liveness`                        times every kind of call after simulated faults have ended
 `feeds`                           a consumer group pauses through simulated faults, and must miss no event
+`month`                           one cluster runs for a simulated month, in which nothing may keep growing
 `migration`                       today's nodes start from the disks of old format levels, under faults
 `application`                     an application's pytest test as the workload and the checker
 `scenarios`, `schedules`          scripted faults, triggered by events or by time

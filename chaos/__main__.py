@@ -20,6 +20,7 @@ COMMANDS = {
     "live": ("chaos.runner.command", "live", "Inject faults into real nodes under load."),
     "liveness": ("chaos.liveness.command", "liveness", "Time every kind of call after simulated faults."),
     "migration": ("chaos.migration.command", "migration", "Migrate old disks under faults in the simulator."),
+    "month": ("chaos.month.command", "month", "Find what grows in a simulated month of light load."),
     "mutants": ("chaos.mutations.command", "mutants", "Break safety rules, and see which checks fail."),
     "report": ("chaos.reporting.command", "report", "Write an HTML report of a recorded run."),
     "scenarios": ("chaos.simulation.anomaly_command", "scenarios", "Try known isolation anomalies."),
