@@ -395,7 +395,8 @@ class Sources:
         `outage_s`, because it keeps its log across a restart.
         """
         for source in sorted(self.lost):
-            if source in self._owing:
+            # A replica that has moved passes its feed on, and with it the later state.
+            if source in self._owing and source not in self.departed:
                 self.lost &= self.departed
                 raise FeedCompacted(
                     f"{source[1]} has sent a state of a key that may be outdated, and has lost its feed since",

@@ -45,6 +45,11 @@ class ReplicaPage(NamedTuple):
     present: Mapping[bytes, Versions | None]
     """The results of the checks; None: the read has failed."""
 
+    @property
+    def has_more(self) -> bool:
+        """Whether the replica has further writes for the watch, which come before a present state."""
+        return bool(self.batches) and not self.is_at_end
+
 
 @dataclass(slots=True)
 class _Partition:
@@ -128,7 +133,7 @@ class MergedFeeds:
                         self._on_failed_check(source, key, state, owed_until)
                         owed_until = _UNTIL_CONTACT
                     elif self._is_outdated(source, state, present):
-                        if state is last_states[key] and present.context:
+                        if state is last_states[key] and present.context and not page.has_more:
                             states += self._recent.to_deliver(source[0], key, present, is_crdt=is_crdt)
                         else:  # the later state follows in the feed of this source
                             outdated.add(key)

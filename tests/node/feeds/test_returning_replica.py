@@ -224,3 +224,30 @@ def test_a_consumer_that_restarts_after_each_event_gets_no_write_before_its_turn
         consumer.follow(3, stops_at=value)
 
     assert list(dict.fromkeys(consumer.values)) == written
+
+
+def test_a_replica_that_owes_a_later_state_may_leave_in_order(cluster):
+    consumer = Consumer(cluster)
+    miss_a_delete(cluster, consumer)
+    cluster.start("n1")
+    consumer.follow(5, stops_at=b"4711")
+    cluster.mend()
+
+    cluster.add_node()
+    consumer.db.cluster.wait(timeout=300)
+    consumer.db.cluster.leave("n1")
+    consumer.db.cluster.commit()
+    consumer.db.cluster.wait(timeout=300)
+    consumer.follow(15)
+
+    assert consumer.view == {KEY: None}
+
+
+def test_a_cursor_of_1_0_gets_a_backlog_of_several_pages_in_order(cluster):
+    consumer = Consumer(cluster)
+    consumer.cursor = as_release_1_0(consumer.cursor)
+    for number in range(30):
+        consumer.db.put(KEY, bytes([number]) * 100_000, write="all", replace=True)
+    consumer.follow(5)
+
+    assert [value[0] for value in consumer.values] == list(range(30))
