@@ -6,8 +6,8 @@ from kvstore.node.cold_data import disk_waits
 from kvstore.node.cold_data.disk_waits import DiskWaits
 from kvstore.node.leader.group.apply_waits import ApplyWaits
 from kvstore.node.step.output import StepOutput
+from kvstore.node.step.pending_writes import PendingWrites
 from kvstore.node.upkeep.log_sweeper import LogSweeper
-from kvstore.server.storage.disk_writer import NO_ORDER, DiskWriter
 from kvstore.storage import entry_log
 from kvstore.storage.prefetch import Prefetcher
 
@@ -49,8 +49,8 @@ RULES = (
     ),
     Rule(
         "entries-are-deleted-after-their-cut",
-        "The rows that delete log entries do not pass the batch with the new start of the log.",
-        replace_with(DiskWriter, "_order_of_next_batch", lambda writer: NO_ORDER),
+        "The rows that delete log entries wait until the new start of the log is on disk.",
+        replace_with(PendingWrites, "is_persisted", lambda writes, ticket: True),
     ),
     Rule(
         "a-replaced-log-forgets-its-cuts",

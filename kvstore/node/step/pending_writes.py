@@ -66,6 +66,14 @@ class PendingWrites:
         """The ticket that the rows of the present step will get."""
         return self._rows_number + 1
 
+    @property
+    def next_batch(self) -> int:
+        """The ticket that the batch of the present step will get."""
+        return self._batch_number + 1
+
+    def is_persisted(self, ticket: int) -> bool:
+        return ticket < (self.oldest_batch or self.next_batch)
+
     def are_rows_written(self, ticket: int) -> bool:
         return ticket < (self.oldest_rows or self.next_rows)
 

@@ -8,8 +8,8 @@ whose entries are in memory is deleted by its own batch, which saves a commit.
 
 Two rules of order keep the logs whole:
 
-* Entries are deleted with the batch of their cut or after it, so a restart finds all entries after the stored start.
-  Rows do not pass such a batch (`server/storage/disk_writer.py`).
+* Entries are deleted with the batch of their cut, or once that is on disk. So a restart finds all entries after the
+  stored start, even if that batch is refused.
 * A log that is emptied or replaced may use its indexes again, so its waiting cuts are forgotten.
 """
 
@@ -40,6 +40,8 @@ class _Cut(NamedTuple):
     upto: Index
     logged_bytes: int
     """What the node had logged when the cut was made."""
+    ticket: int = 0
+    """That of the batch with the new start."""
 
 
 class LogSweeper:
@@ -55,6 +57,10 @@ class LogSweeper:
         self._ticket = 0
         """That of the rows with the last slice."""
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._cuts and self._writes.are_rows_written(self._ticket)
+
     def resume(self) -> None:
         """Take over the entries that the previous process has cut off, but not deleted. Raises Corruption."""
         for replica_set_id, metadata in load_all_metadata(self._engine):
@@ -68,7 +74,7 @@ class LogSweeper:
             return
         is_caught_up = not self._cuts
         self._logged_bytes += out.batch.size_bytes
-        self._cuts += (_Cut(replica_set_id, upto, self._logged_bytes) for replica_set_id, upto in out.log_cuts)
+        self._cuts += (_Cut(*each, self._logged_bytes, self._writes.next_batch) for each in out.log_cuts)
 
         # A batch of mere log writes replaces no log, and must not lose its way through the journal.
         if not out.batch.is_for_journal:
@@ -102,7 +108,7 @@ class LogSweeper:
         rows_left = self._slice_rows
         bytes_left = SLICE_BYTES_MAX
         while self._cuts and rows_left > 0 and bytes_left > 0:
-            replica_set_id, upto, _ = self._cuts[0]
+            replica_set_id, upto, _, ticket = self._cuts[0]
             entries = Span(*entry_log.range_upto(replica_set_id, upto), self._slice_rows, SLICE_BYTES_MAX)
             is_yielding = self._behind_bytes <= YIELDING_BYTES_MAX
             if not self._engine.prefetcher.is_loaded(self, [entries], is_background=is_yielding):
@@ -119,10 +125,12 @@ class LogSweeper:
                     bytes_left -= len(row)
 
             is_complete = last == upto
-            if is_complete:
-                self._cuts.popleft()
             if is_complete and may_use_batch:
                 entry_log.compact(out.batch, replica_set_id, last)
-            else:
+            elif self._writes.is_persisted(ticket):
                 entry_log.compact(out.rows, replica_set_id, last)
                 self._ticket = self._writes.next_rows
+            else:
+                return
+            if is_complete:
+                self._cuts.popleft()

@@ -131,10 +131,12 @@ class Log:
     def append(self, out, count, size_bytes=10):
         entry_log.append(out.batch, GROUP, [Entry(1, index + 1, bytes(size_bytes)) for index in range(count)], None)
 
-    def end(self, out, *, completes_rows=True):
+    def end(self, out, *, completes_batch=True, completes_rows=True):
         self.sweeper.step(out)
         self.writes.add_step(out)
         self.engine.commit(out.batch)
+        if completes_batch:
+            self.writes.on_persisted(self.writes.next_batch, out.effects, lambda _: None)
         if out.pending_rows and completes_rows:
             self.engine.commit(out.rows)
             self.writes.on_rows_written(out.effects.rows_ticket, lambda _: None)
@@ -154,16 +156,26 @@ def test_a_small_cut_needs_no_commit_of_its_own():
     assert log.first == 5
 
 
-@pytest.mark.parametrize(("size_bytes", "firsts"), [(10, [9, 11, 11]), (1 << 20, [5, 7, 9, 11, 11])])
+@pytest.mark.parametrize(("size_bytes", "firsts"), [(10, [5, 9, 11, 11]), (1 << 20, [3, 5, 7, 9, 11, 11])])
 def test_a_large_cut_is_deleted_in_slices(size_bytes, firsts):
     log = Log(size_bytes)
     log.end(log.begin(cut=10))
     assert log.first_after_each_step(len(firsts)) == firsts
 
 
+@pytest.mark.detects("entries-are-deleted-after-their-cut")
+def test_no_slice_is_deleted_before_the_new_start_is_on_disk():
+    log = Log()
+    log.end(log.begin(cut=10), completes_batch=False)
+    log.end(log.begin())
+    assert log.first == 1
+    assert log.first_after_each_step(1) == [5]
+
+
 def test_one_slice_is_written_at_a_time():
     log = Log()
-    assert log.end(log.begin(cut=10), completes_rows=False).pending_rows
+    log.end(log.begin(cut=10))
+    assert log.end(log.begin(), completes_rows=False).pending_rows
     assert log.end(log.begin(cut=12)).pending_rows is None
 
 

@@ -125,7 +125,6 @@ async def test_truncated_and_compacted_entries_do_not_come_back(harness: WriterH
             assert rows_after_a_crash(copied(tmp_path, tmp_path / f"copy{number}")) == rows_in(model)
 
 
-@pytest.mark.detects("entries-are-deleted-after-their-cut")
 async def test_the_deletion_of_cut_entries_follows_the_cut_and_holds_up_no_entry(
     harness: WriterHarness, tmp_path: Path
 ) -> None:
