@@ -69,7 +69,7 @@ def _of_type(hint: Any) -> st.SearchStrategy[Any]:
     if get_origin(hint) in (Union, UnionType):
         return st.one_of([_of_type(part) for part in get_args(hint)])
     if get_origin(hint) in (list, tuple):
-        return st.lists(_of_type(get_args(hint)[0]), max_size=3)
+        return st.lists(_of_type(get_args(hint)[0]), max_size=3).map(get_origin(hint))
     simple: dict[Any, st.SearchStrategy[Any]] = {
         int: U64, bool: st.booleans(), bytes: BLOBS, str: st.text(max_size=6), type(None): st.none(),
         LogPosition: st.builds(LogPosition, U64, U64),
