@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from kvstore.clocks.encoding import encode_context
-from kvstore.clocks.session_token import LOG, UNKNOWN_WRITES, decode_position
+from kvstore.clocks.session_token import UNKNOWN_WRITES, decode_position
 from kvstore.core.errors import InvalidRequest, KvError, NotReady, WrongMode
 from kvstore.core.ids import Millis, NodeId, PartitionId, ReplicaSetId
 from kvstore.core.request_failures import before_any_change
@@ -149,7 +149,8 @@ class Feeds:
         # A request without a position only asks for the present one.
         key_filter = KeyFilter(request.prefix, request.is_key)
         position = decode_position(request.after) if request.after else watched.position
-        if isinstance(partition, LeaderPartition) and position.get(LOG, 0) > watched.feed.end:
+        if isinstance(watched.feed, LogFeed) and watched.feed.ends_before(position):
+            partition = watched.feed.partition
             # Either a later leader has issued this cursor, or no replica has.
             refusal = PendingRefusal(partition, request_id, InvalidRequest(UNKNOWN_WRITES))
             replicas.touch(partition.raft_group.id)

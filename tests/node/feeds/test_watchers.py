@@ -2,9 +2,11 @@
 
 import pytest
 
+from kvstore.clocks.encoding import encode_context
+from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.crdt import updates
-from kvstore.data_model.change_feed import decode_changes
+from kvstore.data_model.change_feed import decode_changes, log_position
 from kvstore.data_model.commands import Command, Condition, encode
 from kvstore.node.config import RaftConfig
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -166,3 +168,15 @@ def test_a_position_of_another_history_is_refused(watched: Watched) -> None:
     ahead = encode([(0, 1_000_000)])
     answer = watched.cluster.answer(watched.leader, FeedRequest(watched.partition_id, ahead))
     assert isinstance(answer, Failure) and isinstance(answer.error(), InvalidRequest)
+
+
+def test_an_outdated_leader_does_not_move_a_position_back_to_the_start_of_its_entry(watched: Watched) -> None:
+    """A successor has delivered the first write of the next entry, which would then come twice."""
+    cluster, leader = watched.cluster, watched.leader
+    watched.put(b"a", b"1")
+    end = decode_position(watched.request(watched.position).position)[LOG]
+    cluster.cut.add(leader)
+    request_id = cluster.request(leader, FeedRequest(watched.partition_id, encode_context(log_position(end, 1))))
+    cluster.run(2_000)
+    answer = cluster.answers[request_id]
+    assert isinstance(answer, Failure) and answer.code in ("NoLeader", "NotLeader")
