@@ -72,11 +72,12 @@ def lacks_quorum(ring: Ring, replica_set_id: ReplicaSetId, replicas: ReplicaList
     if len(replicas) - len(missing) < needed:
         return f"no majority is up without {format_names(missing)}"
 
-    # Such reads fail now. With new replicas they would succeed, and miss the writes that only the old ones have.
-    if settings is not None and settings.mode == "leaderless":
-        promises_last_write = settings.r + settings.w > settings.replicas
-        if promises_last_write and len(missing) >= settings.w:
+    # One of the two quorums is out of reach now. New replicas would form it, and the old ones the other quorum.
+    if settings is not None and settings.mode == "leaderless" and settings.r + settings.w > settings.replicas:
+        if len(missing) >= settings.w:
             return f"reads would miss the writes that only {format_names(missing)} acknowledged"
+        if len(missing) >= settings.r:
+            return f"reads that only {format_names(missing)} answered would miss later writes"
     return ""
 
 

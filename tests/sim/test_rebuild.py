@@ -319,6 +319,23 @@ def test_a_node_that_has_missed_its_rebuild_forms_no_quorum_with_a_replica():
         assert not acknowledged or db.get("quorum") == b"value"
 
 
+def test_a_node_that_is_cut_off_and_answers_reads_alone_misses_no_acknowledged_write():
+    with one_partition(4, "leaderless", read_quorum=1, write_quorum=3) as cluster:
+        victim, other, _ = replicas_of(cluster.client())
+        lonely = cluster.client(near=victim, timeout=2)
+        db = cluster.client(near=other, timeout=2)
+        db.put("key", b"old")
+        assert lonely.get("key") == b"old"
+        cluster.partition([victim])
+        cluster.sleep(AFTER_S + 20)
+
+        latest = b"old"
+        with suppress(KvError):
+            db.put("key", b"new", replace=True)
+            latest = b"new"
+        assert lonely.get("key") == latest
+
+
 @pytest.mark.detects("lost-disks-wait-for-nodes-that-are-away")
 @pytest.mark.parametrize(("mode", "lost_disks"), [("leaderless", 1), ("multileader", 2)])
 def test_lost_disks_are_not_filled_without_the_node_that_has_the_last_copy(mode, lost_disks):
