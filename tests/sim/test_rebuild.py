@@ -364,6 +364,26 @@ def test_lost_disks_are_not_filled_without_the_node_that_has_the_last_copy(mode,
         assert db.get("key") == b"value"
 
 
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+def test_a_delivery_ends_although_a_lost_disk_waits_for_a_node_that_it_ignores(mode):
+    with one_partition(7, mode) as cluster:
+        victim, _, db = cut_off_with_unsent_write(cluster)
+        await_rebuild(cluster, db, victim)
+        _, absent, wiped = replicas_of(db)
+        db.put("later", b"value")
+
+        cluster.kill(absent, wiped)
+        cluster.wipe(wiped)
+        cluster.start(wiped, wait=False)
+        cluster.heal()
+        cluster.sleep(AFTER_S + 10)
+
+        cluster.start(absent)
+        cluster.sleep(2)
+        db.cluster.wait(timeout=60)
+        assert db.get_many(["key", "later"]) == {"key": b"unsent", "later": b"value"}
+
+
 @pytest.mark.parametrize("mode", MODES)
 def test_a_node_that_returns_gets_a_share_again(mode):
     with SimCluster(4, settings=SETTINGS, mode=mode, replicas=3, partitions=4) as cluster:

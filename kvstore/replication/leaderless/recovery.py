@@ -75,7 +75,11 @@ class Recovery:
             return "has lost its disk, and waits for the metadata"
         if configuration.step == ReplicaChangeStep.CANCELLING:
             return ""
-        if self.rebuild is not None:
+
+        # The rebuild may need a replica that is away, which is readmitted only after this change. Nothing is lost if
+        # the change ends first: in its last step, this replica then compares with those that leave.
+        outlasts_change = configuration.is_switched and bool(configuration.away)
+        if self.rebuild is not None and not outlasts_change:
             return "has lost its disk and is being rebuilt"
         if self.catch_up is not None:
             return self.catch_up.waits_for(state)
