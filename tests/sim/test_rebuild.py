@@ -319,6 +319,7 @@ def test_a_node_that_has_missed_its_rebuild_forms_no_quorum_with_a_replica():
         assert not acknowledged or db.get("quorum") == b"value"
 
 
+@pytest.mark.detects("rebuild-keeps-quorums")
 def test_a_node_that_is_cut_off_and_answers_reads_alone_misses_no_acknowledged_write():
     with one_partition(4, "leaderless", read_quorum=1, write_quorum=3) as cluster:
         victim, other, _ = replicas_of(cluster.client())

@@ -10,6 +10,8 @@ from kvstore.client.aio import data_space, group_watch
 from kvstore.client.keys import WriteCondition
 from kvstore.client.recipes.renewal import Renewal
 from kvstore.client.rpc import session_state
+from kvstore.clocks.causality import Context
+from kvstore.clocks.session_token import LOG
 from kvstore.data_model.log_entries import Entry
 from kvstore.node.feeds.leader_feed import CountedChanges, LogFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
@@ -25,12 +27,21 @@ def _drop_last_event(read: Callable[..., Iterator[CountedChanges]]) -> Callable[
     return broken
 
 
+def _ends_before_whole_entry(self: LogFeed, position: Context) -> bool:
+    return position.get(LOG, 0) > self.end
+
+
 async def _accept_any_keys(*_: object) -> None:
     pass
 
 
 _FEED_RULES = (
     Rule("feeds-are-whole", "A watcher receives every write.", wrap_with(LogFeed, "_read", _drop_last_event)),
+    Rule(
+        "positions-never-go-back",
+        "A leader answers no position within an entry that it has not applied.",
+        replace_with(LogFeed, "ends_before", _ends_before_whole_entry),
+    ),
     Rule(
         "groups-have-one-subscription",
         "A consumer group refuses a consumer that watches other keys than its first one.",

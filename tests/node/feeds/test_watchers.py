@@ -170,6 +170,7 @@ def test_a_position_of_another_history_is_refused(watched: Watched) -> None:
     assert isinstance(answer, Failure) and isinstance(answer.error(), InvalidRequest)
 
 
+@pytest.mark.detects("positions-never-go-back")
 def test_an_outdated_leader_does_not_move_a_position_back_to_the_start_of_its_entry(watched: Watched) -> None:
     """A successor has delivered the first write of the next entry, which would then come twice."""
     cluster, leader = watched.cluster, watched.leader
