@@ -365,11 +365,14 @@ def test_lost_disks_are_not_filled_without_the_node_that_has_the_last_copy(mode,
         assert db.get("key") == b"value"
 
 
+@pytest.mark.detects("deliveries-readmit-replicas")
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
 def test_a_delivery_ends_although_a_lost_disk_waits_for_a_node_that_it_ignores(mode):
     with one_partition(7, mode) as cluster:
-        victim, _, db = cut_off_with_unsent_write(cluster)
-        await_rebuild(cluster, db, victim)
+        db = cluster.client(near=replicas_of(cluster.client())[1])
+        db.cluster.set_balancing(False)
+        read_events(cluster, db)
+        write_in_isolation(cluster, db, [b"placed", b"paid"])
         _, absent, wiped = replicas_of(db)
         db.put("later", b"value")
 
@@ -382,7 +385,28 @@ def test_a_delivery_ends_although_a_lost_disk_waits_for_a_node_that_it_ignores(m
         cluster.start(absent)
         cluster.sleep(2)
         db.cluster.wait(timeout=60)
-        assert db.get_many(["key", "later"]) == {"key": b"unsent", "later": b"value"}
+        assert db.get_many(["key", "later"]) == {"key": b"paid", "later": b"value"}
+        assert {b"placed", b"paid"} <= set(read_events(cluster, db))
+
+
+def test_a_move_ends_although_a_lost_disk_waits_for_a_node_that_it_ignores():
+    with one_partition(7, "leaderless") as cluster:
+        db = cluster.client()
+        db.cluster.set_balancing(False)
+        db.put("key", b"value")
+        leaving, absent, wiped = replicas_of(db)
+        arriving = next(node for node in cluster.nodes if node not in replicas_of(db))
+        db.cluster.move(db.where("key").group, [arriving, absent, wiped])
+        cluster.kill(absent)
+        wait_for(cluster, lambda: leaving not in replicas_of(db))
+
+        cluster.kill(wiped)
+        cluster.wipe(wiped)
+        cluster.start(wiped, wait=False)
+        cluster.start(absent)
+        cluster.sleep(2)
+        db.cluster.wait(timeout=60)
+        assert db.get("key") == b"value"
 
 
 @pytest.mark.parametrize("mode", MODES)

@@ -38,6 +38,10 @@ def _only_nodes_that_are_away(absent: Callable[..., list[NodeId]]) -> Callable[.
     return lambda self, metadata, down: [node for node in absent(self, metadata, down) if node in metadata.plan.away]
 
 
+def _no_nodes(*_: object) -> list[NodeId]:
+    return []
+
+
 _NO_NODE_IS_IGNORED_AFTERWARDS = replace_with(ReplicaSet, "ignored", property(_only_during_changes))
 
 RULES = (
@@ -60,6 +64,11 @@ RULES = (
         "rebuild-keeps-quorums",
         "No replica is rebuilt from a minority, or so that quorum reads would miss a write.",
         replace_with(rebuild_plan, "lacks_quorum", do_nothing),
+    ),
+    Rule(
+        "deliveries-readmit-replicas",
+        "A replica that returns during a delivery takes part in it.",
+        replace_with(rebuild, "readmissible_during", _no_nodes),
     ),
     Rule(
         "rebuild-yields-to-operators",

@@ -32,12 +32,12 @@ from kvstore.core.limits import REPLICAS_DEFAULT
 from kvstore.core.text_format import format_names
 from kvstore.node.metadata.commands.apply import MetadataCommand
 from kvstore.node.metadata.commands.plans import SetPlan
-from kvstore.node.metadata.commands.replicas import CancelReplicaChange, ContinueWithout, Readmit
+from kvstore.node.metadata.commands.replicas import CancelReplicaChange, ContinueWithout, Readmit, readmissible_during
 from kvstore.node.metadata.plan_actions import Measure
 from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.step.cluster_requests import NodeReport
-from kvstore.partitioning.replica_change import Kind, ReplicaChange
+from kvstore.partitioning.replica_change import NO_CHANGES, Kind, ReplicaChange
 from kvstore.planning.move_plan import MovePlan, Task
 from kvstore.planning.plan_review import replica_holders
 from kvstore.planning.rebuild_plan import RebuildPlan, lacks_quorum, plan_rebuild
@@ -193,6 +193,13 @@ class Rebuilder:
         members = {node.id for node in metadata.nodes if node.is_member}
         changing = {change.replica_set_id for change in metadata.changes}
         may_deliver = sum(_is_delivering(change, down) for change in metadata.changes) < DELIVERIES_MAX
+
+        for change in metadata.changes:
+            missed = metadata.lineages.get(change.replica_set_id, NO_CHANGES).missed
+            for node in readmissible_during(metadata, change):
+                report = self._reports.get(node)
+                if report is not None and node not in down and _has_stored(report, missed.get(node, 0)):
+                    return Readmit(change.replica_set_id, node, has_rows=False)
 
         for replica_set_id, lineage in metadata.lineages.items():
             for node, epoch in lineage.missed.items():

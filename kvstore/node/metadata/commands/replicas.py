@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, Unavailable
+from kvstore.core.format_levels import EARLY_READMISSION
 from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.change_checks import check_quorums_overlap, must_cancel
@@ -127,11 +128,26 @@ def without_nodes(state: Metadata, command: ContinueWithout) -> Metadata:
     return _replace_change(state, replace(change, without=tuple(dict.fromkeys(change.without + command.nodes))))
 
 
+def readmissible_during(state: Metadata, change: ReplicaChange) -> list[NodeId]:
+    """Return the ignored replicas that may take part again before a change has ended.
+
+    A delivery cannot be cancelled, and a replica that has lost its disk may need them to end it. It changes no quorum,
+    so they have missed no step of it.
+    """
+    if not (change.is_delivery and EARLY_READMISSION.is_at(state.level)):
+        return []
+    return [node for node in change.without if node in change.after]
+
+
 def with_readmission(state: Metadata, command: Readmit) -> Metadata:
     """Return the state in which a node is no longer ignored. Raises Unavailable if its delivery has to wait."""
     replica_set_id = command.replica_set_id
     lineage = state.lineages.get(replica_set_id, NO_CHANGES)
     place = state.keyspaces.place_of(replica_set_id)
+    running = change_of(state.changes, replica_set_id)
+    if running is not None and command.node in readmissible_during(state, running):
+        without = tuple(node for node in running.without if node != command.node)
+        state = _replace_change(state, replace(running, without=without))
     if place is None or command.node not in lineage.missed:
         return state
 
@@ -141,7 +157,7 @@ def with_readmission(state: Metadata, command: Readmit) -> Metadata:
     if command.node in replicas or not command.has_rows:
         return replace(state, epoch=state.epoch + 1)
 
-    if (running := change_of(state.changes, replica_set_id)) is not None:
+    if running is not None:
         raise Unavailable(f"another change is in progress ({running}): try again")
     kind = KIND_OF_MODE[place.keyspace.settings.mode]
     delivery = ReplicaChange(
