@@ -119,7 +119,8 @@ class RareFailures:
     async def _lose_disk_in_move(self) -> None:
         """Move a replica. At a drawn step, the node that it leaves, its new node or another replica loses its disk."""
         cluster = self._cluster
-        if len(cluster.names) == self._config.keyspace.replicas:
+        replicas = max(self._ring.keyspace(name).settings.replicas for name in self._writes.keyspaces)
+        if len(cluster.names) == replicas:
             added = cluster.add_machine().name
             await self._await(lambda: added in self._serving_nodes(), f"{added} has not joined")
         await self._await_rest()
