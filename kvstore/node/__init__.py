@@ -6,7 +6,6 @@ calls them in order. A component gets the others that it uses in its constructor
     node.py                 the step
     peer_frames.py          handles what arrives from other nodes
     replication_backlog.py  limits the writes of other nodes in one step
-    deferred_work.py        continues the requests and messages that had to wait
     heartbeat_work.py       the periodic work
     disk_writes.py          submits the writes of a step, and reports their completion to the replicas
     environment.py          the interface through which the server and the simulator carry out effects

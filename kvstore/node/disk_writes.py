@@ -61,17 +61,13 @@ class DiskWrites:
         self._flush_scheduler = flush_scheduler
         self._meter = meter
 
-    def record_commits(self, out: StepOutput, *, at_once: bool) -> None:
-        """Add the commit positions to the step's batch, if a peer is away (`raft/commit_record.py`)."""
-        if self._replicas.commit_record.is_needed:
-            self._save_commits(out, at_once=at_once)
-
     def on_stopping(self, out: StepOutput) -> None:
         """Store what otherwise waits for a later batch."""
         self._peer_disks.save(out.batch, out.now.monotonic, at_once=True)
-        self._save_commits(out, at_once=True)
+        self.record_commits(out, at_once=True)
 
-    def _save_commits(self, out: StepOutput, *, at_once: bool) -> None:
+    def record_commits(self, out: StepOutput, *, at_once: bool) -> None:
+        """Add the commit positions to the step's batch (`raft/commit_record.py`)."""
         replicas = self._replicas
         if replicas.ring is not None:  # otherwise the row would lose the positions of the groups that are still closed
             replicas.commit_record.save(out, replicas.raft_groups(), at_once=at_once)

@@ -56,28 +56,20 @@ class HandOverMember:
         self._rounds = 0
         self._pacer = SlicePacer(0)
         self._calm_until = Millis(0)
-        self._pause_ends_at = NEVER
+        self.wake_at = NEVER
+        """During a hand-over: when the pause before the next slice of the archive ends."""
 
-    @property
-    def wake_at(self) -> Millis:
-        """When the pause before the next slice of the archive ends."""
-        return NEVER if self._replicas.hand_over is None else self._pause_ends_at
-
-    def step(self, out: StepOutput, is_heartbeat: bool) -> None:
+    def step(self, out: StepOutput, hand_over: HandOver, is_heartbeat: bool) -> None:
         """Continue the work of the present stage, and report when it is done.
 
         Each heartbeat repeats the report, because it may be lost, or the leader of group 0 may have changed.
         """
-        if self._replicas.hand_over is None:
-            return
-
-        hand_over = self._replicas.hand_over
         if self._stage != (hand_over.number, hand_over.stage):
             self._stage = (hand_over.number, hand_over.stage)
             self._is_reported = False
             self._flush_until = None
             self._rounds = 0
-        self._pause_ends_at = NEVER
+        self.wake_at = NEVER
 
         # A stage that was reported needs no more work. The preparation continues, because new writes arrive.
         source = self._replicas.by_id(hand_over.source)
@@ -149,7 +141,7 @@ class HandOverMember:
         # The pause follows the slice of an earlier step, if there was one. Its length depends on the time since then.
         self._pacer.end_slice(now)
         if now < self._pacer.pause_until and source.dirty_since is not None:
-            self._pause_ends_at = self._pacer.pause_until
+            self.wake_at = self._pacer.pause_until
             return False
 
         self._pacer.begin_slice(now)

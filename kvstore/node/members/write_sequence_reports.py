@@ -51,16 +51,10 @@ class WriteSequenceReports:
 
     def send_due(self, out: StepOutput) -> None:
         """At the end of a step, send a report that is due. One that is nearly due only joins the step's frames."""
-        if not self._receivers:
-            return
-
-        left_ms = self.due_at - out.now.monotonic
-        if left_ms <= 0:
+        if out.now.monotonic >= self.due_at:
             self._send(out, sorted(self._receivers))
-        elif left_ms <= NEARLY_DUE_MS:
-            with_frame = [peer for peer in out.effects.send if peer in self._receivers]
-            if with_frame:
-                self._send(out, with_frame)
+        elif with_frame := [peer for peer in out.effects.send if peer in self._receivers]:
+            self._send(out, with_frame)
 
     def _send(self, out: StepOutput, receivers: list[NodeId]) -> None:
         for peer in receivers:

@@ -31,16 +31,16 @@ class Pings:
         self._me = me
         self._peers = peers
         self._heartbeat_ms = heartbeat_ms
-        self._unsent: list[tuple[NodeId, Ping]] = []
+        self.unsent: list[tuple[NodeId, Ping]] = []
 
     def transit(self, channel: Channel) -> Transit:
         """Return the view for the replicas whose messages use this channel."""
-        return _ChannelTransit(channel, self._me, self._peers, self._heartbeat_ms, self._unsent)
+        return _ChannelTransit(channel, self._me, self._peers, self._heartbeat_ms, self.unsent)
 
     def send(self, out: StepOutput) -> None:
         """Send the pings that replicas have asked for in this step."""
-        while self._unsent:
-            out.send(NODE_LEVEL, *self._unsent.pop(0))
+        while self.unsent:
+            out.send(NODE_LEVEL, *self.unsent.pop(0))
 
     def on_ping(self, out: StepOutput, sender: NodeId, ping: Ping) -> None:
         if not ping.is_reply:

@@ -7,7 +7,6 @@ and by its result; only the first answer counts.
 
 from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
 from kvstore.node.peers.forwards import Forwards
-from kvstore.node.requests.epoch_waiters import EpochWaiters
 from kvstore.node.requests.request_queue import RequestQueue
 from kvstore.node.step.open_requests import OpenRequests
 from kvstore.node.step.output import StepOutput
@@ -24,21 +23,14 @@ class Answers:
         queue: RequestQueue,
         forwards: Forwards,
         transaction_coordinators: TransactionCoordinators,
-        epoch_waiters: EpochWaiters,
     ) -> None:
         self._open_requests = open_requests
         self._queue = queue
         self._forwards = forwards
         self._transaction_coordinators = transaction_coordinators
-        self._epoch_waiters = epoch_waiters
 
     def deliver(self, out: StepOutput) -> None:
         """Pass the answers for coordinators and peers on, and leave those for clients in `out`."""
-        if self._epoch_waiters.waiting:
-            self._epoch_waiters.answer_ready(out)
-        if not (out.effects.replies or out.refusals):
-            return
-
         while out.late_reads:
             self._queue.add_wait(*out.late_reads.pop())
 

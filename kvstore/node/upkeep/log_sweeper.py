@@ -51,7 +51,7 @@ class LogSweeper:
         self._engine = engine
         self._writes = writes
         self._slice_rows = slice_rows
-        self._cuts: deque[_Cut] = deque()
+        self.cuts: deque[_Cut] = deque()
         self._logged_bytes = 0
         """The size of the batches of all steps in which cuts have waited."""
         self._ticket = 0
@@ -59,56 +59,54 @@ class LogSweeper:
 
     @property
     def is_idle(self) -> bool:
-        return not self._cuts and self._writes.are_rows_written(self._ticket)
+        return not self.cuts and self._writes.are_rows_written(self._ticket)
 
     def resume(self) -> None:
         """Take over the entries that the previous process has cut off, but not deleted. Raises Corruption."""
         for replica_set_id, metadata in load_all_metadata(self._engine):
             upto = metadata.log_cut
             if self._engine.last_key(*entry_log.range_upto(replica_set_id, upto)) is not None:
-                self._cuts.append(_Cut(replica_set_id, upto, self._logged_bytes))
+                self.cuts.append(_Cut(replica_set_id, upto, self._logged_bytes))
 
     def step(self, out: StepOutput) -> None:
         """Take the cuts of a step, and delete the next entries. No replica may add to the step's batch afterwards."""
-        if not (self._cuts or out.log_cuts):
-            return
-        is_caught_up = not self._cuts
+        is_caught_up = not self.cuts
         self._logged_bytes += out.batch.size_bytes
-        self._cuts += (_Cut(*each, self._logged_bytes, self._writes.next_batch) for each in out.log_cuts)
+        self.cuts += (_Cut(*each, self._logged_bytes, self._writes.next_batch) for each in out.log_cuts)
 
         # A batch of mere log writes replaces no log, and must not lose its way through the journal.
         if not out.batch.is_for_journal:
             self._forget_replaced_logs(out.batch)
             self._delete_overdue(out.batch)
-        if self._cuts and self._writes.are_rows_written(self._ticket):
+        if self.cuts and self._writes.are_rows_written(self._ticket):
             self._delete_slice(out, may_use_batch=is_caught_up)
 
     def _forget_replaced_logs(self, batch: DiskBatch) -> None:
         replaced = entry_log.shortened_by(batch)
         if not replaced:
             return
-        if self._cuts[0].replica_set_id in replaced:
+        if self.cuts[0].replica_set_id in replaced:
             self._engine.prefetcher.forget(self)
-        self._cuts = deque(cut for cut in self._cuts if cut.replica_set_id not in replaced)
+        self.cuts = deque(cut for cut in self.cuts if cut.replica_set_id not in replaced)
 
     def _delete_overdue(self, batch: DiskBatch) -> None:
         is_short_of_space = self._engine.free_bytes() < BEHIND_BYTES_MAX
-        while self._cuts and (is_short_of_space or self._behind_bytes > BEHIND_BYTES_MAX):
-            cut = self._cuts.popleft()
+        while self.cuts and (is_short_of_space or self._behind_bytes > BEHIND_BYTES_MAX):
+            cut = self.cuts.popleft()
             entry_log.compact(batch, cut.replica_set_id, cut.upto)
             self._engine.prefetcher.forget(self)
 
     @property
     def _behind_bytes(self) -> int:
         """What the node has logged since the oldest waiting cut."""
-        return self._logged_bytes - self._cuts[0].logged_bytes
+        return self._logged_bytes - self.cuts[0].logged_bytes
 
     def _delete_slice(self, out: StepOutput, *, may_use_batch: bool) -> None:
         """Delete the first entries of the waiting cuts, as far as they are in memory."""
         rows_left = self._slice_rows
         bytes_left = SLICE_BYTES_MAX
-        while self._cuts and rows_left > 0 and bytes_left > 0:
-            replica_set_id, upto, _, ticket = self._cuts[0]
+        while self.cuts and rows_left > 0 and bytes_left > 0:
+            replica_set_id, upto, _, ticket = self.cuts[0]
             entries = Span(*entry_log.range_upto(replica_set_id, upto), self._slice_rows, SLICE_BYTES_MAX)
             is_yielding = self._behind_bytes <= YIELDING_BYTES_MAX
             if not self._engine.prefetcher.is_loaded(self, [entries], is_background=is_yielding):
@@ -133,4 +131,4 @@ class LogSweeper:
             else:
                 return
             if is_complete:
-                self._cuts.popleft()
+                self.cuts.popleft()
