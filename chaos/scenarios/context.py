@@ -197,8 +197,8 @@ class ScenarioContext:
         """Send a request for a key of the partition, without waiting for a response. The metadata group has no keys."""
         if self._place is None:
             return
-        keyspace, partition, _ = self._place
-        key = next(key for key in _KEYS if keyspace.partition_of(key.encode()) == partition)
+        place = self._place
+        key = next(key for key in _KEYS if place.keyspace.partition_of(key.encode()) == place.number)
         self._recorder.apply(ScenarioRequest(what, node, key, self.partition_id, client, number))
 
 

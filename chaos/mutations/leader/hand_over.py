@@ -32,7 +32,7 @@ def _write_while_sealing(self: PartitionChanges, partition: PartitionId, state: 
 
 
 def _ignore_seal(self: PartitionGroup, partition: PartitionId) -> object:
-    return self._state.partition(partition) if isinstance(self._state, SharedState) else self._state
+    return self.state.partition(partition) if isinstance(self.state, SharedState) else self.state
 
 
 def _unflushed_seal(self: PartitionGroup, partition: PartitionId) -> Seal | None:

@@ -110,16 +110,13 @@ class RaftGroup:
         self._pending_snapshots = 0
         """Batches that install a snapshot and are not on disk yet."""
 
+    state: StateMachine | None
+    """The state machine, which a subclass opens; None while a snapshot is being installed."""
     replica_set: ReplicaSet
     carries_partitions = False
     """Whether its state consists of those of many partitions."""
 
     # ── implemented by subclasses ─────────────────────────────────────────────────────────────────────────────────────
-
-    @property
-    def state(self) -> StateMachine | None:
-        """The state machine; None while a snapshot is being installed."""
-        raise NotImplementedError
 
     def _create_compaction(self, limits: LogLimits) -> LogCompaction:
         return LogCompaction(self, limits)

@@ -12,7 +12,6 @@ from kvstore.node.step.request_ids import is_client_request
 from kvstore.node.step.requests import WriteRequest
 from kvstore.partitioning.keyspace_table import Place
 from kvstore.transactions.messages import (
-    AnyBatch,
     CommitBatch,
     CommitRequest,
     Publication,
@@ -41,24 +40,18 @@ class LeaderWrites:
         forwarded: bool,
     ) -> None:
         """Accept a write. If that raises KvError, nothing was done."""
-        if is_intents(place.keyspace.settings.name):
-            self._write_intents(out, request_id, request, place, partition, forwarded)
+        # Leaderless transactions commit in a hidden keyspace. The publisher takes such a commit over, and submits it
+        # again. That second request is this node's own.
+        has_intents = is_intents(place.keyspace.settings.name)
+        is_own = has_intents and not (forwarded or is_client_request(request_id))
+        if has_intents and not is_own and self._intents.commit(out, request_id, request):
             return
 
         request, batch = self._intake.decode(request, place)
-        self._submit(out, request_id, request, place, partition, batch)
+        if has_intents:
+            with before_any_change:
+                self._intents.check(request, batch, place, is_own=is_own)
 
-    def _submit(
-        self,
-        out: StepOutput,
-        request_id: int,
-        request: WriteRequest,
-        place: Place,
-        partition: LeaderPartition,
-        batch: AnyBatch,
-        *,
-        is_own: bool = False,
-    ) -> None:
         assert not isinstance(batch, Publication), "only leaderless keyspaces have intents"
         if isinstance(batch, CommitRequest):
             self._transactions.commit(out, request_id, request, partition, batch)
@@ -71,23 +64,3 @@ class LeaderWrites:
             partition.write(out, request_id, request, batch)
             self._replicas.touch(partition.raft_group.id)
             self._intake.count(request, place, batch, is_own=is_own)
-
-    def _write_intents(
-        self,
-        out: StepOutput,
-        request_id: int,
-        request: WriteRequest,
-        place: Place,
-        partition: LeaderPartition,
-        forwarded: bool,
-    ) -> None:
-        """Accept a write to the hidden keyspace in which leaderless transactions commit."""
-        # The publisher takes a commit over, and submits it again. That second request is this node's own.
-        is_own = not (forwarded or is_client_request(request_id))
-        if not is_own and self._intents.commit(out, request_id, request):
-            return
-
-        request, batch = self._intake.decode(request, place)
-        with before_any_change:
-            self._intents.check(request, batch, place, is_own=is_own)
-        self._submit(out, request_id, request, place, partition, batch, is_own=is_own)

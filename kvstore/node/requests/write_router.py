@@ -35,14 +35,6 @@ class WriteRouter:
 
     def write(self, out: StepOutput, request_id: int, request: WriteRequest, forwarded: bool) -> None:
         """Route a write. If that raises KvError, nothing was done."""
-        try:
-            self._route(out, request_id, request, forwarded)
-        except StorageFull as refusal:
-            if not refusal.quota_of:
-                raise
-            self._quota_exemptions.on_refused(out, request_id, request, refusal)
-
-    def _route(self, out: StepOutput, request_id: int, request: WriteRequest, forwarded: bool) -> None:
         place = self._replicas.place_of(request.group)
 
         # Another node takes the write if the client asks for the first leader, if there is no replica here, or if this
@@ -57,7 +49,12 @@ class WriteRouter:
             self._redirects.to_leader(out, request_id, request, leader, forwarded)
             return
 
-        if isinstance(partition, LeaderPartition):
-            self._leader_writes.write(out, request_id, request, place, partition, forwarded)
-        else:
-            self._causal_writes.write(out, request_id, request, place, partition, forwarded)
+        try:
+            if isinstance(partition, LeaderPartition):
+                self._leader_writes.write(out, request_id, request, place, partition, forwarded)
+            else:
+                self._causal_writes.write(out, request_id, request, place, partition, forwarded)
+        except StorageFull as refusal:
+            if not refusal.quota_of:
+                raise
+            self._quota_exemptions.on_refused(out, request_id, request, refusal)

@@ -118,13 +118,14 @@ def _raft_status(group: RaftGroup, place: Place | None) -> PartitionStatus:
 def _partition_statuses(group: SharedGroup, places: list[Place], status: PartitionStatus) -> Iterator[PartitionStatus]:
     """Describe the partitions of a shared group in the same form, with the log of the group."""
     group_state = group.state
-    for keyspace, number, partition in places:
+    for place in places:
+        partition = place.partition
         state = group_state.partitions.states.get(partition.id) if group_state is not None else None
         yield msgspec.structs.replace(
             status,
             group=partition.id,
-            keyspace=keyspace.name,
-            partition=number,
+            keyspace=place.keyspace.name,
+            partition=place.number,
             unflushed_rows=group_state.unflushed_rows(partition.id) if group_state is not None else 0,
             expired_rows=state.reclaimer.expired_rows if state is not None else 0,
         )
@@ -148,7 +149,7 @@ def _causal_status(partition: CausalReplica, place: Place | None, last: int, log
         unflushed_rows=partition.state.dirty_rows,
         followers=[],
         damaged_rows=partition.replica.state.row_repair.found,
-        lacks=partition.missing_merge_function,
+        lacks=partition.view.missing_function,
     )
 
 

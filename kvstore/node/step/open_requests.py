@@ -35,6 +35,8 @@ _FEED_EXPIRED = Failure.of(DeadlineExceeded("no changes were received within the
 class _OpenRequest(msgspec.Struct, gc=False):
     deadline: Millis
     size_bytes: int
+    is_counted: bool = True
+    """False if this node has begun it. Such a request may wait for as long as a replica is down."""
 
 
 class OpenRequests:
@@ -43,8 +45,8 @@ class OpenRequests:
     def __init__(self, limits: LimitsConfig) -> None:
         self._limits = limits
         self._open: dict[int, _OpenRequest] = {}
-        self._internal: set[int] = set()
-        """Those of `_open` that this node has begun. They may wait for as long as a replica is down."""
+        self._counted = 0
+        """The number of these that the limit applies to."""
         self._feeds: dict[int, Millis] = {}
         """Deadlines of the waiting change feed requests. They do not count towards the limits of other requests."""
         self._feeds_checked_at = Millis(0)
@@ -60,8 +62,8 @@ class OpenRequests:
 
     @property
     def is_over_half_full(self) -> bool:
-        count = self._counted()
-        return 2 * count > self._limits.queue_requests_max or 2 * self.bytes_open > self._limits.queue_bytes_max
+        limits = self._limits
+        return 2 * self._counted > limits.queue_requests_max or 2 * self.bytes_open > limits.queue_bytes_max
 
     def check_room_to_wait(self) -> None:
         """Raise Overloaded if an open request must not begin to wait for a lock, because the holder needs room."""
@@ -108,7 +110,7 @@ class OpenRequests:
             may_use_reserve = isinstance(request, WriteRequest) and frees_locks(request.commands)
             if not may_use_reserve or self._is_full(size, RESERVE_FACTOR):
                 self.full_at = now
-                raise Overloaded(f"{self._counted()} requests are waiting", retry_after_ms=50)
+                raise Overloaded(f"{self._counted} requests are waiting", retry_after_ms=50)
 
         if not forwarded and isinstance(request, WriteRequest):
             check_client_batch(request.commands)
@@ -116,25 +118,21 @@ class OpenRequests:
                 raise InvalidRequest("only nodes may exempt a write from a quota; nothing was written")
 
         self._open[request_id] = _OpenRequest(deadline, size)
+        self._counted += 1
         self.bytes_open += size
 
     def _is_full(self, size: int, factor: int = 1) -> bool:
         """Return whether a request of this size would exceed a multiple of the limits."""
-        count = self._counted()
-        if not count:
+        if not self._counted:
             return False  # so that a request which is larger than the whole queue can succeed
 
         limits = self._limits
-        return count >= factor * limits.queue_requests_max or self.bytes_open + size > factor * limits.queue_bytes_max
-
-    def _counted(self) -> int:
-        """Return the number of requests that the limit applies to."""
-        return len(self._open) - len(self._internal)
+        has_too_many = self._counted >= factor * limits.queue_requests_max
+        return has_too_many or self.bytes_open + size > factor * limits.queue_bytes_max
 
     def admit_internal(self, request_id: int, deadline: Millis) -> None:
         """Accept an internal request of this node. It is never refused, because other requests wait for it."""
-        self._open[request_id] = _OpenRequest(deadline, 0)
-        self._internal.add(request_id)
+        self._open[request_id] = _OpenRequest(deadline, 0, is_counted=False)
 
     def close(self, request_id: int) -> bool:
         """Remove a request that is answered. Return False if it was answered before."""
@@ -142,8 +140,7 @@ class OpenRequests:
         if opened is None:
             return self._feeds.pop(request_id, None) is not None
         self.bytes_open -= opened.size_bytes
-        if self._internal:
-            self._internal.discard(request_id)
+        self._counted -= opened.is_counted
         return True
 
     def is_open(self, request_id: int) -> bool:

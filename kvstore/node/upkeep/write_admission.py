@@ -40,16 +40,9 @@ class WriteAdmission:
                     retry_after_ms=100,
                 )
             return
-        self.check_quota(place.keyspace, exempt)
-        self._check_space(size_bytes, place)
+        if self._quotas.used_bytes:
+            self.check_quota(place.keyspace, exempt)
 
-    def check_quota(self, keyspace: Keyspace, exempt: Collection[str] = ()) -> None:
-        used_bytes = self._quotas.size_of(keyspace)
-        if used_bytes and keyspace.name not in exempt:
-            _check_quota(keyspace, used_bytes)
-
-    def _check_space(self, size_bytes: int, place: Place) -> None:
-        space = self._space
         space.allocate_for(size_bytes)
         fits = not space.is_full and WRITES_PER_BYTE * size_bytes <= space.free_bytes
         if not fits:
@@ -69,6 +62,11 @@ class WriteAdmission:
         # The figures are not measured for every write, so each admitted one is counted until the next measurement.
         space.unflushed_bytes_left -= size_bytes
         space.light_bytes_left -= size_bytes
+
+    def check_quota(self, keyspace: Keyspace, exempt: Collection[str] = ()) -> None:
+        used_bytes = self._quotas.size_of(keyspace)
+        if used_bytes and keyspace.name not in exempt:
+            _check_quota(keyspace, used_bytes)
 
 
 def _check_quota(keyspace: Keyspace, used_bytes: int) -> None:

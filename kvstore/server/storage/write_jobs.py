@@ -9,9 +9,9 @@ import time
 from asyncio import get_running_loop
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import NamedTuple
+
+import msgspec
 
 from kvstore.core.errors import KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.server.storage.journal import Journal
@@ -24,7 +24,7 @@ MERGED_OPERATIONS_MAX = 4_096
 MERGED_BYTES_MAX = 16 << 20
 
 
-class Completion(NamedTuple):
+class Completion(msgspec.Struct, frozen=True):
     """The result of one batch: durable, or failed with `error`. `duration_s` is that of the shared commit."""
 
     ticket: int
@@ -32,7 +32,7 @@ class Completion(NamedTuple):
     error: KvError | None = None
 
 
-class QueuedBatch(NamedTuple):
+class QueuedBatch(msgspec.Struct, frozen=True):
     """A batch whose writing has not started. `order` numbers everything that was submitted."""
 
     order: int
@@ -214,7 +214,7 @@ class Worker[J, R]:
             self._on_done(*found)
 
     def _deliver(self) -> None:
-        with suppress(Empty):  # `wait` has taken it
+        if not self._results.empty():  # or `wait` has taken it
             self._on_done(*self._results.get_nowait())
 
     def close(self) -> None:

@@ -14,7 +14,7 @@ from kvstore.node.metadata.commands.cluster import RaiseLevel
 from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
 from kvstore.node.metadata.keyspace_planning import plan_in_groups
 from kvstore.node.metadata.state_machine import MetadataState
-from kvstore.partitioning.keyspace_table import KeyspaceTable
+from kvstore.partitioning.keyspace_table import KeyspaceTable, Place
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import VALUE, table_range
@@ -30,13 +30,13 @@ def test_the_table_finds_what_a_search_of_all_keyspaces_finds(seed):
     for state in history(seed)[1][::19]:
         table, keyspaces = state.keyspaces, list(state.keyspaces)
         assert len(table) == len(keyspaces) and table == KeyspaceTable(keyspaces)
-        places = {each.id: (keyspace, n, each) for keyspace in keyspaces for n, each in enumerate(keyspace.partitions)}
+        places = {each.id: Place(space, n, each) for space in keyspaces for n, each in enumerate(space.partitions)}
         assert all(table.place_of(number) == places.get(number) for number in range(state.next_group + 2))
         by_id, by_name = {each.id: each for each in keyspaces}, {each.name: each for each in keyspaces}
         assert all(table.by_id(number) is by_id.get(number) for number in range(state.next_keyspace + 2))
         assert all(table.get(f"k{number}") is by_name.get(f"k{number}") for number in range(300))
         assert list(table.with_own_replicas) == [each for each in keyspaces if each.has_own_replicas]
-        sizes = Counter(each.shared_group for _, _, each in places.values())
+        sizes = Counter(place.partition.shared_group for place in places.values())
         assert all(group.size == sizes[group.id] for group in state.groups)
 
 

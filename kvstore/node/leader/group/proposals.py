@@ -315,11 +315,14 @@ class Proposals:
     def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
         """Handle that this disk has the log up to `end`."""
         early: list[tuple[Index, ProposedEntry]] = []
+        has_early_answers = False
         for index, proposed in self.entries.items():
             if index > end.index or proposed.term != end.term:
                 break
             early.append((index, proposed))
-        if any(proposed.answers_early for _, proposed in early):
+            has_early_answers |= proposed.answers_early
+
+        if has_early_answers:
             self._answer_early(out, early)
 
     def _answer_early(self, out: StepOutput, entries: list[tuple[Index, ProposedEntry]]) -> None:
@@ -346,7 +349,7 @@ class Proposals:
                 if is_new and write.acks == Acks.LEADER and write.request_id:
                     receipt = write.partition.receipt(index)
                     out.reply(write.request_id, Written(encode(TimestampRun(timestamp, len(batch))), receipt))
-                    proposed.writes[position] = write._replace(request_id=0)
+                    proposed.writes[position] = replace(write, request_id=0)
 
                 for partition, _ in write.partition_runs or [(write.partition.id, 0)]:
                     seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)

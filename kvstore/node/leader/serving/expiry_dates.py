@@ -46,7 +46,7 @@ def with_converted_dates(out: StepOutput, group: "PartitionGroup", write: Queued
         return write
 
     batch = replace(batch, commands=commands)
-    return write._replace(data=encode(batch), batch=batch, caller_wall=IN_LOG_TIME)  # it may be proposed again
+    return replace(write, data=encode(batch), batch=batch, caller_wall=IN_LOG_TIME)  # it may be proposed again
 
 
 def _converted(out: StepOutput, state: PartitionState | None, command: Command, is_trusted: bool) -> Command:

@@ -45,7 +45,6 @@ from kvstore.node.storage.answers import BatchAnswers
 from kvstore.node.storage.client_table import CLIENT_WINDOW_TIMESTAMPS, expired
 from kvstore.partitioning.hand_over import partition_settings
 from kvstore.partitioning.keyspace_table import Place
-from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.transactions.locks import TransactionId
 from kvstore.transactions.messages import (
     PLAIN_BATCHES,
@@ -89,7 +88,7 @@ def _with_writes(write: QueuedWrite, state: PartitionState, wall: Millis) -> Que
     age_ms = wall - wall_of(Timestamp(decision.committed))
     commands = [replace(_aged(command, age_ms), sequence=position) for position, command in enumerate(prepared.writes)]
     decision = replace(decision, commands=commands)
-    return write._replace(data=encode(decision), batch=decision, timestamps=len(decision))
+    return replace(write, data=encode(decision), batch=decision, timestamps=len(decision))
 
 
 def _check_retry(state: PartitionState, batch: WriteBatch, timestamp: int) -> None:
@@ -134,6 +133,8 @@ class LeaderPartition(LeaderPartitionReads):
     def follow_settings(self, place: Place) -> None:
         """Use the keyspace's defaults for requests. The settings of the state machine change only by the log."""
         self._place = place
+        self.keyspace = place.keyspace
+        """Its keyspace, as this node's ring has it."""
         self._default_acks = Acks[place.keyspace.settings.acks.upper()]
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -148,7 +149,7 @@ class LeaderPartition(LeaderPartitionReads):
 
         if request.spans:  # its result is known only when it is applied
             assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
-            runs = runs_of(self._place.keyspace, batch.keys)
+            runs = runs_of(self.keyspace, batch.keys)
             acks = max(acks, Acks.MAJORITY)
             write = QueuedWrite(self, request_id, data, batch, len(batch), acks, None, runs, False, request.caller_wall)
             self._collected_writes.append(write)
@@ -199,15 +200,10 @@ class LeaderPartition(LeaderPartitionReads):
             are_locked = self.are_locked(batch.keys)
             if not all(are_locked):
                 raise refusal_of_locked(are_locked)
-            write = write._replace(is_divisible=len(set(batch.keys)) > 1)
+            write = replace(write, is_divisible=len(set(batch.keys)) > 1)
         self._check_room_to_wait()
         self.block(write)
         self._blocked_writes.replace_earlier_copy(out, write)
-
-    @property
-    def keyspace(self) -> Keyspace:
-        """Its keyspace, as this node's ring has it."""
-        return self._place.keyspace
 
     def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
         """Return the collected writes for a log entry, and refuse those that it must not have.

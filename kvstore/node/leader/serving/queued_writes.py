@@ -5,7 +5,9 @@ decoded. Later transactions cannot lock the keys of a waiting write (`transactio
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from kvstore.core.errors import OutcomeUnknown
 from kvstore.data_model.log_entries import PartitionRun
@@ -23,7 +25,7 @@ ON_PROPOSAL: Final = -1
 """In place of `acks`: the write is answered as soon as it is in an entry, with only that entry's last timestamp."""
 
 
-class QueuedWrite(NamedTuple):
+class QueuedWrite(msgspec.Struct, frozen=True):
     """A write that will go into the next log entry."""
 
     partition: "LeaderPartition"

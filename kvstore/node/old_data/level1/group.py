@@ -36,7 +36,7 @@ from kvstore.storage.replica_metadata import ReplicaMetadata
 class SinglePartitionGroup(PartitionGroup):
     """One replica of such a group."""
 
-    _state: SinglePartitionState | None
+    state: SinglePartitionState | None
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class SinglePartitionGroup(PartitionGroup):
 
     def _open_state(self) -> None:
         settings = self._settings
-        self._state = SinglePartitionState(
+        self.state = SinglePartitionState(
             self._engine,
             self.replica_metadata.storage_id,
             HistoryLimits(settings.history_versions, settings.history_seconds),
@@ -68,7 +68,7 @@ class SinglePartitionGroup(PartitionGroup):
         )
 
     def state_of(self, partition: PartitionId) -> PartitionState | None:
-        state = self._state
+        state = self.state
         return None if state is None or state.seal is not None else state
 
     def _may_have_transactions(self) -> list[PartitionId]:
@@ -84,14 +84,14 @@ class SinglePartitionGroup(PartitionGroup):
         return [self._partition_id]
 
     def data_of(self, partition: PartitionId) -> int | None:
-        return None if self._state is None else self.replica_metadata.storage_id
+        return None if self.state is None else self.replica_metadata.storage_id
 
     def seals(self) -> dict[PartitionId, Seal]:
-        state = self._state
+        state = self.state
         return {} if state is None or state.seal is None else {self._partition_id: state.seal}
 
     def flushed_seal(self, partition: PartitionId) -> Seal | None:
-        state = self._state
+        state = self.state
         return state.seal if state is not None and state.is_frozen else None
 
     def encode_payload(
