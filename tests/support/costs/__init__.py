@@ -2,7 +2,7 @@
 
 loads.py       the calls that are counted
 features.py    the requests of the rows of `bench/features`
-counting.py    counts bytecodes, requests, steps and frames
+counting.py    counts bytecodes, calls, requests, steps and frames
 lmdb_disk.py   real LMDB files under the simulator
 records.py     compares the counts with `recorded.json`
 """

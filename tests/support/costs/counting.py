@@ -1,4 +1,4 @@
-"""Counts the bytecodes that client, nodes and engines execute, and the requests, steps, frames and pages."""
+"""Counts the bytecodes and calls that client, nodes and engines execute, and the requests, steps, frames and pages."""
 
 import gc
 import sys
@@ -23,6 +23,8 @@ MACHINE_DEPENDENT = ("system/", "storage/lmdb_engine/file_space.py")
 class Counts:
     bytecodes: Counter = field(default_factory=Counter)
     """By function."""
+    calls: int = 0
+    """Of Python functions. Resuming a generator counts as one."""
     requests: int = 0
     commits: int = 0
     """The requests that write. Each is at most one commit."""
@@ -36,7 +38,7 @@ class Counts:
 def count(work):
     """Run a function, and return its `Counts`."""
     with counting_steps() as counts:
-        counts.bytecodes = _count_bytecodes(work)
+        _count_bytecodes(work, counts)
     return counts
 
 
@@ -61,7 +63,7 @@ def counting_steps():
         yield counts
 
 
-def _count_bytecodes(work):
+def _count_bytecodes(work, counts):
     tracers = {}
     totals = []
 
@@ -83,6 +85,7 @@ def _count_bytecodes(work):
         function = (code.co_filename, code.co_qualname)
         if function not in tracers:
             tracers[function] = tracer_for(code)
+        counts.calls += tracers[function] is not None
         frame.f_trace = tracers[function]  # or Python would report no opcodes of a function's first call
         frame.f_trace_lines = False
         frame.f_trace_opcodes = True
@@ -96,7 +99,5 @@ def _count_bytecodes(work):
         sys.settrace(None)
         gc.enable()
 
-    bytecodes = Counter()
     for total in totals:
-        bytecodes.update(total())
-    return bytecodes
+        counts.bytecodes.update(total())

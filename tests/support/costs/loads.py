@@ -45,6 +45,14 @@ def put(db, number):
     db.put(KEYS[number], VALUE)
 
 
+async def put_together(clients, calls):
+    async def put_own_keys(db, keys):
+        for key in keys:
+            await db.put(key, VALUE)
+
+    await asyncio.gather(*(put_own_keys(db, KEYS[first : calls : len(clients)]) for first, db in enumerate(clients)))
+
+
 def put_many(db, number):
     db.put_many(dict.fromkeys(batch(number), VALUE))
 
@@ -135,6 +143,8 @@ class Load(NamedTuple):
     """Further clients, which watch all keys."""
     workers: int = 0
     """Further clients, which take jobs."""
+    clients: int = 0
+    """Clients that share the calls. `call` is then a coroutine function of all clients and the number of calls."""
 
 
 def reads(call, calls):
@@ -146,6 +156,7 @@ def causal_loads(mode):
     sets = {"mode": mode, "conflicts": "crdt"}
     return {
         f"{mode} put": Load(put, 100, keyspace=values),
+        f"{mode} put of 16 clients": Load(put_together, 480, keyspace=values, clients=16),
         f"{mode} occasional put": Load(put, 40, keyspace=values, pause_s=0.03),
         f"{mode} insert of 100": Load(put_many, 20, keyspace=values),
         f"{mode} get": Load(lambda db, number: db.get(KEYS[number]), 50, (fill,), values, writes=False),
@@ -155,6 +166,7 @@ def causal_loads(mode):
 
 LOADS = {
     "put": Load(put, 100),
+    "put of 16 clients": Load(put_together, 480, clients=16),
     "occasional put": Load(put, 40, pause_s=0.03),
     "insert of 100": Load(put_many, 20),
     "overwrite of 100": Load(put_many, 20, before=(fill, fill), pause_s=0.15),  # slow enough to remove history, too
@@ -187,6 +199,9 @@ def measure(load, seed=1):
         db.get("connects")
         if load.watchers:
             cluster.run(start_watchers([cluster.async_client() for _ in range(load.watchers)]))
+        clients = [cluster.async_client() for _ in range(load.clients)]
+        for each in clients:
+            cluster.run(each.get("connects"))
         cluster.sleep(IDLE_S)
         if load.workers:
             cluster.run(start_workers(cluster.async_client(), [cluster.async_client() for _ in range(load.workers)]))
@@ -197,7 +212,9 @@ def measure(load, seed=1):
         flushed_at = cluster.now + FLUSH_S
 
         def work():
-            for number in range(load.calls):
+            if clients:
+                cluster.run(load.call(clients, load.calls))
+            for number in range(0 if clients else load.calls):
                 load.call(db, number)
                 if load.pause_s:
                     cluster.sleep(load.pause_s)

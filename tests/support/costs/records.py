@@ -7,12 +7,13 @@ from pathlib import Path
 FILE = Path(__file__).with_name("recorded.json")
 GROWTH_MAX = 0.05
 BYTECODES = f"bytecodes of Python {sys.version_info.major}.{sys.version_info.minor}"
-"""Each minor version compiles to other bytecodes, so another one compares only steps and frames."""
+"""Each minor version compiles to other bytecodes, so another one compares only the other figures."""
 
 
 def figures_of(counts, calls):
     figures = {
         BYTECODES: round(counts.bytecodes.total() / calls),
+        "calls": round(counts.calls / calls),
         "requests": round(counts.requests / calls, 1),
         "steps": round(counts.steps / calls, 1),
         "frames": round(counts.frames / calls, 1),
