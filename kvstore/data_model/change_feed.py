@@ -139,6 +139,11 @@ def log_position(index: int, delivered: int = 0) -> Context:
     return {LOG: index, COMMANDS_OF_NEXT: delivered} if delivered else {LOG: index}
 
 
+def last_seen_entry(position: Context) -> int:
+    """Return the last entry that a position in leader mode covers. One that was delivered in part counts."""
+    return position.get(LOG, 0) + (COMMANDS_OF_NEXT in position)
+
+
 def feed_gap(message: str, oldest: Context) -> FeedCompacted:
     """Return the error for lost changes. Consumer groups continue at `oldest`, the first position after the gap."""
     position = encode_context(oldest)
@@ -151,8 +156,7 @@ def session_position(position: bytes, mode: str) -> Context:
     """Convert a position of the feed to one of a session (`clocks.session_token`); empty in leaderless mode."""
     at = decode_context(position)
     if mode == "leader":
-        # An entry that was delivered in part counts as seen.
-        return {LOG: at.get(LOG, 0) + (COMMANDS_OF_NEXT in at)}
+        return {LOG: last_seen_entry(at)}
     return (
         {actor: counter for actor, counter in at.items() if actor > COMMANDS_OF_NEXT} if mode == "multileader" else {}
     )
