@@ -256,6 +256,16 @@ def test_a_write_waits_for_a_replica_in_contact_however_slow_its_disk_is(fsync_s
         assert min(timed_write(cluster, db, f"order-{nth}")[0] for nth in range(3)) >= 2
 
 
+def test_the_error_of_a_write_beside_a_disk_that_hangs_names_the_node_of_that_disk():
+    with SimCluster(2, mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        db.put("connect", b"")
+        cluster.inject(SlowDisk("n2", 30_000_000, 30_000_000))
+
+        with pytest.raises(DeadlineExceeded, match="may wait for its disk or that of n2"):
+            db.put("order", b"v")
+
+
 def test_writes_beside_disks_that_hang_time_out_and_do_not_pile_up(monkeypatch):
     def note(self, write):
         add_write(self, write)
