@@ -216,6 +216,12 @@ class ReplicaSet(msgspec.Struct, frozen=True):
         """The ignored replicas that may return. The recovery of a lost disk waits for them as for any other."""
         return self.ignored.intersection(self.replicas) - self.dead
 
+    @property
+    def replaced(self) -> frozenset[NodeId]:
+        """The members that lost their replica while they were away, and have not delivered its writes yet."""
+        delivering = self.change.leaving if self.change is not None and self.change.is_delivery else ()
+        return self.ignored.union(delivering).difference(self.replicas, self.dead)
+
     def awaits_delivery(self, node: NodeId, joined: int) -> bool:
         """Return whether the replica that this change has brought to a node was rebuilt elsewhere, and must be kept."""
         return node in self.lineage.missed and node not in self.nodes and joined == self.lineage.joined.get(node, 0)

@@ -12,5 +12,5 @@ has their common events, `merkle.py` finds where two replicas differ, and `table
 damaged rows and finds deleted keys. `attempts.py` keeps retries from undoing later writes. `renewals.py` changes the
 expiry of siblings, and `dropped_values.py` describes the values that lost a conflict. `transit.py` tells all three
 whether an unanswered message is lost or still under way. `crdt/` applies the updates of CRDTs, and `write_rules.py`
-decides the writes of clients.
+decides the writes of clients. `replaced_nodes.py` refuses quorums that a rebuild has made unsafe.
 """

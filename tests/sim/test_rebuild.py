@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from kvstore.client.cluster_view import combine_reports
-from kvstore.core.errors import KvError
-from kvstore.faults import Partition
+from kvstore.core.errors import KvError, QuorumUnreachable
+from kvstore.faults import Partition, SlowDisk
 from kvstore.node.feeds import feed_delivery
 from kvstore.node.metadata import rebuild
 from kvstore.partitioning.hand_over import Stage
@@ -319,7 +319,6 @@ def test_a_node_that_has_missed_its_rebuild_forms_no_quorum_with_a_replica():
         assert not acknowledged or db.get("quorum") == b"value"
 
 
-@pytest.mark.detects("rebuild-keeps-quorums")
 def test_a_node_that_is_cut_off_and_answers_reads_alone_misses_no_acknowledged_write():
     with one_partition(4, "leaderless", read_quorum=1, write_quorum=3) as cluster:
         victim, other, _ = replicas_of(cluster.client())
@@ -335,6 +334,68 @@ def test_a_node_that_is_cut_off_and_answers_reads_alone_misses_no_acknowledged_w
             db.put("key", b"new", replace=True)
             latest = b"new"
         assert lonely.get("key") == latest
+
+
+@pytest.mark.detects("replaced-nodes-count-for-all")
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+@pytest.mark.parametrize("end", ["returned", "removed"])
+def test_a_write_to_all_is_refused_while_a_replaced_node_may_answer_reads(mode, end):
+    with one_partition(4, mode) as cluster:
+        victim, lonely, db = cut_off_with_unsent_write(cluster)
+        await_rebuild(cluster, db, victim)
+
+        for quorum in ("all", 3):
+            with pytest.raises(QuorumUnreachable, match=f"kvstore cluster leave {victim} --force"):
+                db.put("everywhere", b"value", write=quorum, timeout=1)
+        assert lonely.get("everywhere", read=1) is None
+        assert db.get("everywhere") is None
+        db.put("majority", b"value", write=2)
+
+        if end == "returned":
+            cluster.heal()
+        else:
+            cluster.kill(victim)
+            db.cluster.leave(victim)
+            db.cluster.commit(force=True)
+        db.put("everywhere", b"value", write="all", timeout=30)
+
+
+@pytest.mark.detects("reads-of-all-await-deliveries")
+def test_a_read_of_all_is_refused_until_a_replaced_node_has_delivered_its_writes():
+    with one_partition(4, "leaderless") as cluster:
+        victim, _, db = cut_off_with_unsent_write(cluster)
+        await_rebuild(cluster, db, victim)
+
+        complete = db.with_options(read="all", timeout=1)
+        with pytest.raises(QuorumUnreachable, match=f"also needs {victim}"):
+            complete.get("key")
+        with pytest.raises(QuorumUnreachable, match=f"also needs {victim}"):
+            list(complete.scan())
+        db.put("sloppy", b"value", write="all", sloppy=True)
+
+        # A slow disk prolongs the delivery, during which the node already knows that it was replaced.
+        cluster.inject(SlowDisk(victim, 300_000, 300_000))
+        cluster.heal()
+        for _ in range(200):
+            with suppress(KvError):
+                assert complete.get("key", timeout=0.1) == b"unsent"
+            cluster.sleep(0.05)
+        assert complete.get("key", timeout=30) == b"unsent"
+
+
+@pytest.mark.detects("replaced-nodes-count-together")
+def test_two_replaced_nodes_that_answer_a_read_together_miss_no_write_to_four_of_five():
+    with SimCluster(7, settings=SETTINGS, mode="leaderless", replicas=5, partitions=1) as cluster:
+        first, second, other, *_ = replicas_of(cluster.client())
+        db = cluster.client(near=other)
+        db.put("key", b"old")
+        cluster.partition([first, second])
+        await_rebuild(cluster, db, first)
+        await_rebuild(cluster, db, second)
+
+        with pytest.raises(QuorumUnreachable, match="a quorum of 4 also needs"):
+            db.put("key", b"new", write=4, timeout=1)
+        db.put("key", b"new", write=3)
 
 
 @pytest.mark.detects("lost-disks-wait-for-nodes-that-are-away")
@@ -389,6 +450,7 @@ def test_a_delivery_ends_although_a_lost_disk_waits_for_a_node_that_it_ignores(m
         assert {b"placed", b"paid"} <= set(read_events(cluster, db))
 
 
+@pytest.mark.detects("moves-end-before-lost-disks")
 def test_a_move_ends_although_a_lost_disk_waits_for_a_node_that_it_ignores():
     with one_partition(7, "leaderless") as cluster:
         db = cluster.client()

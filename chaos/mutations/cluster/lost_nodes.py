@@ -13,6 +13,7 @@ from kvstore.node.peers import outages
 from kvstore.node.status import health
 from kvstore.partitioning.replica_change import ReplicaSet
 from kvstore.planning import rebuild_plan
+from kvstore.replication.leaderless import recovery, state
 from kvstore.replication.leaderless.configuration import Configuration
 
 
@@ -69,6 +70,30 @@ RULES = (
         "deliveries-readmit-replicas",
         "A replica that returns during a delivery takes part in it.",
         replace_with(rebuild, "readmissible_during", _no_nodes),
+    ),
+    Rule(
+        "moves-end-before-lost-disks",
+        "A move that has switched does not wait for a lost disk, which may wait for a node that the move ignores.",
+        replace_with(recovery, "_outlasts_change", return_false),
+        mode="leaderless",
+    ),
+    Rule(
+        "replaced-nodes-count-for-all",
+        "A call for all replicas is refused while a node whose replica was rebuilt may still serve clients.",
+        replace_with(ReplicaSet, "replaced", property(lambda self: frozenset())),
+        mode="multileader",
+    ),
+    Rule(
+        "reads-of-all-await-deliveries",
+        "A read of all replicas is refused until a node that has returned has delivered its writes.",
+        replace_with(ReplicaSet, "replaced", property(lambda self: self.ignored - self.away - self.dead)),
+        mode="leaderless",
+    ),
+    Rule(
+        "replaced-nodes-count-together",
+        "A quorum is refused if it promises to overlap with one that several replaced nodes can form.",
+        replace_with(state, "largest_quorum", lambda configuration: len(configuration.replicas) - 1),
+        mode="leaderless",
     ),
     Rule(
         "rebuild-yields-to-operators",

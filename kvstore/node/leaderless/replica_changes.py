@@ -19,7 +19,7 @@ KNOWS_OF_DEAD = b"dead"
 
 def configuration_of(replicas: ReplicaSet) -> Configuration:
     """Return the configuration of a partition with these replicas."""
-    settled = Configuration(replicas.replicas, dead=replicas.ignored, away=replicas.away)
+    settled = Configuration(replicas.replicas, dead=replicas.ignored, away=replicas.away, replaced=replicas.replaced)
     change = replicas.change
     if change is None:
         return settled

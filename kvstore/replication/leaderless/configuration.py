@@ -60,6 +60,8 @@ class Configuration(NamedTuple):
     """Whether the leaving replica was away while it was replaced. Such a change has only the last step."""
     away: frozenset[NodeId] = frozenset()
     """The replicas among `dead` that may return, with writes that a lost disk has acknowledged."""
+    replaced: frozenset[NodeId] = frozenset()
+    """Former replicas that may still serve clients, or have writes of their own (`replication/replaced_nodes.py`)."""
 
     @property
     def is_changing(self) -> bool:
@@ -112,6 +114,16 @@ def quorum_of(requested: int, replicas: int) -> int:
     (2, 3, 1)
     """
     return min(requested, replicas) or majority(replicas)
+
+
+def largest_quorum(configuration: Configuration) -> int:
+    """Return the largest quorum that promises no overlap with one that replaced nodes can form by themselves.
+
+    Nodes that are away and still replicas may be cut off with them. A majority is always allowed: a rebuild needs one,
+    and its nodes then ignore the others. So nodes that were lost one after the other form no quorum together.
+    """
+    replicas = len(configuration.replicas)
+    return max(replicas - len(configuration.replaced | configuration.away), majority(replicas))
 
 
 def count_among(holders: Collection[NodeId], replicas: tuple[NodeId, ...]) -> int:

@@ -76,10 +76,7 @@ class Recovery:
         if configuration.step == ReplicaChangeStep.CANCELLING:
             return ""
 
-        # The rebuild may need a replica that is away, which is readmitted only after this change. Nothing is lost if
-        # the change ends first: in its last step, this replica then compares with those that leave.
-        outlasts_change = configuration.is_switched and bool(configuration.away)
-        if self.rebuild is not None and not outlasts_change:
+        if self.rebuild is not None and not _outlasts_change(configuration):
             return "has lost its disk and is being rebuilt"
         if self.catch_up is not None:
             return self.catch_up.waits_for(state)
@@ -104,6 +101,15 @@ class Recovery:
         if self.catch_up is not None and self.catch_up.is_complete(state):
             self.catch_up = None
             state.lacks_records = self.rebuild is not None
+
+
+def _outlasts_change(configuration: Configuration) -> bool:
+    """Return whether a change may end before the rebuild of a lost disk.
+
+    The rebuild may need a replica that is away, which is readmitted only after the change. Nothing is lost if the
+    change ends first: in its last step, this replica then compares with those that leave.
+    """
+    return configuration.is_switched and bool(configuration.away)
 
 
 def _sources_differ(old: Configuration, new: Configuration) -> bool:

@@ -34,6 +34,7 @@ from kvstore.replication.expired_values import ExpiredValues
 from kvstore.replication.leaderless.configuration import (
     Configuration,
     count_among,
+    largest_quorum,
     other_replicas_needed,
     pending_quorum,
     quorum_of,
@@ -47,6 +48,7 @@ from kvstore.replication.leaderless.messages import Propose, Record
 from kvstore.replication.leaderless.record_store import LOG_TERM, RecordTable, StepLog, merge_versions, new_writes_in
 from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle
 from kvstore.replication.leaderless.staleness import SiblingCounter
+from kvstore.replication.replaced_nodes import check_quorum_without
 from kvstore.replication.table_scans import Tombstones
 
 
@@ -164,6 +166,9 @@ class ReplicaState:
 
     def check_reachable(self, needed: int, *, counts_self: bool = True, sloppy: bool = False) -> None:
         """Raise QuorumUnreachable if fewer than `needed` replicas are up. With `sloppy`, fallback nodes count, too."""
+        if self.configuration.replaced and not sloppy:  # a sloppy quorum promises no overlap
+            check_quorum_without(self.configuration.replaced, needed, largest_quorum(self.configuration))
+
         names = [*([self.me] if counts_self else []), *self.up]
         if sloppy:
             others = [node for node in self.fallback_nodes if node not in self.down]

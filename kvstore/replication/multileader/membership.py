@@ -51,17 +51,19 @@ class Membership(NamedTuple):
     """False after the loss of the disk, while the metadata may be older than steps that the node has confirmed."""
     away: frozenset[NodeId] = frozenset()
     """The serving leaders among `dead` that may return."""
+    replaced: frozenset[NodeId] = frozenset()
+    """Former leaders that may still serve clients, or have writes of their own (`replication/replaced_nodes.py`)."""
 
     @staticmethod
     def of(replica_set: ReplicaSet) -> "Membership":
         """Return the membership at the present step of a replica change, if there is one."""
         serving, change, dead = replica_set.replicas, replica_set.change, replica_set.ignored
-        away = replica_set.away
+        settled = Membership(serving, dead=dead, away=replica_set.away, replaced=replica_set.replaced)
         if change is None:
-            return Membership(serving, dead=dead, away=away)
+            return settled
         if change.present_step.is_switched:
-            return Membership(serving, (), change.leaving, dead, change.present_step, away=away)
-        return Membership(serving, change.arriving, (), dead, change.present_step, away=away)
+            return settled._replace(leaving=change.leaving, step=change.present_step)
+        return settled._replace(arriving=change.arriving, step=change.present_step)
 
     @property
     def may_copy(self) -> bool:

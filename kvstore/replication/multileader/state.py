@@ -29,6 +29,7 @@ from kvstore.replication.multileader.messages import UNANNOUNCED_WRITES, Applied
 from kvstore.replication.multileader.row_repair import RowRepair
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.multileader.step_log import StepLog
+from kvstore.replication.replaced_nodes import check_quorum_without
 
 
 class ReplicaState:
@@ -170,6 +171,11 @@ class ReplicaState:
         """Raise QuorumUnreachable if fewer than `needed` leaders are up."""
         if needed == 1 and self.membership.step is None:
             return
+
+        # Every read is answered by one leader, so only a write to all of them promises that it is found.
+        if self.membership.replaced and needed > 1:
+            leaders = len(self.membership.serving)
+            check_quorum_without(self.membership.replaced, min(needed, leaders), leaders - 1)
 
         nodes, needed = self.membership.quorum(needed)
         names = [self.me, *(peer for peer in self.links if peer in nodes and peer not in self.down)]
