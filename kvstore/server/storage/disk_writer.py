@@ -30,6 +30,7 @@ from asyncio import get_running_loop
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from threading import Lock
 
 from kvstore.core.errors import KvError, OutcomeUnknown, Unavailable
@@ -91,10 +92,11 @@ class DiskWriter:
         transaction that the event loop is filling.
         """
         self._data_file = DataFile(engine, journal, self._on_data_file)
-        self._appender: Worker[Job, tuple[float, KvError | None]] | None = None
+        self._appender: Worker[Job, tuple[None, float, KvError | None]] | None = None
         if journal is not None:
+            append = partial(run_write, engine, "journal", self._write_record)
             try:
-                self._appender = Worker("journal", self._append, self._on_journal)
+                self._appender = Worker("journal", append, self._on_journal)
             except RuntimeError:  # no thread is left; the engine cannot be closed while the other one runs
                 self._data_file.close()
                 raise
@@ -220,8 +222,9 @@ class DiskWriter:
 
     # ── completion ──
 
-    def _on_journal(self, job: Job, result: tuple[float, KvError | None]) -> None:
-        self._end_job(job.completions(*result))
+    def _on_journal(self, job: Job, result: tuple[None, float, KvError | None]) -> None:
+        _, duration_s, error = result
+        self._end_job(job.completions(duration_s, error))
 
     def _on_data_file(self, job: Job, completions: list[Completion]) -> None:
         if not self._is_closed:
@@ -276,9 +279,9 @@ class DiskWriter:
 
     def _end_job(self, completions: list[Completion]) -> None:
         self._job = None
-        refused = next((done.error for done in completions if done.error is not None and done.error.definite), None)
-        if refused is not None and not self._is_closed:
-            completions = completions + self._refuse_waiting(refused)
+        refusals = [done.error for done in completions if done.error is not None and done.error.definite]
+        if refusals and not self._is_closed:
+            completions = completions + self._refuse_waiting(refusals[0])
         self._start()  # start the next write first, because reporting takes longer
         self._on_done(completions)
 
@@ -296,11 +299,6 @@ class DiskWriter:
         return refused
 
     # ── on the journal's thread ──
-
-    def _append(self, job: Job) -> tuple[float, KvError | None]:
-        """Write a job's record to the journal. Never raises."""
-        _, duration_s, error = run_write(self._engine, "journal", lambda: self._write_record(job))
-        return duration_s, error
 
     def _write_record(self, job: Job) -> None:
         """Append the record. Raises OutcomeUnknown, after which nothing is written any more, or Unavailable."""

@@ -51,7 +51,7 @@ class Journal:
         self._position = position
         self._number = position.number
         self._offset = 0
-        self.sync: Callable[[int], None] = _sync
+        self.sync: Callable[[int], None] = fdatasync
         """Writes the file of a descriptor to disk. Raises OSError. Fault injection replaces it."""
 
     @classmethod
@@ -122,7 +122,9 @@ class Journal:
         if self._descriptor is None:
             raise OutcomeUnknown("the journal is closed")
         try:
-            _write(self._descriptor, record, self._offset)
+            written = 0
+            while written < len(record):
+                written += os.pwrite(self._descriptor, record[written:], self._offset + written)
             self.sync(self._descriptor)
         except OSError as error:
             raise OutcomeUnknown(
@@ -131,8 +133,10 @@ class Journal:
         self._number += 1
         self._offset += len(record)
         self.pending.add(operations)
-        with suppress(OSError):  # the record is durable, and an older mark is still a lower bound
+        try:
             os.pwrite(self._mark_descriptor, encode_end_mark(self._number, self._position.salt), 0)
+        except OSError:
+            return  # the record is durable, and an older mark is still a lower bound
 
     def begin_copy(self) -> DiskBatch:
         """Return a batch with the pending rows, to be written to the data file while more records are appended.
@@ -257,13 +261,3 @@ def _reserve(descriptor: int, size_bytes: int) -> None:
     """Allocate the file's blocks, unless it has them: XFS would need as much free space again."""
     if os.fstat(descriptor).st_blocks * _STAT_BLOCK_BYTES < size_bytes:
         allocate(descriptor, 0, size_bytes)
-
-
-def _sync(descriptor: int) -> None:
-    fdatasync(descriptor)
-
-
-def _write(descriptor: int, record: bytes, position: int) -> None:
-    written = os.pwrite(descriptor, record, position)
-    while written < len(record):
-        written += os.pwrite(descriptor, record[written:], position + written)

@@ -33,6 +33,7 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from threading import Event
 from typing import TypeGuard
 
@@ -171,9 +172,8 @@ class DataFile:
             return []
         rows = job.rows
         is_filled = job.is_filled_on_loop and self._fill(rows)
-        refused, duration_s, error = run_write(
-            self._engine, "data file", lambda: self._commit_with_retries(job, rows, is_filled)
-        )
+        commit = partial(self._commit_with_retries, rows=rows, is_filled=is_filled)
+        refused, duration_s, error = run_write(self._engine, "data file", commit, job)
         return job.completions(duration_s, error) if refused is None else refused
 
     def _fill(self, batch: DiskBatch) -> bool:

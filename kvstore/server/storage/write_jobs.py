@@ -147,8 +147,10 @@ def dependent_error(first: KvError) -> KvError:
     return error_class(f"nothing was written, because a batch before this one was refused: {first}")
 
 
-def run_write[R](engine: LmdbEngine, file: str, write: Callable[[], R]) -> tuple[R | None, float, KvError | None]:
-    """Run `write` and return its result, its duration in seconds and its error. Never raises.
+def run_write[R](
+    engine: LmdbEngine, file: str, write: Callable[[Job], R], job: Job
+) -> tuple[R | None, float, KvError | None]:
+    """Run `write` for a job and return its result, its duration in seconds and its error. Never raises.
 
     After an unexpected exception the state of the file is unknown, so the engine takes no more writes.
     """
@@ -156,7 +158,7 @@ def run_write[R](engine: LmdbEngine, file: str, write: Callable[[], R]) -> tuple
     written: R | None = None
     error: KvError | None = None
     try:
-        written = write()
+        written = write(job)
     except KvError as failure:
         log.error("%s", failure)
         error = failure
@@ -214,7 +216,7 @@ class Worker[J, R]:
             self._on_done(*found)
 
     def _deliver(self) -> None:
-        if not self._results.empty():  # or `wait` has taken it
+        if not self._results.empty():  # otherwise `wait` has taken it
             self._on_done(*self._results.get_nowait())
 
     def close(self) -> None:
