@@ -92,6 +92,13 @@ def test_a_span_loads_the_rows_that_it_refers_to_and_the_last_page_of_a_large_va
     assert set(disk.read) == {b"cold0", b"a", b"!", b"b"}
 
 
+def test_a_row_refers_to_others_by_its_value_without_the_key_checksum(disk):
+    disk.engine.add_key_checksums()
+    disk.put({b"index": b"a", b"a": b""})
+    disk.wait(disk.loader.load([Keys.under(b"cold", [b"0"]), Span(b"index", b"j", refers_to=lambda _, row: [row])]))
+    assert set(disk.read) == {b"cold0", b"a"}
+
+
 def test_a_row_counts_as_the_rows_that_it_refers_to_and_those_may_refer_to_others(disk):
     disk.put({b"index1": b"ab", b"index2": b"c", b"a": b"x", b"b": b"y", b"c": b"z"})
 

@@ -103,7 +103,9 @@ class LmdbEngine:
         self._get = self._view.get
         self._audit = Audit(self.health, self._view.rows.summary)
         self.health.has_summary = bool(self._audit.summary.end)
-        self.prefetcher = PageLoader(lambda: self._environment.begin(buffers=True), self.reading_lock)
+        self.prefetcher = PageLoader(
+            lambda: self._environment.begin(buffers=True), lambda: self._audit.summary.end, self.reading_lock
+        )
 
     @classmethod
     def open(

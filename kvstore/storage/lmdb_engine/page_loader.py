@@ -96,10 +96,15 @@ class _SharedQueue:
 class PageLoader(Prefetcher):
     """`load` and `update` belong to the thread of the event loop. It stays warm until `on_done` is set."""
 
-    def __init__(self, begin: Callable[[], "lmdb.Transaction[memoryview]"], step_lock: Lock) -> None:
-        """`begin` returns a new read transaction that does not copy values. `step_lock` is held during steps."""
+    def __init__(
+        self, begin: Callable[[], "lmdb.Transaction[memoryview]"], checksums_end: Callable[[], bytes], step_lock: Lock
+    ) -> None:
+        """`begin` returns a new read transaction that does not copy values, and `checksums_end` the key before which
+        rows have key checksums. `step_lock` is held during steps.
+        """
         super().__init__()
         self._begin = begin
+        self._checksums_end = checksums_end
         self._step_lock = step_lock
         self.on_done: Callable[[], None] | None = None
         """Called on a loading thread when a load is done."""
@@ -297,7 +302,7 @@ class PageLoader(Prefetcher):
         """Take items and read their rows. After an error the rest is left to the step, which reports it."""
         try:
             with self._begin() as transaction:
-                RowReader(transaction, items, must_stop).run()
+                RowReader(transaction, self._checksums_end(), items, must_stop).run()
         except Exception:  # `refers_to` decodes rows that may be damaged
             items.clear()
 

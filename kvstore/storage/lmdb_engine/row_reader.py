@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import lmdb
 
-from kvstore.storage.lmdb_engine.key_checksums import KEY_CHECKSUM_BYTES, has_key_checksum
+from kvstore.storage.lmdb_engine.key_checksums import KEY_CHECKSUM_BYTES
 from kvstore.storage.prefetch import Span
 
 _OVERFLOW_BYTES: Final = 4_080
@@ -52,9 +52,15 @@ class RowReader:
     """Takes the items of a load from the left. What it finds goes there, too, so rows are read in the step's order."""
 
     def __init__(
-        self, transaction: "lmdb.Transaction[memoryview]", items: Items, must_stop: Callable[[], bool]
+        self,
+        transaction: "lmdb.Transaction[memoryview]",
+        checksums_end: bytes,
+        items: Items,
+        must_stop: Callable[[], bool],
     ) -> None:
+        """The rows before the key `checksums_end` have key checksums. They are left for the step to verify."""
         self._transaction = transaction
+        self._checksums_end = checksums_end
         self._items = items
         self._must_stop = must_stop
 
@@ -98,22 +104,21 @@ class RowReader:
             return
         references.bytes_left -= len(key) + len(value)
         if isinstance(row, Span) and row.refers_to is not None:
-            self._items.extendleft(references.add(row.refers_to(key, _value_of(key, value)))[::-1])
+            self._items.extendleft(references.add(row.refers_to(key, self._value_of(key, value)))[::-1])
 
     def _read_span(self, span: Span, references: _References) -> None:
         """Read rows until one refers to others, or the turn ends."""
-        rows_left = span.rows_max
-        bytes_left = span.bytes_max
+        start, end, rows_left, bytes_left, refers_to = span
         check_at = bytes_left
 
         cursor = self._transaction.cursor()
-        for found, value in cursor.iternext() if cursor.set_range(span.start) else ():
-            key = bytes(found)
+        for found, value in cursor.iternext() if cursor.set_range(start) else ():
+            key = found.tobytes()
             self._touch_last_page(value)
-            if key >= span.end or rows_left <= 0 or bytes_left <= 0:
+            if key >= end or rows_left <= 0 or bytes_left <= 0:
                 return
 
-            others = [] if span.refers_to is None else list(span.refers_to(key, _value_of(key, value)))
+            others = [] if refers_to is None else [*refers_to(key, self._value_of(key, value))]
             rows_left -= len(others) or 1
             bytes_left -= len(key) + len(value)
 
@@ -124,9 +129,9 @@ class RowReader:
 
             # The rows that this one refers to are read next, and then the rest of the span.
             following = key + b"\0"
-            if others or is_stopped or following == span.end:
+            if others or is_stopped or following == end:
                 rest = span._replace(start=following, rows_max=rows_left, bytes_max=bytes_left)
-                later = [_Rest(rest, references)] if following < span.end else []
+                later = [_Rest(rest, references)] if following < end else []
                 self._items.extendleft([*later, *references.add(others)[::-1]])
                 return
 
@@ -137,7 +142,6 @@ class RowReader:
         if len(value) > _OVERFLOW_BYTES:
             self._transaction.get(value[-1:])
 
-
-def _value_of(key: bytes, stored: memoryview) -> bytes:
-    row = bytes(stored)
-    return row[KEY_CHECKSUM_BYTES:] if has_key_checksum(key, row) else row
+    def _value_of(self, key: bytes, stored: memoryview) -> bytes:
+        row = stored.tobytes()
+        return row[KEY_CHECKSUM_BYTES:] if key < self._checksums_end else row

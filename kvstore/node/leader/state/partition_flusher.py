@@ -26,6 +26,13 @@ from kvstore.storage.replica_metadata import put_retained_feed, put_seal
 
 LOADED_ROWS = 1_000
 """Rows that are loaded beyond those of the next slice."""
+LOADED_OUTDATED_ROWS = 4 * LOADED_ROWS
+"""Outdated versions that are loaded beyond those of the next slice. They suffice for slices of 128 rows or more."""
+
+
+def _collected_max(rows_max: int) -> int:
+    """Return how many outdated versions a slice of this many rows removes at most."""
+    return COLLECTED_ROWS_MIN + 2 * rows_max
 
 
 class PartitionFlusher:
@@ -99,7 +106,7 @@ class PartitionFlusher:
         assert self._flush is not None, "no flush is in progress"
         if self._loaded_rows < rows_max:
             count = rows_max + LOADED_ROWS
-            outdated = self._reclaimer.next_rows(COLLECTED_ROWS_MIN + 4 * count, self._collect_from)
+            outdated = self._reclaimer.next_rows(_collected_max(rows_max) + LOADED_OUTDATED_ROWS, self._collect_from)
             if not prefetcher.is_loaded(self, chain(self._flush.next_rows(count), outdated), is_background=False):
                 return False
             self._loaded_rows = count
@@ -126,7 +133,7 @@ class PartitionFlusher:
         self._loaded_rows -= rows_max
 
         # Outdated rows of each kind are removed in proportion to the slice.
-        self._collect_from = self._reclaimer.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
+        self._collect_from = self._reclaimer.collect(batch, _collected_max(rows_max), start=self._collect_from)
         if self._reclaimer.may_remove_expired():
             self._reclaimer.remove_expired(batch, rows_max)
         self._client_table.sweep(batch, self._replay_timestamp, self._client_table.rows_to_sweep(rows_max), feed_start)
