@@ -64,36 +64,9 @@ and the console.
 Modules are imported on first use; grpcio is imported only if `KVSTORE_GRPC` selects it.
 """
 
-from typing import TYPE_CHECKING, Any
+lazy from kvstore.client.aio.client import AsyncClient
+lazy from kvstore.client.deadlines import timeout
+lazy from kvstore.client.discovery import discover
+lazy from kvstore.client.sync.client import Client, connect
 
-if TYPE_CHECKING:
-    from kvstore.client.aio.client import AsyncClient as AsyncClient
-    from kvstore.client.deadlines import timeout as timeout
-    from kvstore.client.discovery import discover as discover
-    from kvstore.client.sync.client import Client as Client
-    from kvstore.client.sync.client import connect as connect
-
-_MODULES = {
-    "AsyncClient": "kvstore.client.aio.client",
-    "Client": "kvstore.client.sync.client",
-    "connect": "kvstore.client.sync.client",
-    "discover": "kvstore.client.discovery",
-    "timeout": "kvstore.client.deadlines",
-}
-
-__all__ = sorted(_MODULES)
-
-
-def __getattr__(name: str) -> Any:
-    """Import a public name on first use (PEP 562)."""
-    home = _MODULES.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from importlib import import_module
-
-    value = globals()[name] = getattr(import_module(home), name)
-    return value
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *_MODULES})
+__all__ = ["AsyncClient", "Client", "connect", "discover", "timeout"]

@@ -9,5 +9,9 @@ The tests are in `tests/embedded`.
 """
 
 from kvstore.system import require_posix
+lazy from kvstore.embedded.database import open_database as open
+lazy from kvstore.embedded.database import open_database_async as open_async
+
+__all__ = ["open", "open_async"]
 
 require_posix("an embedded database")

@@ -34,30 +34,9 @@ In virtual time there are no sockets or processes: such a test must leave out or
 that use them.
 """
 
-from typing import TYPE_CHECKING, Any
+# The imports are lazy because pytest loads this package in projects that never use it.
+lazy from kvstore.testing.cluster import Cluster, Stuck
+lazy from kvstore.testing.local_cluster import LocalCluster
+lazy from kvstore.testing.sim_cluster import SimCluster
 
-if TYPE_CHECKING:
-    from kvstore.testing.cluster import Cluster as Cluster
-    from kvstore.testing.cluster import Stuck as Stuck
-    from kvstore.testing.local_cluster import LocalCluster as LocalCluster
-    from kvstore.testing.sim_cluster import SimCluster as SimCluster
-
-_MODULES = {
-    "Cluster": "kvstore.testing.cluster",
-    "LocalCluster": "kvstore.testing.local_cluster",
-    "SimCluster": "kvstore.testing.sim_cluster",
-    "Stuck": "kvstore.testing.cluster",
-}
-
-__all__ = sorted(_MODULES)
-
-
-def __getattr__(name: str) -> Any:
-    """Import a class on first use: pytest loads this package in projects that never use it."""
-    from importlib import import_module
-
-    if name not in _MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(import_module(_MODULES[name]), name)
-    globals()[name] = value
-    return value
+__all__ = ["Cluster", "LocalCluster", "SimCluster", "Stuck"]
