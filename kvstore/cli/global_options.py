@@ -10,6 +10,7 @@ from kvstore.cli.formats import KEY_FORMATS, OUTPUTS
 from kvstore.cli.parameters import ArgumentType, Option
 from kvstore.core.text_format import bytes_from, check_local_path
 from kvstore.core.text_format import seconds_from as seconds_from
+lazy from kvstore.client.config import settings_named_in
 
 CONSISTENCIES = ("linearizable", "leader", "follower")
 ACKS = ("majority", "all", "leader")
@@ -114,8 +115,6 @@ class GlobalOptions:
         names = {field.name for field in fields(self)}
         changes = {name: value for name, value in given.items() if name in names and value not in (None, "")}
         if ":" in changes.get("cluster", ""):
-            from kvstore.client.config import settings_named_in
-
             # The client applies the settings of the URL, so earlier ones, such as those of variables, must not remain.
             changes = dict.fromkeys(settings_named_in(changes["cluster"]) & names) | changes
 

@@ -254,7 +254,6 @@ def test_arguments_are_bytes(kvstore: CommandLine) -> None:
 
 def test_main_passes_on_the_arguments_of_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
     from kvstore import cli
-    from kvstore.cli import entry_point
 
     monkeypatch.setattr(sys, "argv", ["kvstore", "version"])
     seen: list[object] = []
@@ -263,7 +262,7 @@ def test_main_passes_on_the_arguments_of_the_process(monkeypatch: pytest.MonkeyP
         seen.append(words)
         return 7
 
-    monkeypatch.setattr(entry_point, "run_program", run)
+    monkeypatch.setattr(cli, "run_program", run)
     assert cli.main() == 7
     assert seen == [["version"]]
 

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from kvstore.cli.verbs import deploy
 from kvstore.core import format_levels
 from kvstore.core.errors import ConfigError, Unavailable
 from kvstore.deploy import live_cluster, rollout, wheel
@@ -198,7 +199,7 @@ def world(initialized, tmp_path, monkeypatch):
     monkeypatch.setattr(installation, "check_config", check_config)
     monkeypatch.setattr(installation, "service_of", lambda layout, python: world.services[layout.state.name])
     monkeypatch.setattr(live_cluster, "LiveCluster", lambda folder, timeout_s=0: world)
-    monkeypatch.setattr(wheel, "pack_wheel", lambda: wheel.Wheel("kvstore.whl", b"", world.code.encode()))
+    monkeypatch.setattr(deploy, "pack_wheel", lambda: wheel.Wheel("kvstore.whl", b"", world.code.encode()))
     monkeypatch.setattr(rollout, "POLL_S", 0.001)
     for name in HOSTS:
         world.run_tool(["python", "-m", "venv", f"{name}/venv"])

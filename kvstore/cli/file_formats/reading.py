@@ -11,6 +11,7 @@ from kvstore.cli.file_formats.json_scanner import REMARKS
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
 from kvstore.cli.file_formats.redis_commands import read_commands, read_dump
 from kvstore.cli.file_formats.streams import as_utf8, decompressed
+lazy from kvstore.cli.file_formats.parquet import read_parquet
 
 _EXTENSIONS = {"csv": "csv", "tsv": "tsv", "tab": "tsv", "json": "json", "jsonl": "json", "ndjson": "json"}
 _COMPRESSED = re.compile(r"\.(gz|zst|zstd)$", re.IGNORECASE)
@@ -41,8 +42,6 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
         return sqlite_pairs.read_sqlite(head, stream, options, name)
     is_parquet = head.startswith((b"PAR1\x15", b"PAR1\x19")) or name.lower().endswith(".parquet")
     if options.format == "parquet" or (options.format is None and is_parquet):
-        from kvstore.cli.file_formats.parquet import read_parquet
-
         options.check_used("Parquet", _COLUMNS | {"format"})
         return read_parquet(stream, options)
     if head.startswith(redis_dump.MAGICS):

@@ -12,7 +12,6 @@ import pytest
 from kvstore.cli.registry import Parsed
 from kvstore.cli.verbs import local
 from kvstore.core.errors import InvalidRequest, NotConnected, NotReady
-from kvstore.local import cluster as cluster_module
 from kvstore.local import clusters
 from kvstore.local.clusters import LocalClusterStatus, LocalNodeStatus
 from tests.support.cli.fake_client import CommandLine
@@ -120,7 +119,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.setattr(clusters, "up", up)
     monkeypatch.setattr(clusters, "list_clusters", list)
     monkeypatch.setattr(clusters, "existing", lambda name, dir: found if dir == "kept" else None)
-    monkeypatch.setattr(cluster_module, "check_ports", lambda record, nodes: None)
+    monkeypatch.setattr(local, "check_ports", lambda record, nodes: None)
     return found
 
 
@@ -336,7 +335,7 @@ def test_ls_and_rm(kvstore: CommandLine, cluster: Cluster, monkeypatch: pytest.M
     monkeypatch.setattr(clusters, "list_clusters", lambda: [info])
     removed: list[str] = []
     stub = SimpleNamespace(remove=lambda: removed.append("demo"))
-    monkeypatch.setattr(cluster_module, "ProcessCluster", lambda folder: stub)
+    monkeypatch.setattr(local, "ProcessCluster", lambda folder: stub)
     assert kvstore("local", "ls").text == "demo\t1/2 up\tkv://h:1\tyes\t2023-11-14T22:13:20.000Z\tsomewhere\n"
     assert kvstore("local", "rm", "other", "--yes").code == 8
     assert kvstore("local", "rm", "demo").code == 2

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from kvstore.node.config import parse_config
-from kvstore.server.storage import verify
 from kvstore.server.storage.verify import VerifyReport
 from tests.support.cli.fake_client import CommandLine
 
@@ -82,7 +81,7 @@ def test_verify(kvstore: CommandLine, tmp_path: Path, monkeypatch: pytest.Monkey
     found = VerifyReport(tmp_path)
     found.rows.update({"values": 1200, "ballots": 9})
     found.size_bytes = 4096
-    monkeypatch.setattr(verify, "verify_directory", lambda folder: found)
+    monkeypatch.setattr("kvstore.cli.verbs.nodes.verify_directory", lambda folder: found)
     sound = kvstore("node", "verify", str(tmp_path))
     assert (sound.code, sound.text) == (
         0, f"{tmp_path}: unknown node, 4 KiB: 9 ballots, 1,200 values\nOK: no problems found\n"
