@@ -123,11 +123,12 @@ def sync_type(annotation: ast.expr | None) -> Any:
 
 def sync_imports(node: ast.ImportFrom) -> Iterator[str]:
     """An import of the source, and that of the synchronous classes for the asynchronous ones in it."""
+    keyword = "lazy from" if node.is_lazy else "from"
     for each in node.names:
         if each.name not in NAMES.values():
-            yield f"from {node.module} import {ast.unparse(each)}"
+            yield f"{keyword} {node.module} import {ast.unparse(each)}"
         if each.name in NAMES:
-            yield f"from kvstore.client.sync.{str(node.module).rpartition('.')[2]} import {NAMES[each.name]}"
+            yield f"{keyword} kvstore.client.sync.{str(node.module).rpartition('.')[2]} import {NAMES[each.name]}"
 
 
 def expression(code: str) -> ast.expr:

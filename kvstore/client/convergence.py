@@ -9,7 +9,6 @@ from asyncio import sleep
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from kvstore.client.cluster_view import LEADER, METADATA_GROUP, Report
 from kvstore.client.results import RepairResult
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -17,6 +16,7 @@ from kvstore.client.rpc.status_reports import fetch_reports
 from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.text_format import format_count
 from kvstore.v1 import admin_pb2 as pb
+lazy from kvstore.client.cluster_view import LEADER, METADATA_GROUP, Report
 
 SETTLE_TIMEOUT_S: Final = 90.0
 """Long enough for two rounds of anti-entropy, which repairs what no hint covers."""

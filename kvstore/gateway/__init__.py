@@ -19,6 +19,7 @@ import signal
 from typing import TYPE_CHECKING
 
 from kvstore.server import NODE_SIGNALS
+from kvstore.server.process.imports import resolve_lazy_imports
 
 if TYPE_CHECKING:
     from kvstore.node.config import NodeConfig
@@ -32,6 +33,7 @@ def run_node(config: "NodeConfig") -> int:
         from kvstore.gateway.gateways import Gateways
         from kvstore.server.main import run
 
+        resolve_lazy_imports()
         gc.freeze()  # or the first collection would visit them all
         gc.enable()
         return run(config, Gateways)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cli import main
 from kvstore.cli.entry_point import is_short_command, make_registry, registry_for
 from kvstore.cli.node_process import GRPC_EXPERIMENTS
 from kvstore.cli.registry import Availability
@@ -56,13 +57,23 @@ def test_a_table_on_a_terminal_imports_only_rich() -> None:
     ("words", "code"), [(["--help"], 0), (["help", "put"], 0), (["version"], 0), (["gett"], 2), (["local", "ls"], 0)]
 )
 def test_help_loads_no_client(words: list[str], code: int) -> None:
-    assert loaded(NO_CLUSTER.format(words=words, code=code)) & (HEAVY | CLIENT) == set()
+    assert loaded(NO_CLUSTER.format(words=words, code=code)) & (HEAVY | CLIENT | {"sqlite3"}) == set()
 
 
 def test_a_real_get_loads_the_client_and_nothing_heavier() -> None:
     """Uses a closed port, so the command ends after trying to connect."""
     script = NO_CLUSTER.format(words=["-c", "kv://127.0.0.1:1", "get", "a"], code=8)
     assert loaded(script) & (HEAVY | CLIENT) - {"uvloop"} == {"google", "asyncio"}
+
+
+def test_a_get_loads_no_other_features_of_the_client(tmp_path) -> None:
+    assert main(["-c", str(tmp_path), "put", "a", "1"]) == 0
+    script = NO_CLUSTER.format(words=["-c", str(tmp_path), "get", "a"], code=0)
+    run = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True)
+
+    administration = {"aio.access_admin", "aio.cluster_admin", "aio.split_admin", "backup.results", "cluster_view"}
+    others = {"aio.causal_edits", "aio.causal_transaction", "key_replicas"}
+    assert {f"kvstore.client.{name}" for name in administration | others} & set(run.stdout.split()) == set()
 
 
 @pytest.mark.parametrize("line", ["get a", "-q -c demo put a b", "--cluster=demo get a", "increment a", "counter a"])
@@ -145,6 +156,23 @@ def run(config, frontend):  # opens no port
 server.run = run
 assert main(["node", "run", "--config", {str(config)!r}]) == signal.SIGHUP
 assert [name for name in sys.modules if name.startswith("kvstore.cli.verbs.")] == ["kvstore.cli.verbs.nodes"]
+print(*sys.modules)
+"""
+    assert "grpc" in loaded(script)
+
+
+def test_a_node_resolves_lazy_imports_before_it_runs() -> None:
+    script = """
+import sys, types
+from kvstore.gateway import run_node
+from kvstore.server import main as server
+
+server.run = lambda config, frontend: 0  # opens no port
+run_node(None)
+for name, module in sys.modules.items():
+    if name.startswith("kvstore.") and name != "kvstore.client":
+        assert types.LazyImportType not in map(type, vars(module).values()), name
+assert "kvstore.client.aio.causal_transaction" in sys.modules
 print(*sys.modules)
 """
     assert "grpc" in loaded(script)

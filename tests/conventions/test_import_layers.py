@@ -5,6 +5,7 @@ LAYERS is the drawing in kvstore/__init__.py. A module belongs to the innermost 
 """
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -134,6 +135,24 @@ def all_violations(root: Path) -> list[str]:
 def test_all_imports_follow_the_rules() -> None:
     assert list(modules(ROOT)), "no modules found"
     assert all_violations(ROOT) == []
+
+
+def test_a_step_never_imports() -> None:
+    """An import reads files. An embedded node does not resolve lazy imports when it starts, so its code has none."""
+    in_steps = [path for here, path in modules(ROOT) if is_pure(here) and not is_in(here, PURE_SIMULATOR)]
+    assert [path for path in in_steps if defers_an_import(path.read_text(encoding="utf-8"))] == []
+
+
+def defers_an_import(source: str) -> bool:
+    """Return whether a module has a lazy import, or an import inside a function."""
+    running = re.sub(r"(?m)^if TYPE_CHECKING:\n(?:    .*\n|\n)+", "", source)
+    statement = r"(?:from [\w.]+ import |import [\w.]+(?: as \w+)?(?:  #.*)?$)"
+    return re.search(f"(?m)^(?:lazy | +){statement}", running) is not None
+
+
+def test_deferred_imports_are_detected() -> None:
+    assert defers_an_import("lazy import zlib\n") and defers_an_import("def f():\n    from zlib import crc32\n")
+    assert not defers_an_import("import zlib\nif TYPE_CHECKING:\n    from zlib import crc32\n")
 
 
 def test_the_client_loads_nothing_of_the_node() -> None:
