@@ -4,7 +4,7 @@
 object of a synchronous class holds the asynchronous one (`_inner`) and the thread with its event loop (`_thread`).
 
 - Most methods call the same method of `_inner`: a coroutine runs on that thread, an object that is returned is wrapped.
-- The coroutines in `DIRECT` begin on the caller's thread instead.
+- The coroutines in `DIRECT` begin on the caller's thread instead, and those in `WITHOUT_OPTIONS` are often not needed.
 - Methods that take a function of the application, iterators and context managers run on the caller's thread: their
   body is copied, and only what it awaits runs on the other one.
 - Private methods and those in `INTERNAL` are left out.
@@ -19,6 +19,7 @@ import sys
 from collections.abc import Iterator
 from copy import deepcopy, replace
 from pathlib import Path
+from textwrap import indent
 from typing import Any
 
 ROOT = Path(__file__).parents[1]
@@ -61,12 +62,20 @@ DIRECT = {
 EXCLUSIVE = {"Session", "Transaction"}
 """Classes whose direct calls change the object, which therefore gets a runner of its own."""
 EMBEDDED_READ = """
-if {}:
+if self._inner._runtime.direct_node is not None:
     try:
         return self._inner._view.read_directly(key, default)
     except KvError:
         pass"""
-"""What `Space.get` tries first if it has no options and the node runs in this process."""
+PLAIN_CALL = """
+result: {} = self._thread.run_plain({}, self._inner._view, key, {})
+if result is not NOT_BEGUN:
+    return result"""
+WITHOUT_OPTIONS = {
+    ("AsyncDataSpace", "get"): EMBEDDED_READ + PLAIN_CALL.format("V | D | None", "plain_get", "default"),
+    ("AsyncDataSpace", "put"): PLAIN_CALL.format("Version", "plain_put", "value"),
+}
+"""What a method tries first if it is called without options."""
 BASES = {
     "AsyncSpace": ["SpaceHandle[V]"],
     "AsyncTransactionSpace": ["TransactionItems[V]"],
@@ -80,6 +89,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from kvstore.client.sync.loop_thread import Handle, acquire_lock, close_mirror
 from kvstore.client.sync.exclusive_runner import exclusive, inner_of, runner_of
+from kvstore.client.sync.plain_calls import NOT_BEGUN, plain_get, plain_put
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction_items import TransactionItems
 from kvstore.core.errors import ClientClosed, KvError
@@ -334,8 +344,8 @@ class ClassTranslator:
             return f"try:\n    return {call}\nexcept StopAsyncIteration:\n    raise StopIteration from None"
         if return_type(method) == "Self":
             return f"{call}\nreturn self"
-        if (self._node.name, method.name) == ("AsyncDataSpace", "get"):
-            return EMBEDDED_READ.format(" and ".join(direct_conditions(method.args))) + f"\nreturn {call}"
+        if first := WITHOUT_OPTIONS.get((self._node.name, method.name)):
+            return f"if {' and '.join(no_options(method.args))}:{indent(first, '    ')}\nreturn {call}"
         return call if return_type(method) == "None" else f"return {call}"
 
 
@@ -353,12 +363,13 @@ def forwarded(arguments: ast.arguments) -> Iterator[str]:
         yield f"**{arguments.kwarg.arg}"
 
 
-def direct_conditions(arguments: ast.arguments) -> Iterator[str]:
-    """The conditions for a call that needs no request: the node runs in this process, and no option is given."""
-    yield "self._inner._runtime.direct_node is not None"
+def no_options(arguments: ast.arguments) -> Iterator[str]:
+    """The conditions under which a call has no options."""
     for each, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True):
         assert default is not None, f"the option {each.arg} has a default"
         yield f"{each.arg} is {ast.unparse(default)}"
+    if arguments.kwarg:
+        yield f"not {arguments.kwarg.arg}"
 
 
 def properties(constructor: Function) -> Iterator[ast.stmt]:

@@ -16,6 +16,7 @@ from kvstore.client.rpc.transport import HasDirectChannel, Listener, Transport, 
 from kvstore.core.errors import KvError
 from kvstore.transactions.messages import PLAIN_BATCHES, decode_any
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.short_calls import ShortCall, ShortReply
 
 PATIENCE_SHARE: Final = 0.45
 """Share of the remaining time for which a client must wait for an answer: half, less a margin for rounding."""
@@ -85,11 +86,11 @@ class _Tap:
         self._record_request(request)
         self._send(request)
 
-    def exchange(self, request: pb.SessionRequest) -> pb.SessionReply | None:
-        self._record_request(request)
+    def exchange(self, request: pb.SessionRequest | ShortCall) -> pb.SessionReply | ShortReply | None:
+        self._record_request(request.as_protobuf() if isinstance(request, ShortCall) else request)
         reply = self._exchange(request)
         if reply is not None:
-            self._record_reply(reply)
+            self._record_reply(reply.as_protobuf() if isinstance(reply, ShortReply) else reply)
         if self._has_ended:
             self._doubt_unanswered()
         return reply

@@ -3,13 +3,15 @@
 from collections.abc import Callable
 from functools import partial
 from queue import Empty, SimpleQueue
+from typing import Any
 
 from kvstore.client.rpc.transport import WAIT_S
 from kvstore.core.errors import NotConnected
 from kvstore.node.step.requests import Answer, DataRequest, WriteRequest
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import decode_request, put_reply
+from kvstore.wire.client_messages import decode_request, put_reply, short_reply
+from kvstore.wire.short_calls import ShortCall, ShortReply
 
 
 class _Exchange:
@@ -27,6 +29,8 @@ class _Exchange:
 class EmbeddedChannel:
     """See `kvstore.client.rpc.transport.DirectChannel`."""
 
+    takes_short_calls = True
+
     def __init__(self, on_late_answer: Callable[[int, Answer], None]) -> None:
         self._on_late_answer = on_late_answer
         self.runtime: NodeRuntime | None = None
@@ -37,11 +41,12 @@ class EmbeddedChannel:
     def is_ready(self) -> bool:
         return self.runtime is not None
 
-    def exchange(self, request: pb.SessionRequest) -> pb.SessionReply | None:
+    def exchange(self, request: pb.SessionRequest | ShortCall) -> pb.SessionReply | ShortReply | None:
         runtime = self.runtime
         if runtime is None:
             raise NotConnected("the embedded node is not open")
-        call = request.calls[0]
+
+        call: Any = request if isinstance(request, ShortCall) else request.calls[0]
         exchange = _Exchange(call.id)
         try:
             runtime.loop.call_soon_threadsafe(self._serve, decode_request(call), call.deadline_ms, exchange)
@@ -54,6 +59,9 @@ class EmbeddedChannel:
         except Empty:
             self._late = exchange
             return None
+
+        if isinstance(request, ShortCall) and (short := short_reply(call.id, answer, clock_ms=0)) is not None:
+            return short
         reply = pb.SessionReply()
         put_reply(reply.replies.add(), call.id, answer)
         return reply

@@ -682,20 +682,22 @@ class SessionWelcome(_message.Message):
     def __init__(self, node: _Optional[str] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., framed: _Optional[_Union[FramedOffer, _Mapping]] = ..., direct_ticket: _Optional[str] = ..., takes_admin_calls: _Optional[bool] = ...) -> None: ...
 
 class FramedOffer(_message.Message):
-    __slots__ = ("port", "greeting", "ticket", "grpc_port", "tls", "direct_ticket")
+    __slots__ = ("port", "greeting", "ticket", "grpc_port", "tls", "direct_ticket", "takes_short_calls")
     PORT_FIELD_NUMBER: _ClassVar[int]
     GREETING_FIELD_NUMBER: _ClassVar[int]
     TICKET_FIELD_NUMBER: _ClassVar[int]
     GRPC_PORT_FIELD_NUMBER: _ClassVar[int]
     TLS_FIELD_NUMBER: _ClassVar[int]
     DIRECT_TICKET_FIELD_NUMBER: _ClassVar[int]
+    TAKES_SHORT_CALLS_FIELD_NUMBER: _ClassVar[int]
     port: int
     greeting: bytes
     ticket: bytes
     grpc_port: int
     tls: bool
     direct_ticket: bytes
-    def __init__(self, port: _Optional[int] = ..., greeting: _Optional[bytes] = ..., ticket: _Optional[bytes] = ..., grpc_port: _Optional[int] = ..., tls: _Optional[bool] = ..., direct_ticket: _Optional[bytes] = ...) -> None: ...
+    takes_short_calls: bool
+    def __init__(self, port: _Optional[int] = ..., greeting: _Optional[bytes] = ..., ticket: _Optional[bytes] = ..., grpc_port: _Optional[int] = ..., tls: _Optional[bool] = ..., direct_ticket: _Optional[bytes] = ..., takes_short_calls: _Optional[bool] = ...) -> None: ...
 
 class Call(_message.Message):
     __slots__ = ("id", "group", "deadline_ms", "write", "read", "page", "outcome", "history", "feed", "admin", "deadline_at", "is_renewal")

@@ -24,6 +24,7 @@ from kvstore.node.step.requests import (
     Written,
 )
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.short_calls import ShortReceipt, ShortReply
 
 REPLY_OVERHEAD_BYTES: Final = 64
 """Usual size of the id and the receipt of a reply."""
@@ -308,6 +309,15 @@ def put_reply(to: pb.Reply, number: int, answer: Answer) -> None:
         return  # nor has the result of an admin call
 
     _put_receipt(to.receipt, answer.receipt)
+
+
+def short_reply(number: int, answer: Answer, clock_ms: int) -> ShortReply | None:
+    """Return a response as the reply to short call `number`; None if it has no such form."""
+    if type(answer) is Written:
+        return ShortReply(number, clock_ms, ShortReceipt(*astuple(answer.receipt)), answer.results)
+    if type(answer) is Found:
+        return ShortReply(number, clock_ms, ShortReceipt(*astuple(answer.receipt)), b"", answer.versions)
+    return None
 
 
 def reply_size(answer: Answer) -> int:

@@ -11,6 +11,7 @@ import pytest
 
 import kvstore
 from kvstore.client import codecs
+from kvstore.client.sync.plain_calls import NOT_BEGUN
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, EmptyKey, UnknownKeyspace
 from kvstore.core.ids import PartitionId
 from kvstore.embedded.database import Database, EmbeddedTransport
@@ -29,13 +30,20 @@ def db(tmp_path: Path) -> Iterator[Database]:
 def requests(db: Database, monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Everything that the application's thread gives to the event loop from now on."""
     made: list[object] = []
-    run = db._thread.run_direct
+    run, run_plain = db._thread.run_direct, db._thread.run_plain
 
     def counted(work: Any) -> Any:
         made.append(work)
         return run(work)
 
+    def counted_plain(*call: Any) -> Any:
+        made.append(call)
+        if (result := run_plain(*call)) is NOT_BEGUN:
+            made.pop()
+        return result
+
     monkeypatch.setattr(db._thread, "run_direct", counted)
+    monkeypatch.setattr(db._thread, "run_plain", counted_plain)
     return made
 
 

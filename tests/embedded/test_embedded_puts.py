@@ -83,7 +83,7 @@ def test_a_late_answer_reaches_the_dispatcher(db, disk, monkeypatch, sync_s):
 @pytest.mark.detects("direct-calls-keep-their-id")
 def test_an_attempt_with_an_unknown_outcome_is_repeated_with_its_operation_id(db, monkeypatch):
     def with_doubt(channel, request):
-        reply = exchange(channel, request)
+        reply = exchange(channel, request).as_protobuf()
         reply.replies[0].failure.CopyFrom(encode_failure(Failure.of(OutcomeUnknown("the answer was lost"))))
         return reply
 

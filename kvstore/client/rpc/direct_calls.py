@@ -1,11 +1,12 @@
 """Direct calls: the calling thread of a synchronous client sends a request itself, and waits for the reply.
 
 Passing a call to the event loop's thread and back costs more than the call. So methods that make one request at a time
-begin their coroutine on the calling thread. It builds the usual batch, and blocks on the node's `DirectChannel`. After
-a plain answer the coroutine returns without ever having been suspended.
+begin on the calling thread. They build the usual batch, and `attempt` blocks on the node's `DirectChannel`. It handles
+only a plain answer, after which the method's coroutine returns without ever having been suspended. A put or get without
+options needs no coroutine until then (`sync/plain_calls.py`).
 
-In every other case it *moves*: it suspends itself (`move_to_loop`), and the event loop continues it as a task. The
-dispatcher then has the same batch, with its operation id and deadline, as if it had sent the first attempt itself.
+In every other case the coroutine *moves*: it suspends itself (`move_to_loop`), and the event loop continues it as a
+task. The dispatcher then has the same batch, with its operation id and deadline, as if it had sent the first attempt.
 
     calling thread   encode ──▶ send ──▶ wait ──▶ plain answer ──▶ return
                        │ no channel       │ an error, or no reply within `WAIT_S`
@@ -21,9 +22,10 @@ on the calling thread follows these rules, and moves first if it cannot:
 - It may change its own session or transaction, which no other thread uses then (`sync/exclusive_runner.py`).
 """
 
-from asyncio import sleep
+from asyncio import Future, sleep
+from collections.abc import Callable, Coroutine
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.in_flight_limit import acquire_capacity
@@ -32,6 +34,7 @@ from kvstore.client.rpc.retry_policy import closed_error
 from kvstore.client.rpc.transport import WAIT_S, DirectChannel
 from kvstore.core.errors import ClientClosed, MalformedFrame, NotConnected, NotReady
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.short_calls import ShortCall, ShortRead, ShortReply, ShortWrite
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
@@ -40,13 +43,20 @@ DIRECT_BYTES_MAX: Final = 16 << 10
 """Larger requests and expected replies go through the loop, which follows their progress on a slow link."""
 
 
+class Unfinished(NamedTuple):
+    """A call that has got no plain answer."""
+
+    rest: Coroutine[Any, Any, Any]
+    """Gives the batch to the dispatcher, and returns its result. It must begin on the calling thread."""
+
+
 class DirectCalls:
     """Sends the batches of the one call that runs on its calling thread."""
 
     def __init__(self, runtime: "ClientRuntime") -> None:
         self._runtime = runtime
         self.thread = 0
-        """The id of the thread that runs a direct call; 0 if none does. Set by `LoopThread.run_direct`."""
+        """The id of the thread that runs a direct call; 0 if none does. Set by `LoopThread`."""
         self.latest_timestamp = 0
         """The largest timestamp in the receipts that calling threads have received."""
 
@@ -61,84 +71,108 @@ class DirectCalls:
 
     async def call(self, batch: RequestBatch) -> Any:
         """Send a batch with one operation, and return its result. The caller may be on the event loop afterwards."""
-        runtime = self._runtime
-        future = batch.create_future(runtime.loop)
-        now = runtime.clock()
-        is_suitable = batch.size <= DIRECT_BYTES_MAX and now + WAIT_S <= batch.deadline and batch.route.is_valid
-        connection = runtime.pool.find_open(batch) if is_suitable else None
-        channel = connection.direct_channel if connection is not None else None
-        if connection is None or channel is None or not await self._attempt(batch, connection, channel, now):
-            await self._enqueue(batch, channel)
+        future = batch.create_future(self._runtime.loop)
+        unfinished = self.attempt(batch, _settle)
         try:
-            return await future
+            return future.result() if unfinished is None else await unfinished.rest
         finally:
             del future, batch  # an error refers to this frame, and the future to the error
 
-    async def _enqueue(self, batch: RequestBatch, missed: DirectChannel | None) -> None:
-        """Let the dispatcher make the first attempt."""
+    def attempt[B: RequestBatch, T](self, batch: B, result_of: Callable[[B, pb.Reply], T]) -> T | Unfinished:
+        """Make the first attempt of a batch. `result_of` raises NotReady for an answer that needs the dispatcher."""
+        runtime = self._runtime
+        now = runtime.clock()
+        route = batch.route
+        is_suitable = batch.size <= DIRECT_BYTES_MAX and now + WAIT_S <= batch.deadline and route.is_valid
+        connection = runtime.pool.find_open(batch) if is_suitable else None
+        channel = connection.direct_channel if connection is not None else None
+        if connection is None or channel is None or not channel.is_ready:
+            return Unfinished(self._enqueue(batch, channel))
+
+        # The short forms have the attributes of the protobuf messages, so the same code fills and reads both.
+        request: Any
+        if batch.fits_short_call and channel.takes_short_calls:
+            request = ShortCall(ShortWrite()) if batch.is_write else ShortCall(None, ShortRead())
+            call: Any = request
+        else:
+            request = pb.SessionRequest()
+            call = request.calls.add()
+        try:
+            connection.encode_call(batch, call, now)
+        except ValueError, OverflowError:  # the dispatcher reports it
+            return Unfinished(self._enqueue(batch, channel))
+
+        try:
+            reply: Any = channel.exchange(request)
+        except NotConnected:
+            return Unfinished(self._enqueue(batch, channel))
+
+        # A new leader changes the cluster map, which only the event loop may do.
+        answer: Any = reply if type(reply) is ShortReply else _answer_in(reply)
+        if answer is None or (
+            batch.proves_leader and answer.receipt.node != runtime.cluster_map.leader_of(batch.partition_id)
+        ):
+            return Unfinished(self._pass_to_loop(batch, connection, channel, reply))
+        try:
+            result = result_of(batch, answer)
+        except MalformedFrame, NotReady:
+            return Unfinished(self._pass_to_loop(batch, connection, channel, reply))
+
+        if not route.is_causal and (timestamp := answer.receipt.stamp) > self.latest_timestamp:
+            self.latest_timestamp = timestamp
+        connection.on_message(reply)
+        connection.on_answered(batch, answer)
+        runtime.timeout_monitor.budget.deposit()
+        return result
+
+    async def _enqueue(self, batch: RequestBatch, missed: DirectChannel | None) -> Any:
+        """Let the dispatcher make the first attempt, and return the result."""
+        future = self._future_of(batch)
         await self.move_to_loop()
         if missed is not None:
             missed.on_missed()
         if batch.counts_towards_limit:
             await acquire_capacity(self._runtime, batch.route, batch.count, batch.size, batch.deadline)
         self._runtime.dispatcher.enqueue(batch)
-
-    async def _attempt(
-        self, batch: RequestBatch, connection: NodeConnection, channel: DirectChannel, now: float
-    ) -> bool:
-        """Make the first attempt. Return False if nothing was sent."""
-        if not channel.is_ready:
-            return False
-
-        request = pb.SessionRequest()
         try:
-            connection.encode_call(batch, request.calls.add(), now)
-        except ValueError, OverflowError:  # the dispatcher reports it
-            return False
-
-        try:
-            reply = channel.exchange(request)
-        except NotConnected:
-            return False
-        if reply is None or not self._settle(batch, connection, reply):
-            await self._pass_to_loop(batch, connection, channel, reply)
-        return True
-
-    def _settle(self, batch: RequestBatch, connection: NodeConnection, reply: pb.SessionReply) -> bool:
-        """Give the batch its result if the reply is a plain answer. Return whether it is."""
-        answers = reply.replies
-        if not answers:  # the node has ended the session
-            return False
-        answer = answers[0]
-        if answer.HasField("failure"):
-            return False
-
-        # A new leader changes the cluster map, which only the event loop may do.
-        receipt = answer.receipt
-        if batch.proves_leader and receipt.node != self._runtime.cluster_map.leader_of(batch.partition_id):
-            return False
-
-        try:
-            if not batch.is_ended_by(answer):
-                return False
-            batch.settle(answer)
-        except MalformedFrame, NotReady:
-            return False
-
-        if not batch.route.is_causal:
-            self.latest_timestamp = max(self.latest_timestamp, receipt.stamp)
-        connection.on_message(reply)
-        connection.on_answered(batch, answer)
-        self._runtime.timeout_monitor.budget.deposit()
-        return True
+            return await future
+        finally:
+            del future, batch  # as in `call`
 
     async def _pass_to_loop(
-        self, batch: RequestBatch, connection: NodeConnection, channel: DirectChannel, reply: pb.SessionReply | None
-    ) -> None:
-        """Pass a request that was sent to the dispatcher, with its reply if that has arrived."""
+        self,
+        batch: RequestBatch,
+        connection: NodeConnection,
+        channel: DirectChannel,
+        reply: pb.SessionReply | ShortReply | None,
+    ) -> Any:
+        """Pass a request that was sent to the dispatcher, with its reply if that has arrived. Return the result."""
+        future = self._future_of(batch)
+        message = reply.as_protobuf() if isinstance(reply, ShortReply) else reply
         try:
             await self.move_to_loop()
         except ClientClosed:
             batch.fail(closed_error(batch.is_write))
         else:
-            self._runtime.dispatcher.take_over(batch, connection, channel, reply)
+            self._runtime.dispatcher.take_over(batch, connection, channel, message)
+        try:
+            return await future
+        finally:
+            del future, batch  # as in `call`
+
+    def _future_of(self, batch: RequestBatch) -> Future[Any]:
+        return batch.futures[0] if batch.futures else batch.create_future(self._runtime.loop)
+
+
+def _answer_in(reply: pb.SessionReply | None) -> pb.Reply | None:
+    """Return the answer in a message; None if it is late, is a failure, or the node has ended the session."""
+    if reply is None or not reply.replies:
+        return None
+    answer = reply.replies[0]
+    return None if answer.HasField("failure") else answer
+
+
+def _settle(batch: RequestBatch, answer: pb.Reply) -> None:
+    if not batch.is_ended_by(answer):
+        raise NotReady("the answer leads to a further request")
+    batch.settle(answer)

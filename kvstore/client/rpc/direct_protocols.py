@@ -12,6 +12,7 @@ from kvstore.core.errors import MalformedFrame
 from kvstore.transport.http2 import Http2Connection
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
+from kvstore.wire.short_calls import ShortCall, ShortReply
 
 
 class DirectProtocol(Protocol):
@@ -22,7 +23,7 @@ class DirectProtocol(Protocol):
         """Whether the node has sent a message, or a part of one, that was not taken."""
         ...
 
-    def add(self, data: bytes) -> None:
+    def add(self, data: bytes, /) -> None:
         """Handle received bytes."""
         ...
 
@@ -30,14 +31,14 @@ class DirectProtocol(Protocol):
         """Complete the handshake if the node's first message has arrived. Return whether it has."""
         ...
 
-    def write(self, request: pb.SessionRequest) -> bool:
+    def write(self, request: pb.SessionRequest | ShortCall) -> bool:
         """Send a request. Return False, and send nothing, if flow control has no room for all of it.
 
         After an OSError the node has not received all of it.
         """
         ...
 
-    def take_message(self) -> pb.SessionReply | None:
+    def take_message(self) -> pb.SessionReply | ShortReply | None:
         """See `SessionFrameReader.take_message`. Raises ConnectionError if no message will arrive."""
         ...
 
@@ -48,14 +49,16 @@ class FramedProtocol:
     def __init__(self, offer: pb.FramedOffer, connected: socket.socket) -> None:
         self._offer = offer
         self._socket = connected
-        self._reader = SessionFrameReader(pb.SessionReply, RESPONSE_BYTES_MAX)
+        self._reader: SessionFrameReader[pb.SessionReply, ShortReply] = SessionFrameReader(
+            pb.SessionReply, RESPONSE_BYTES_MAX
+        )
+        self._reader.accept_short(ShortReply)
+        self.add = self._reader.buffer.extend
+        self.take_message = self._reader.take_message
 
     @property
     def has_input(self) -> bool:
         return bool(self._reader.buffer)
-
-    def add(self, data: bytes) -> None:
-        self._reader.buffer += data
 
     def take_greeting(self) -> bool:
         greeting = self._reader.take_token()
@@ -66,12 +69,9 @@ class FramedProtocol:
         self._socket.sendall(self._offer.direct_ticket)
         return True
 
-    def write(self, request: pb.SessionRequest) -> bool:
+    def write(self, request: pb.SessionRequest | ShortCall) -> bool:
         self._socket.sendall(encode_session_frame(request))
         return True
-
-    def take_message(self) -> pb.SessionReply | None:
-        return self._reader.take_message()
 
 
 class GrpcProtocol:
@@ -98,7 +98,7 @@ class GrpcProtocol:
     def take_greeting(self) -> bool:
         return self.take_message() is not None
 
-    def write(self, request: pb.SessionRequest) -> bool:
+    def write(self, request: pb.SessionRequest | ShortCall) -> bool:
         stream = self._stream
         if stream.end:
             raise ConnectionError(stream.end)

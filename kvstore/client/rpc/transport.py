@@ -29,6 +29,7 @@ from kvstore.data_model.commands import StoredValue
 from kvstore.transport.credentials import CallMetadata
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
+from kvstore.wire.short_calls import ShortCall, ShortReply
 
 WAIT_S: Final = 0.05
 """Seconds for which a calling thread waits for a reply. That is less than any timeout of `request_timeouts.py`."""
@@ -114,12 +115,15 @@ class NetworkTransport(Protocol):
 class DirectChannel(Protocol):
     """Lets an application's thread call a node without the event loop, one call at a time (`direct_calls.py`)."""
 
+    takes_short_calls: bool
+    """Whether `exchange` accepts a `ShortCall`. It may answer one in either form."""
+
     @property
     def is_ready(self) -> bool:
         """Whether `exchange` is worth an attempt."""
         ...
 
-    def exchange(self, request: pb.SessionRequest) -> pb.SessionReply | None:
+    def exchange(self, request: pb.SessionRequest | ShortCall) -> pb.SessionReply | ShortReply | None:
         """Send a request from the calling thread. Return the reply, or None if it has not arrived within `WAIT_S`.
 
         Raises NotConnected if the node cannot have received the whole request.
