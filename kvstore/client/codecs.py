@@ -62,9 +62,9 @@ class Raw:
     name = "raw"
 
     def encode(self, value: bytes) -> bytes:
-        if isinstance(value, bytes):
+        if type(value) is bytes:
             return value
-        if isinstance(value, bytearray | memoryview):
+        if isinstance(value, bytes | bytearray | memoryview):  # msgspec cannot encode a subclass, such as numpy's
             return bytes(value)
         raise InvalidRequest(f"a value must be bytes, got {type(value).__name__}: {_advice_for(value)}")
 

@@ -213,3 +213,11 @@ def test_codecs_have_a_repr() -> None:
 def test_text_that_is_not_utf8_is_a_codec_error(codec, data):
     with pytest.raises(CodecError):
         codec.decode(data)
+
+
+def test_a_subclass_of_bytes_becomes_plain_bytes() -> None:
+    class Derived(bytes):
+        pass
+
+    encoded = codecs.raw.encode(Derived(b"value"))
+    assert type(encoded) is bytes and encoded == b"value"
