@@ -160,6 +160,12 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: "Producer") -> "Sche
 
 
 @pytest.fixture
+def followed_jumps(monkeypatch):
+    """Let nodes follow a forward jump of their clocks at once, as they do if the clocks of all callers jump, too."""
+    monkeypatch.setattr("kvstore.clocks.held_jump.HOLD_MS", 0)
+
+
+@pytest.fixture
 def late_keyspace_flush(monkeypatch):
     """Widen the moment in which the metadata on disk lacks the creation or drop of a keyspace."""
     monkeypatch.setattr("kvstore.node.metadata.group.MetadataGroup._has_unstored_keyspaces", False)

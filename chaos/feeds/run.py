@@ -15,6 +15,7 @@ from typing import Any, Final
 from chaos.feeds.deliveries import Change, Deliveries
 from kvstore.client.options import ReplicationMode
 from kvstore.client.results import Event, EventKind
+from kvstore.clocks.held_jump import HOLD_MS
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, KvError
 from kvstore.core.ids import NodeId
 from kvstore.faults import FullDisk, RoomyDisk
@@ -212,7 +213,7 @@ class _Run:
         skip_s = self._rng.choice(TIME_SKIPS_S)
         for node in self._cluster.nodes:
             self._cluster.shift_clock(node, skip_s)
-        self._cluster.sleep(3)
+        self._cluster.sleep(HOLD_MS / 1000 + 3)  # an earlier write would dispute the jump
 
     def fall_behind(self) -> None:
         """The group reads a part of the events of several hours, and the cluster gets the time to release that part."""

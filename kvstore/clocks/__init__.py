@@ -4,6 +4,7 @@ Every write has a timestamp from a hybrid logical clock. In leader mode, that is
 replicas accept writes, so each key also has a vector clock, which tells replaced values from concurrent ones.
 
     hybrid_clock.py    timestamps that follow the wall clock, and never go back
+    held_jump.py       holds back a forward jump of the wall clock
     running_time.py    the time of leader mode, which runs on after a clock that was ahead is corrected
     causality.py       the vector clock of a key: dots, contexts and siblings, and how they merge
     encoding.py        their bytes

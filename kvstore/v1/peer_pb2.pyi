@@ -374,7 +374,7 @@ class RecoveryReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., nonce: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class NodeHeartbeat(_message.Message):
-    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic", "echo", "leader_zone", "pause_ms", "down", "busy_replica_sets", "timings", "is_avoided", "shortest_round_trip_ms", "hold_left_ms", "needed_level", "lacks_feeds", "is_disk_full", "running_time")
+    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic", "echo", "leader_zone", "pause_ms", "down", "busy_replica_sets", "timings", "is_avoided", "shortest_round_trip_ms", "hold_left_ms", "needed_level", "lacks_feeds", "is_disk_full", "running_time", "correction_ms", "disputes_jump")
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
     WALL_FIELD_NUMBER: _ClassVar[int]
@@ -405,6 +405,8 @@ class NodeHeartbeat(_message.Message):
     LACKS_FEEDS_FIELD_NUMBER: _ClassVar[int]
     IS_DISK_FULL_FIELD_NUMBER: _ClassVar[int]
     RUNNING_TIME_FIELD_NUMBER: _ClassVar[int]
+    CORRECTION_MS_FIELD_NUMBER: _ClassVar[int]
+    DISPUTES_JUMP_FIELD_NUMBER: _ClassVar[int]
     incarnation: int
     boot: int
     wall: int
@@ -435,7 +437,9 @@ class NodeHeartbeat(_message.Message):
     lacks_feeds: bool
     is_disk_full: bool
     running_time: int
-    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ..., echo: _Optional[int] = ..., leader_zone: _Optional[str] = ..., pause_ms: _Optional[int] = ..., down: _Optional[_Iterable[str]] = ..., busy_replica_sets: _Optional[_Iterable[int]] = ..., timings: _Optional[_Union[Timings, _Mapping]] = ..., is_avoided: _Optional[bool] = ..., shortest_round_trip_ms: _Optional[int] = ..., hold_left_ms: _Optional[int] = ..., needed_level: _Optional[int] = ..., lacks_feeds: _Optional[bool] = ..., is_disk_full: _Optional[bool] = ..., running_time: _Optional[int] = ...) -> None: ...
+    correction_ms: int
+    disputes_jump: bool
+    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ..., echo: _Optional[int] = ..., leader_zone: _Optional[str] = ..., pause_ms: _Optional[int] = ..., down: _Optional[_Iterable[str]] = ..., busy_replica_sets: _Optional[_Iterable[int]] = ..., timings: _Optional[_Union[Timings, _Mapping]] = ..., is_avoided: _Optional[bool] = ..., shortest_round_trip_ms: _Optional[int] = ..., hold_left_ms: _Optional[int] = ..., needed_level: _Optional[int] = ..., lacks_feeds: _Optional[bool] = ..., is_disk_full: _Optional[bool] = ..., running_time: _Optional[int] = ..., correction_ms: _Optional[int] = ..., disputes_jump: _Optional[bool] = ...) -> None: ...
 
 class Timings(_message.Message):
     __slots__ = ("disk_us", "cpu_us", "links_us", "written_bytes")
@@ -470,18 +474,20 @@ class DiskSeen(_message.Message):
     def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., position: _Optional[int] = ...) -> None: ...
 
 class Forward(_message.Message):
-    __slots__ = ("id", "deadline_ms", "call", "admin", "expires_at")
+    __slots__ = ("id", "deadline_ms", "call", "admin", "expires_at", "wall")
     ID_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     CALL_FIELD_NUMBER: _ClassVar[int]
     ADMIN_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
+    WALL_FIELD_NUMBER: _ClassVar[int]
     id: int
     deadline_ms: int
     call: _kv_pb2.Call
     admin: bytes
     expires_at: int
-    def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., call: _Optional[_Union[_kv_pb2.Call, _Mapping]] = ..., admin: _Optional[bytes] = ..., expires_at: _Optional[int] = ...) -> None: ...
+    wall: int
+    def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., call: _Optional[_Union[_kv_pb2.Call, _Mapping]] = ..., admin: _Optional[bytes] = ..., expires_at: _Optional[int] = ..., wall: _Optional[int] = ...) -> None: ...
 
 class RepeatedForward(_message.Message):
     __slots__ = ("forward", "boot")

@@ -17,6 +17,7 @@ MODES = {"leader": {}, "multileader": {"conflicts": "lww"}}
 
 
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_watch_continues_with_a_backlog_of_months(mode):
     with SimCluster(1, mode=mode, partitions=1, **MODES[mode]) as cluster:
         db = cluster.client()
@@ -102,6 +103,7 @@ def test_a_node_scrubs_although_it_restarts_more_often_than_the_interval():
         assert passes >= 2
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_transactions_and_backups_work_after_the_clock_was_ahead(tmp_path):
     with SimCluster(1) as cluster:
         db = cluster.client()
@@ -172,6 +174,7 @@ def test_a_late_multileader_watch_gets_the_put_of_a_value_that_has_expired():
             assert next((event.key, event.value) for event in events if event.key) == (b"job", b"v")
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_coordinator_that_was_paused_for_a_week_does_not_commit_what_a_participant_has_aborted():
     async def transfer(client):
         async with client.transaction() as tx:

@@ -119,6 +119,7 @@ class AgeingCluster:
         return dict(found)
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_ten_times_the_history_costs_no_more(tmp_path):
     with SimCluster(seed=1, partitions=1, settings=SETTINGS) as cluster:
         ageing = AgeingCluster(cluster, tmp_path)

@@ -5,6 +5,7 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.clocks import running_time
+from kvstore.clocks.held_jump import HeldJump
 from kvstore.clocks.hybrid_clock import HybridClock, wall_of
 from kvstore.clocks.running_time import RunningTime
 from kvstore.node.leader.group import partition_group, proposals
@@ -60,6 +61,21 @@ RULES = (
         "expiry-dates-follow-the-callers-clock",
         "A date is not moved if the caller's clock agrees with the logs.",
         wrap_with(proposals, "with_converted_dates", _ignore_callers_clock),
+    ),
+    Rule(
+        "forward-jumps-are-held",
+        "A single node, or a majority, does not follow a clock that jumps ahead before others confirm it.",
+        replace_with(HeldJump, "begin_step", lambda self, now: now),
+    ),
+    Rule(
+        "callers-dispute-a-jump",
+        "A jump stays held once a caller has written with the earlier time.",
+        replace_with(HeldJump, "dispute", do_nothing),
+    ),
+    Rule(
+        "callers-confirm-a-jump",
+        "A write of a caller with the later time does not get the earlier one.",
+        replace_with(HeldJump, "follow", lambda self, held: held),
     ),
     Rule(
         "steps-use-the-peers-time",

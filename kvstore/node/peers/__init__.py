@@ -9,6 +9,7 @@ outages.py            times the outages of peers, for the rebuild of their repli
 timeout_extension.py  longer timeouts while the steps of a node are long
 rating.py             whether this node is much slower than its peers, by the results of `timings.py`
 peer_clocks.py        replaces a clock that is far ahead; otherwise `clock_guard.py` refuses writes
+jump_evidence.py      whether the clocks of callers and peers confirm a jump of this one
 forwards.py           the requests that are on their way between nodes
 admin_answers.py      recognises the admin requests that a peer repeats
 

@@ -146,11 +146,12 @@ class Liveness:
         disk_history: DiskHistory | None = None,
         must_wait: bool = False,
         clock_ahead_ms_max: int = AHEAD_MS_MAX,
+        holds_jumps: bool = True,
         leader_zone: str = "",
     ) -> None:
         self.identity = identity
         self.leader_zone = leader_zone
-        self.clocks = PeerClocks(clock_ahead_ms_max)
+        self.clocks = PeerClocks(clock_ahead_ms_max, holds_jumps=holds_jumps)
         self.running_time = RunningTime(clock_ahead_ms_max, heartbeat_ms)
         self.disk_history = disk_history
         """History of this node's disk; None if none is kept."""
@@ -266,6 +267,7 @@ class Liveness:
         identity = self.identity
         disk_history = self.disk_history
         known = self.peers[peer]
+        correction_ms = self.clocks.total_correction_ms
         recorded = Incarnation(identity.members.get(peer, 0))
         seen = None
         starts = []
@@ -278,7 +280,7 @@ class Liveness:
         return NodeHeartbeat(
             incarnation=identity.incarnation,
             boot=identity.boot,
-            wall=Millis(now.wall + self.clocks.correction_ms),  # a corrected clock is no evidence for others
+            wall=Millis(now.wall + correction_ms),  # a corrected clock is no evidence for others
             formed=identity.founded,
             recorded=recorded,
             write_sequence=disk_history.persisted if disk_history else 0,
@@ -296,6 +298,8 @@ class Liveness:
             is_disk_full=self.is_disk_full,
             lacks_feeds=self.lacks_feeds,
             running_time=self.running_time.report(now),
+            correction_ms=correction_ms,
+            disputes_jump=self.clocks.jump.is_disputed,
             monotonic=now.monotonic,
             echo=known.monotonic_clock.at(now.monotonic),
             leader_zone=self.leader_zone,
@@ -403,7 +407,7 @@ class Liveness:
 
     def _record_times(self, sender: NodeId, heartbeat: NodeHeartbeat, now: Instant) -> None:
         peer = self.peers[sender]
-        peer.clock_ahead_ms = heartbeat.wall - now.wall - self.clocks.correction_ms
+        peer.clock_ahead_ms = heartbeat.wall - now.wall - self.clocks.total_correction_ms
         peer.monotonic_clock.observe(heartbeat.monotonic, now.monotonic)
         if heartbeat.extra:
             # In an extra heartbeat, `pause_ms` announces that long steps may follow (`timeout_extension.py`).
@@ -614,8 +618,13 @@ class Liveness:
         self.running_time.configure(is_enabled=is_enabled, majority=majority, peers_up=self._peers_up())
 
     def time_ahead_ms(self, now: Instant) -> int:
-        """Return how far the time of leader mode is ahead of the wall clock, outside a step."""
-        return self.running_time.distance_ms(self.clocks.corrected(now))
+        """Return how far the time of leader mode is ahead of the wall clock, outside a step.
+
+        While a jump of the clock is held, that can be negative.
+        """
+        held_ms = self.clocks.jump.held_ms
+        held = Instant(now.monotonic, Millis(self.clocks.corrected(now).wall - held_ms))
+        return self.running_time.distance_ms(held) - held_ms
 
     def clock_behind_ms(self) -> int:
         """Return the milliseconds by which this node's clock is behind most peers that are up; 0 if it is not."""

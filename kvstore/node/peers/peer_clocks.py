@@ -7,7 +7,8 @@ each step is checked: a peer's clock is kept as its offset from this node's mono
 wall clock jumps and while the peer is down.
 
 Values that are written with a clock that is behind expire early on the other nodes. But a jump forward cannot be
-undone, so a clock that is behind is replaced only by a time that a majority of the whole cluster has reached.
+undone, so a clock that is behind is replaced only by a time that a majority of the whole cluster has reached. A
+jump that remains after these corrections is that of a single node or of a majority (`clocks/held_jump.py`).
 """
 
 from bisect import bisect_right
@@ -15,6 +16,7 @@ from collections.abc import Collection
 from math import inf
 from typing import Final
 
+from kvstore.clocks.held_jump import HeldJump
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.quorum import majority
 
@@ -31,9 +33,10 @@ CUT_OFF_AHEAD_MS_MAX: Final = 24 * 3_600_000
 class PeerClocks:
     """The offsets of the peers' clocks, and the correction of this node's."""
 
-    def __init__(self, ahead_ms_max: int) -> None:
+    def __init__(self, ahead_ms_max: int, *, holds_jumps: bool = True) -> None:
+        self.jump = HeldJump(ahead_ms_max if holds_jumps else inf)
         self.correction_ms = 0
-        """What was taken off the wall clock in this step."""
+        """What was taken off the wall clock in this step, apart from a jump that is held."""
         self.is_checked = False
         """Whether the time of this step was compared with that of a peer that is up, or there are no peers."""
         self._can_check = False
@@ -52,6 +55,11 @@ class PeerClocks:
     @property
     def is_replaced_by_majority(self) -> bool:
         return self._has_majority and self.correction_ms > 0
+
+    @property
+    def total_correction_ms(self) -> int:
+        """How far the time of this step is behind the wall clock."""
+        return self.correction_ms + self.jump.held_ms
 
     def on_heartbeat(self, peer: NodeId, wall: Millis, now: Millis) -> bool:
         """Record a peer's time. Return whether `choose_reference` has to run at once, before its next regular call."""
@@ -106,4 +114,4 @@ class PeerClocks:
         corrected = self.corrected(now)
         self.correction_ms = now.wall - corrected.wall
         self.is_checked = self._can_check
-        return corrected
+        return self.jump.begin_step(corrected)

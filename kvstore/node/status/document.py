@@ -281,4 +281,5 @@ class NodeStatus(msgspec.Struct, frozen=True):
     has_expired_certificate: bool = False
     """Whether clients and peers refuse new connections to the node, because its certificate or a CA has expired."""
     time_ahead_ms: int = 0
-    """How far the time of leader mode is ahead of the wall clock, after a clock was wrong."""
+    """How far the time of leader mode is ahead of the wall clock, after a clock was wrong. It is negative while
+    the node holds back a jump of its clock."""

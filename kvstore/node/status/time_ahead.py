@@ -1,4 +1,6 @@
-"""Says how far the time of leader mode is ahead of the wall clock (`clocks/running_time.py`)."""
+"""Says how far the time of leader mode is ahead of the wall clock (`clocks/running_time.py`), or the node's
+time behind it (`clocks/held_jump.py`).
+"""
 
 from kvstore.core.format_levels import RUNNING_TIME
 from kvstore.core.ids import Instant
@@ -6,6 +8,12 @@ from kvstore.node.peers.liveness import Liveness
 
 
 def time_ahead_warnings(liveness: Liveness, now: Instant) -> list[str]:
+    if held_ms := liveness.clocks.jump.held_ms:
+        return [
+            f"this clock has jumped {round(held_ms / 1000):,} s ahead, and the node keeps the earlier time; if the "
+            "clock is wrong, correct it before you restart a node"
+        ]
+
     running_ms = liveness.time_ahead_ms(now)
     standing_ms = liveness.running_time.logged - liveness.clocks.corrected(now).wall
 

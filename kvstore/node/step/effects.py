@@ -133,6 +133,10 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """`disk_condition` does not show that if the disk has also stalled, as it does when its reserve is used up."""
     running_time: Millis = Millis(0)
     """The time of leader mode, if it is far ahead of the sender's wall clock (`clocks/running_time.py`); else 0."""
+    correction_ms: int = 0
+    """How far the time that the sender uses is behind `wall`."""
+    disputes_jump: bool = False
+    """Whether a caller has disputed the jump of the clock that the sender holds (`clocks/held_jump.py`)."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):
@@ -143,6 +147,8 @@ class Forward(msgspec.Struct, frozen=True, gc=False):
     request: Request
     expires_at: int = 0
     """For a change of the cluster: the time on the receiver's monotonic clock from which this copy counts as lost."""
+    wall: int = 0
+    """For a write: the time that the sender uses (`peers/jump_evidence.py`)."""
 
 
 class RepeatedForward(msgspec.Struct, frozen=True, gc=False):

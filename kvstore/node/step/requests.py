@@ -124,7 +124,7 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     never_waits: bool = False
     """Whether a transaction in one partition is aborted if it would have to wait for a lock."""
     caller_wall: int = 0
-    """The time on the clock to which its dates refer (`leader/serving/expiry_dates.py`); 0: the node's clock."""
+    """The time on its caller's clock (`leader/serving/expiry_dates.py`, `peers/jump_evidence.py`); 0: the node's."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):

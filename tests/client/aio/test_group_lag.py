@@ -116,6 +116,7 @@ def test_a_change_is_as_old_as_its_log_entry_and_not_as_its_values(mode, write):
 
 
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_lag_of_months_is_measured(mode, monkeypatch):
     with SimCluster(1) as cluster:
         db = cluster.client()

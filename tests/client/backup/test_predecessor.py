@@ -19,6 +19,7 @@ def fences(space):
 
 @pytest.mark.detects("switches-pass-on-timestamps")
 @pytest.mark.parametrize(("ahead_s", "drop_first"), [(5, False), (5, True), (3_600, False)])
+@pytest.mark.usefixtures("followed_jumps")
 def test_fencing_tokens_rise_although_the_former_leader_was_ahead(tmp_path, ahead_s, drop_first):
     with SimCluster(3, seed=1, partitions=1) as cluster:
         db = cluster.client(timeout=60)

@@ -80,6 +80,7 @@ def test_a_refused_commit_stays_refused_after_the_lock_has_ended(monkeypatch):
         cluster.run(work(cluster.async_client()))
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_repeated_commit_whose_outcome_is_forgotten_is_not_reported_as_aborted():
     async def lock_much_later(db):
         for node in cluster.nodes:  # as if the repetition were delayed on its way

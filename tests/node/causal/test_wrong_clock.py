@@ -37,6 +37,7 @@ def write_with_a_fast_clock(cluster, site, *, restarts=True):
 @pytest.mark.parametrize("mode", CAUSAL)
 @pytest.mark.parametrize(("conflicts", "restarts"), [("siblings", True), ("lww", False)])
 @pytest.mark.detects("future-stamps-expire-nothing")
+@pytest.mark.usefixtures("followed_jumps")
 def test_values_and_locks_expire_on_time(cluster, mode, conflicts, restarts):
     db = cluster.client(near="n1")
     db.create_keyspace("site", mode=mode, conflicts=conflicts, partitions=1)

@@ -1,11 +1,14 @@
 """The state of consumer groups ends with their keyspace, and only then."""
 
+import pytest
+
 from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.faults import ClockJump
 from kvstore.node.feeds import dropped_groups
 from kvstore.testing import SimCluster
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_only_the_rows_of_dropped_keyspaces_are_deleted(monkeypatch):
     monkeypatch.setattr(dropped_groups, "PAGE_ROWS", 3)
     with SimCluster() as cluster:

@@ -249,6 +249,7 @@ def test_no_node_waits_for_a_feed_that_all_have_dropped(mode):
 
 @every_mode
 @pytest.mark.detects("trimming-needs-present-metadata")
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_node_that_has_missed_a_longer_retention_trims_nothing(mode):
     with cluster_of(mode, retention="1h") as cluster:
         db = cluster.client()

@@ -48,6 +48,7 @@ def write_mails(db, padding=b""):
 
 @pytest.mark.detects("answers-last-with-the-feed")
 @pytest.mark.parametrize("settings", [{}, SHORT_LOG], ids=["log", "archive"])
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_group_gets_every_write_after_days_and_a_failover(settings):
     with SimCluster(3, partitions=2, settings=settings) as cluster:
         db = cluster.client()
@@ -62,6 +63,7 @@ def test_a_group_gets_every_write_after_days_and_a_failover(settings):
         assert consume(db) == values
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_an_incremental_backup_reads_only_the_log_after_days(tmp_path):
     with SimCluster(1, partitions=1) as cluster:
         db = cluster.client()
@@ -73,6 +75,7 @@ def test_an_incremental_backup_reads_only_the_log_after_days(tmp_path):
 
 
 @pytest.mark.detects("new-replica-completes-its-archives")
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_stopped_group_continues_on_a_new_replica():
     settings = SHORT_LOG | {"raft": {"log_entries_max": 200}}
     with SimCluster(2, partitions=1, replicas=1, settings=settings) as cluster:
@@ -93,6 +96,7 @@ def test_a_stopped_group_continues_on_a_new_replica():
 
 
 @pytest.mark.detects("skipped-writes-are-recorded")
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_write_that_was_held_back_and_never_repeated_is_no_gap(monkeypatch):
     apply_batch = apply_batches.apply_batch
 
@@ -113,6 +117,7 @@ def test_a_write_that_was_held_back_and_never_repeated_is_no_gap(monkeypatch):
 
 
 @pytest.mark.parametrize("is_watched", [True, False])
+@pytest.mark.usefixtures("followed_jumps")
 def test_answers_end_with_the_feed(is_watched):
     with SimCluster(1, partitions=1, settings=SHORT_LOG if is_watched else {}) as cluster:
         db, machine = cluster.client(), cluster._cluster.machines["n1"]
@@ -129,6 +134,7 @@ def test_answers_end_with_the_feed(is_watched):
         assert table_bytes(machine, b"o") == 0
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_lost_expirations_are_reported_and_the_writes_delivered():
     with SimCluster(1, partitions=1) as cluster:
         db = cluster.client()
@@ -168,6 +174,7 @@ def test_a_group_continues_at_the_oldest_kept_write_and_logs_the_gap(mode, caplo
         assert "the group mailer may have missed events of keyspace default" in caplog.text
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_group_with_snapshots_gets_no_put_whose_expiration_is_lost():
     with SimCluster(1, partitions=1) as cluster:
         db = cluster.client()
@@ -242,6 +249,7 @@ def test_a_group_continues_in_the_longest_log_if_all_leaders_have_a_gap(wiped, m
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_paused_group_gets_puts_that_have_expired_since(mode):
     with SimCluster(3, mode=mode, partitions=1) as cluster:
         db = cluster.client()

@@ -25,6 +25,7 @@ def changes(db, prefix, cursor):
         return [(each.key, each.value) for each in takewhile(lambda each: each.kind != EventKind.PROGRESS, events)]
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_only_conditional_writes_of_its_own_keys_end_an_old_cursor():
     with SimCluster(1, partitions=1) as cluster:
         db = cluster.client()
@@ -50,6 +51,7 @@ def test_only_conditional_writes_of_its_own_keys_end_an_old_cursor():
             changes(db, "lock:", cursors["lock:"])
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_group_skips_only_the_write_whose_result_is_unknown():
     with SimCluster(1, partitions=1) as cluster:
         db = cluster.client()
@@ -73,6 +75,7 @@ def test_a_group_skips_only_the_write_whose_result_is_unknown():
 
 
 @pytest.mark.parametrize("limit", ["later_removals.COMMANDS_MAX", "log_reader.STRETCH_BYTES"])
+@pytest.mark.usefixtures("followed_jumps")
 def test_the_search_for_a_distant_delete_is_spread_over_many_answers(monkeypatch, limit):
     add = LaterRemovals._add
     entries_read = Counter()

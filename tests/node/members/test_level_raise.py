@@ -207,6 +207,7 @@ def test_a_hold_with_an_end_runs_out_across_restarts(timed, release):
 
 
 @pytest.mark.detects("hold-counts-only-healthy-time")
+@pytest.mark.usefixtures("followed_jumps")
 def test_only_the_healthy_time_of_the_upgraded_cluster_counts(timed, release):
     timed.run(2_500)
     older = announce(timed, {N3}, newest_level=8)

@@ -7,6 +7,8 @@ import pytest
 from kvstore.core import format_levels
 from kvstore.testing import SimCluster
 
+pytestmark = pytest.mark.usefixtures("followed_jumps")
+
 JUMP_S = 7_200
 
 

@@ -1,4 +1,4 @@
-"""A single node follows a clock that jumps ahead at once, because that is how a clock that was behind is corrected."""
+"""A clock that jumps ahead on a single node, or on a majority, is followed unless the callers have the earlier time."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -6,18 +6,29 @@ import pytest
 import time_machine
 
 import kvstore
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.clocks.held_jump import HOLD_MS
 from kvstore.testing import SimCluster
 
 JUMP_S = 7_200
+HOLD_S = HOLD_MS / 1000
+MODES = ["leader", "leaderless", "multileader"]
+
+
+def shift_all(cluster, seconds):
+    for node in cluster.nodes:
+        cluster.shift_clock(node, seconds)
 
 
 def boot_and_correct(cluster, error_s):
-    """Start the node with a wrong clock, write with that, and correct it."""
-    cluster.kill("n1")
-    cluster.shift_clock("n1", error_s)
-    cluster.start("n1")
+    """Start the nodes with wrong clocks, write with these, and correct them."""
+    cluster.kill(*cluster.nodes)
+    shift_all(cluster, error_s)
+    for node in cluster.nodes:
+        cluster.start(node, wait=False)
+    cluster.wait_ready()
     cluster.client().put("visit", b"")
-    cluster.shift_clock("n1", -error_s)
+    shift_all(cluster, -error_s)
     cluster.sleep(1)
 
 
@@ -26,6 +37,69 @@ def restart(cluster):
     cluster.start("n1")
 
 
+def times_ahead_s(db):
+    return [node["time_ahead_ms"] / 1000 for node in db.status().nodes]
+
+
+# ── a jump that is wrong ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.detects("forward-jumps-are-held")
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_brief_jump_deletes_no_value_and_frees_no_lock(nodes):
+    with SimCluster(nodes, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("session", b"ada", ttl=3_600)
+        db.lock("job", ttl=3_600).acquire()
+
+        shift_all(cluster, JUMP_S)
+        cluster.sleep(2)
+        assert not cluster.client().lock("job", ttl=5).acquire(blocking=False)
+        assert times_ahead_s(db) == pytest.approx([-JUMP_S] * nodes, abs=1)
+        assert "jumped 7,200 s ahead" in str(db.status().nodes[0]["warnings"])
+
+        shift_all(cluster, -JUMP_S)
+        cluster.sleep(32 if nodes > 1 else 1)  # a peer takes half a minute to believe that a time was set back
+        assert db.get("session") == b"ada"
+        assert times_ahead_s(db) == [0] * nodes
+        assert "ahead" not in str(db.status().nodes[0]["warnings"])
+
+
+@pytest.mark.detects("callers-dispute-a-jump")
+@pytest.mark.parametrize(("nodes", "mode"), [(1, "leader"), *((3, mode) for mode in MODES)])
+def test_a_jump_that_one_write_has_disputed_stays_held_and_values_expire_on_time(nodes, mode):
+    with SimCluster(nodes, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("session", b"ada", ttl=3_600)
+        shift_all(cluster, JUMP_S)
+        cluster.sleep(1)
+        db.put("code", b"4711", ttl=HOLD_S + 2)
+
+        cluster.sleep(HOLD_S + 1)
+        assert db.get("code") == b"4711"
+        cluster.sleep(2)
+        assert db.get_many(["session", "code"]) == {"session": b"ada"}
+
+
+def test_a_transaction_across_nodes_does_not_end_the_hold():
+    with SimCluster(3, partitions=8) as cluster:
+        db = cluster.client()
+        db.create_keyspace("other")
+        cluster.sleep(5)  # the leaders spread over the nodes
+        shift_all(cluster, JUMP_S)
+        cluster.sleep(1)
+        with db.transaction() as tx:
+            for key in "abcdef":
+                tx.put(key, b"")
+                tx.keyspace("other").put(key, b"")
+        cluster.sleep(3)
+        assert times_ahead_s(db) == pytest.approx([-JUMP_S] * 3, abs=1)
+
+
+# ── a jump that is right ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.detects("callers-confirm-a-jump")
 @pytest.mark.parametrize("event", [restart, SimCluster.add_node])
 @pytest.mark.parametrize("mode", ["leader", "leaderless"])
 def test_a_value_that_is_written_after_a_clock_was_set_forward_keeps_its_ttl(mode, event):
@@ -38,6 +112,38 @@ def test_a_value_that_is_written_after_a_clock_was_set_forward_keeps_its_ttl(mod
 
         event(cluster)
         assert db.get("session") == b"ada"
+
+
+@pytest.mark.parametrize("has_clock", [True, False])
+@pytest.mark.parametrize("mode", MODES)
+def test_the_first_write_after_a_correction_moves_the_whole_cluster(mode, has_clock, monkeypatch):
+    with SimCluster(3, mode=mode, partitions=1) as cluster:
+        boot_and_correct(cluster, -JUMP_S)
+        db = cluster.client()
+        assert max(times_ahead_s(db)) < 0
+        monkeypatch.setattr(ClientRuntime, "is_inside_node", not has_clock)  # as a gateway writes
+
+        db.put("session", b"ada", ttl=600)
+        left = db.read("session").expires - cluster.utcnow()
+        assert left.total_seconds() == pytest.approx(600, abs=1)
+        assert times_ahead_s(db) == [0, 0, 0]
+
+
+def test_a_read_of_a_recent_snapshot_confirms_a_jump():
+    with SimCluster(1) as cluster:
+        boot_and_correct(cluster, -JUMP_S)
+        assert cluster.client().get("visit", as_of=cluster.utcnow()) == b""
+
+
+def test_a_jump_is_followed_if_no_write_disputes_it():
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        db.put("session", b"ada", ttl=3_600)
+        cluster.shift_clock("n1", JUMP_S)
+        cluster.sleep(HOLD_S - 1)
+        assert db.get("session") == b"ada"
+        cluster.sleep(2)
+        assert db.get("session") is None
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless"])
@@ -53,14 +159,6 @@ def test_after_a_boot_with_a_clock_that_is_ahead_dates_hold_and_nothing_expired_
 
         restart(cluster)
         assert db.get_many(["offer", "code"]) == {"offer": b""}
-
-
-def test_a_test_can_skip_time_in_a_simulated_cluster():
-    with SimCluster(1) as cluster:
-        db = cluster.client()
-        db.put("session", b"ada", ttl=3_600)
-        cluster.shift_clock("n1", JUMP_S)
-        assert db.get("session") is None
 
 
 def test_a_test_can_skip_time_in_an_embedded_database(tmp_path):

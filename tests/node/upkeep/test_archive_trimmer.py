@@ -16,6 +16,7 @@ def first_key(space, cursor):
         return next(event.key for event in events if event.key)
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_large_archives_give_way_to_small_ones_and_all_end_with_their_age():
     with SimCluster(1, partitions=1, settings=SETTINGS) as cluster:
         db, machine = cluster.client(), cluster._cluster.machines["n1"]

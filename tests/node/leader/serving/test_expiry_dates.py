@@ -8,6 +8,8 @@ import time_machine
 import kvstore
 from kvstore.testing import SimCluster
 
+pytestmark = pytest.mark.usefixtures("followed_jumps")
+
 HOUR_S = 3_600
 YEAR = timedelta(days=365)
 KEYS = [f"offer:{number}" for number in range(8)]

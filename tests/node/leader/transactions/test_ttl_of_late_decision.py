@@ -12,6 +12,7 @@ def let_time_pass(cluster, seconds):
         cluster.inject(ClockJump(node, 1000 * seconds))
 
 
+@pytest.mark.usefixtures("followed_jumps")
 def test_a_document_does_not_outlive_its_index_entries():
     with SimCluster(3) as cluster:
         db = cluster.client()

@@ -1,0 +1,76 @@
+"""Decides from the events of a step whether a jump of the wall clock stays held (`clocks/held_jump.py`).
+
+It runs before the events are handled, so that a write never gets the earlier time unless its caller has that, too.
+
+The nodes of a cluster decide together. If one of them uses the later time, its timestamps would move the others anyway,
+so they follow. That includes a node that has restarted, and one of 1.0, which holds no jump. A dispute reaches the
+other nodes with the heartbeats.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.node.peers.liveness import Liveness
+from kvstore.node.step.effects import (
+    NODE_LEVEL,
+    ClientRequest,
+    Event,
+    Forward,
+    FrameArrived,
+    NodeHeartbeat,
+    OfflineLeaderMessages,
+    PeerMessage,
+)
+from kvstore.node.step.output import StepOutput
+from kvstore.node.step.requests import PageRequest, ReadRequest, Request, WriteRequest
+
+
+class Reading(NamedTuple):
+    """The time on another clock."""
+
+    wall: int
+    disputes: bool = False
+    """Whether it disputes the jump if it agrees with the held time."""
+
+
+def weigh_jump_evidence(out: StepOutput, events: list[Event], liveness: Liveness) -> None:
+    """Dispute the jump that is held, or follow it and replace the time of the step."""
+    jump = liveness.clocks.jump
+    on_own_clock = out.now.wall + jump.held_ms
+    readings = [reading for event in events for reading in _readings_in(event, on_own_clock)]
+
+    if any(reading.wall - out.now.wall > jump.tolerance_ms for reading in readings):
+        out.now = jump.follow(out.now)
+        for peer in liveness.peers:  # until they know it, they refuse the timestamps of leaderless writes
+            out.send(NODE_LEVEL, peer, liveness.heartbeat_for(peer, out.now, extra=True))
+    elif any(reading.disputes and out.now.wall - reading.wall <= jump.tolerance_ms for reading in readings):
+        jump.dispute()
+
+
+def _readings_in(event: Event, on_own_clock: int) -> Iterator[Reading]:
+    match event:
+        case ClientRequest(request=WriteRequest(caller_wall=0)) | OfflineLeaderMessages():
+            yield Reading(on_own_clock)  # gateways, offline leaders and clients of 1.0 take their time from the node
+        case ClientRequest(request=request):
+            yield from _readings_in_request(request)
+        case FrameArrived(messages=messages):
+            for _, message in messages:
+                yield from _readings_in_message(message)
+
+
+def _readings_in_message(message: PeerMessage) -> Iterator[Reading]:
+    match message:
+        case NodeHeartbeat():
+            yield Reading(message.wall - message.correction_ms, message.disputes_jump)
+        case Forward():
+            yield Reading(message.wall)  # it may overtake the heartbeat
+            yield from _readings_in_request(message.request)
+
+
+def _readings_in_request(request: Request) -> Iterator[Reading]:
+    match request:
+        case WriteRequest():
+            yield Reading(request.caller_wall, disputes=request.caller_wall > 0)
+        case ReadRequest() | PageRequest():
+            yield Reading(wall_of(Timestamp(request.as_of)))  # a later snapshot would be refused
