@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from kvstore.client import codecs
 from kvstore.core.errors import CodecError, InvalidRequest
+from kvstore.testing import SimCluster
 
 
 class User(msgspec.Struct):
@@ -221,3 +222,18 @@ def test_a_subclass_of_bytes_becomes_plain_bytes() -> None:
 
     encoded = codecs.raw.encode(Derived(b"value"))
     assert type(encoded) is bytes and encoded == b"value"
+
+
+def test_a_codec_of_the_application_may_return_a_subclass_of_bytes() -> None:
+    class Derived(bytes):
+        pass
+
+    class Own:
+        name = "own"
+        encode = Derived
+        decode = bytes
+
+    with SimCluster(1) as cluster:
+        space = cluster.client().space(codec=Own())
+        space.put("key", b"value")
+        assert space.get("key") == b"value"
