@@ -11,6 +11,7 @@ to run on a server (`kvstore.server`).
 has their common events, `merkle.py` finds where two replicas differ, and `table_scans.py` reads past
 damaged rows and finds deleted keys. `attempts.py` keeps retries from undoing later writes. `renewals.py` changes the
 expiry of siblings, and `dropped_values.py` describes the values that lost a conflict. `transit.py` tells all three
-whether an unanswered message is lost or still under way. `crdt/` applies the updates of CRDTs, and `write_rules.py`
-decides the writes of clients. `replaced_nodes.py` refuses quorums that a rebuild has made unsafe.
+whether an unanswered message is lost or still under way, and `spare_replicas.py` which peers may get their writes
+later. `crdt/` applies the updates of CRDTs, and `write_rules.py` decides the writes of clients. `replaced_nodes.py`
+refuses quorums that a rebuild has made unsafe.
 """

@@ -534,10 +534,12 @@ class Superseded(_message.Message):
     def __init__(self, digests: _Optional[_Iterable[int]] = ..., runs: _Optional[_Iterable[int]] = ..., has_siblings: _Optional[bool] = ...) -> None: ...
 
 class Stored(_message.Message):
-    __slots__ = ("id",)
+    __slots__ = ("id", "is_idle")
     ID_FIELD_NUMBER: _ClassVar[int]
+    IS_IDLE_FIELD_NUMBER: _ClassVar[int]
     id: int
-    def __init__(self, id: _Optional[int] = ...) -> None: ...
+    is_idle: bool
+    def __init__(self, id: _Optional[int] = ..., is_idle: _Optional[bool] = ...) -> None: ...
 
 class NotStored(_message.Message):
     __slots__ = ("id", "why")
@@ -812,7 +814,7 @@ class Commits(_message.Message):
     def __init__(self, id: _Optional[int] = ..., commits: _Optional[_Iterable[bytes]] = ..., proof: _Optional[int] = ..., is_deferred: _Optional[bool] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("id", "vector", "wants_reply", "catching_up", "actor", "stable", "offline_digest", "progress", "confirmed_until")
+    __slots__ = ("id", "vector", "wants_reply", "catching_up", "actor", "stable", "offline_digest", "progress", "confirmed_until", "is_idle", "lost_actor")
     ID_FIELD_NUMBER: _ClassVar[int]
     VECTOR_FIELD_NUMBER: _ClassVar[int]
     WANTS_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -822,6 +824,8 @@ class Applied(_message.Message):
     OFFLINE_DIGEST_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     CONFIRMED_UNTIL_FIELD_NUMBER: _ClassVar[int]
+    IS_IDLE_FIELD_NUMBER: _ClassVar[int]
+    LOST_ACTOR_FIELD_NUMBER: _ClassVar[int]
     id: int
     vector: bytes
     wants_reply: bool
@@ -831,7 +835,9 @@ class Applied(_message.Message):
     offline_digest: int
     progress: int
     confirmed_until: int
-    def __init__(self, id: _Optional[int] = ..., vector: _Optional[bytes] = ..., wants_reply: _Optional[bool] = ..., catching_up: _Optional[bool] = ..., actor: _Optional[int] = ..., stable: _Optional[bytes] = ..., offline_digest: _Optional[int] = ..., progress: _Optional[int] = ..., confirmed_until: _Optional[int] = ...) -> None: ...
+    is_idle: bool
+    lost_actor: int
+    def __init__(self, id: _Optional[int] = ..., vector: _Optional[bytes] = ..., wants_reply: _Optional[bool] = ..., catching_up: _Optional[bool] = ..., actor: _Optional[int] = ..., stable: _Optional[bytes] = ..., offline_digest: _Optional[int] = ..., progress: _Optional[int] = ..., confirmed_until: _Optional[int] = ..., is_idle: _Optional[bool] = ..., lost_actor: _Optional[int] = ...) -> None: ...
 
 class Truncated(_message.Message):
     __slots__ = ("vector",)

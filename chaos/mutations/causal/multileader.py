@@ -75,12 +75,12 @@ def _only_present_writes(init: Callable[..., None]) -> Callable[..., None]:
 
 
 def _apply_twice(original: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: Inbox, state: ReplicaState, sender: Any, message: Commits, out: Effects) -> None:
+    def broken(self: Inbox, state: ReplicaState, now: Any, sender: Any, message: Commits, out: Effects) -> None:
         for data in message.change_sets:
             change_set = decode_change_set(data)
             if state.vector.get(change_set.origin, 0) == change_set.last:
                 state.step_log.apply(state, change_set, data, self._recovery.goal)
-        original(self, state, sender, message, out)
+        original(self, state, now, sender, message, out)
 
     return broken
 

@@ -56,6 +56,8 @@ class FirstReaders:
         partition.retain_feed(out)
         if is_announcement or partition.replica.state.is_offline_leader:
             return
+
+        partition.replica.state.idle.served_at = out.now.monotonic  # so that its peers send their writes at once
         if out.now.monotonic >= partition.announces_watch_at:
             partition.announces_watch_at = Millis(out.now.monotonic + ANNOUNCE_INTERVAL_MS)
             for peer in partition.replica.state.up:

@@ -57,6 +57,7 @@ Reads and writes:
     range_reads.py     reads by range                             peer_requests.py   answers to a coordinator
     crdt_updates.py    updates of CRDTs                           early_writes.py    writes that wait for a value
     handoff.py         hints in memory; sloppy quorums            hint_store.py      hints on a fallback node's disk
+    deferred_stores.py writes for replicas that no answer needs
 
 Work in the background, and the whole:
 

@@ -50,6 +50,8 @@ class Stored(msgspec.Struct, frozen=True, gc=False):
     """All records of that Store are merged and on the sender's disk."""
 
     id: int
+    is_idle: bool = False
+    """Whether the sender serves no clients (`replication/spare_replicas.py`)."""
 
 
 class NotStored(msgspec.Struct, frozen=True, gc=False):

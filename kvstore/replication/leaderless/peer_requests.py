@@ -4,7 +4,7 @@ It answers only after its fsync, so that no crash takes back what a quorum has c
 """
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import NodeId
+from kvstore.core.ids import Instant, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.handoff import Hints
@@ -14,7 +14,7 @@ from kvstore.replication.leaderless.state import ReplicaState
 from kvstore.replication.table_scans import RUN_ROWS_MAX, filled_page
 
 
-def on_store(state: ReplicaState, hints: Hints, sender: NodeId, message: Store, out: Effects) -> None:
+def on_store(state: ReplicaState, now: Instant, hints: Hints, sender: NodeId, message: Store, out: Effects) -> None:
     """Merge the records and acknowledge them after fsync.
 
     If a row of this replica is damaged, the records cannot be merged and are not acknowledged.
@@ -32,7 +32,10 @@ def on_store(state: ReplicaState, hints: Hints, sender: NodeId, message: Store, 
         for key, _ in message.records:
             state.known_or_unknown(key)  # starts the repair of a damaged row
         return
-    out.send_after_fsync.append((sender, Stored(message.id)))
+
+    is_idle = state.settings.defer_ms > 0 and state.idle.is_idle(now.monotonic)
+    state.sole_coordinator = sender if is_idle else None
+    out.send_after_fsync.append((sender, Stored(message.id, is_idle)))
 
 
 def on_fetch(state: ReplicaState, sender: NodeId, message: Fetch, out: Effects) -> None:

@@ -26,6 +26,7 @@ def reconfigure(replica: "LeaderlessReplica", now: Instant, event: Reconfigured,
     for node in sorted(departed | newly_dead):
         replica.hints.discard(node)
 
+    replica.deferred_stores.send(out)
     state.set_configuration(new, event.fallback_nodes)
     state.settings = state.settings._replace(write_quorum=event.write_quorum)
     state.down = (event.down | new.dead) & related

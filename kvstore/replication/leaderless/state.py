@@ -48,7 +48,9 @@ from kvstore.replication.leaderless.messages import Propose, Record
 from kvstore.replication.leaderless.record_store import LOG_TERM, RecordTable, StepLog, merge_versions, new_writes_in
 from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle
 from kvstore.replication.leaderless.staleness import SiblingCounter
+from kvstore.replication.quorum import majority
 from kvstore.replication.replaced_nodes import check_quorum_without
+from kvstore.replication.spare_replicas import IdleReplicas
 from kvstore.replication.table_scans import Tombstones
 
 
@@ -80,6 +82,9 @@ class ReplicaState:
         self.set_configuration(configuration, fallback_nodes)
         self.throttle = throttle
         self.hedging = hedging
+        self.idle = IdleReplicas()
+        self.sole_coordinator: NodeId | None = None
+        """The sender of the last write, if this replica was idle then. It may keep later ones from some replicas."""
 
         self.last = LogPosition(LOG_TERM, last)
         self.persisted = last
@@ -121,6 +126,7 @@ class ReplicaState:
         self.configuration = configuration
         self.fallback_nodes = fallback_nodes
         self.replicas = configuration.replicas
+        self.majority = majority(len(self.replicas))
         self.pending_replicas = configuration.pending_replicas
         self.is_changing = configuration.is_changing
         self.is_coordinator = configuration.is_current and me in self.replicas
@@ -152,12 +158,19 @@ class ReplicaState:
     def available_peers(self, now: Instant, requested: Container[NodeId]) -> list[NodeId]:
         """Return the replicas that are up and were not asked, in order of preference: slow and distant ones last.
 
-        A slow replica is not down: it is still asked if the others are not enough.
+        A slow replica is not down: it is still asked if the others are not enough. Among equal ones, a read prefers
+        the `sole_coordinator`, which sends its deferred stores before its response.
         """
         fresh = [peer for peer in self.peers if peer not in requested and peer not in self.down]
         if len(fresh) > 1:
             at = now.monotonic
-            fresh.sort(key=lambda peer: (self._slowness(peer, at), self.hedging.sort_key(peer, at)))
+            fresh.sort(
+                key=lambda peer: (
+                    self._slowness(peer, at),
+                    self.hedging.sort_key(peer, at),
+                    peer != self.sole_coordinator,
+                )
+            )
         return fresh
 
     def quorum(self, requested: int) -> int:

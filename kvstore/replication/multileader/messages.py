@@ -56,6 +56,10 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     """Bytes that the sender's process has applied or fetched (`lagging_peers.py`)."""
     confirmed_until: int = 0
     """With `stable`: `vector` has all writes up to this time (`vector_rounds.py`)."""
+    is_idle: bool = False
+    """Only in an acknowledgement: whether the sender serves no clients (`replication/spare_replicas.py`)."""
+    lost_actor: int = 0
+    """The actor of a leader that has just gone down, whose writes the sender asks for (`spare_links.py`); 0: none."""
 
 
 class Truncated(msgspec.Struct, frozen=True, gc=False):

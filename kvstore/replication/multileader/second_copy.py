@@ -22,7 +22,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.clocks.causality import Context, descends
-from kvstore.core.ids import NEVER, Millis
+from kvstore.core.ids import NEVER, Millis, NodeId
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.state import ReplicaState
@@ -69,6 +69,8 @@ class SecondCopies:
         """The time that writes have waited, without the pauses of this node. Each check advances it."""
         self._contact_ms = 0
         """The time of that clock at which a wait last ended, or a candidate was neither silent nor refusing."""
+        self._spare: list[NodeId] | None = None
+        """The candidates that the writes did not need, if the present step has finished any."""
         self.check_at = NEVER
 
     def __len__(self) -> int:
@@ -89,10 +91,16 @@ class SecondCopies:
             finished.append(self._waiting.popleft())
             self._contact_ms = self._clock_ms
             self.has_dropped_writes = False
+
+        if finished:
+            self._spare = [link.peer for link in links if not descends(link.vector, finished[-1].extent)]
         return finished
 
     def follow_up(self, state: ReplicaState, now: Millis, out: Effects) -> bool:
         """End a step: see that the waiting writes reach a candidate. Return whether the candidates are overdue now."""
+        if self._spare is not None:
+            state.spares.on_answered(now, self._spare)
+            self._spare = None
         if not self._waiting:
             self.check_at = NEVER
             self._standstills.clear()
@@ -120,7 +128,10 @@ class SecondCopies:
             return True
 
         for link in links:
-            self._resend_if_stuck(state, link, now, out)
+            if link.peer in state.spares.resting:
+                self._standstills.pop(link, None)
+            else:
+                self._resend_if_stuck(state, link, now, out)
         return False
 
     def _drop_late_writes(self, now: Millis) -> None:

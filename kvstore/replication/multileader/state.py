@@ -30,6 +30,7 @@ from kvstore.replication.multileader.row_repair import RowRepair
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.replication.replaced_nodes import check_quorum_without
+from kvstore.replication.spare_replicas import IdleReplicas, SpareReplicas
 
 
 class ReplicaState:
@@ -75,6 +76,8 @@ class ReplicaState:
         """What short vectors may omit (`clocks/short_vectors.py`). The node sets it once all nodes can read them."""
 
         self.deferred_change_sets = DeferredChangeSets(settings.defer_ms, write_load)
+        self.spares = SpareReplicas(settings.defer_ms)
+        self.idle = IdleReplicas()
         self.requested_with: Context | None = None
         """This leader's vector when it last asked for the deferred change sets of the others."""
         self.reads = LocalReads()
@@ -182,13 +185,22 @@ class ReplicaState:
         if len(names) < needed:
             raise QuorumUnreachable(needed=needed, got=len(names), replicas=" ".join(names))
 
-    def applied(self, number: int = 0, *, wants_reply: bool = False, is_short: bool = False) -> Applied:
+    def applied(
+        self, number: int = 0, *, wants_reply: bool = False, is_short: bool = False, is_idle: bool = False
+    ) -> Applied:
         """Return a message with this leader's vector. It must be sent after fsync, never at once."""
         vector = encode_context(self.common_writes.with_checksum(self.vector) if is_short else self.vector)
         digest = UNANNOUNCED_WRITES if self.has_kept_log else self.offline_digest
         progress = self.step_log.applied_bytes + self.fetched_bytes
         return Applied(
-            number, vector, wants_reply, self.is_recovering, self.actor, offline_digest=digest, progress=progress
+            number,
+            vector,
+            wants_reply,
+            self.is_recovering,
+            self.actor,
+            offline_digest=digest,
+            progress=progress,
+            is_idle=is_idle,
         )
 
     def may_defer(self, now: Instant) -> bool:

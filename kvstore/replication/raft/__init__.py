@@ -11,7 +11,6 @@ numbers in comments refer to it.
                   ├── append.py           proposals, entries, log matching
                   ├── commitment.py       the commit index
                   ├── heartbeats.py       the leader's tick, lost appends
-                  ├── deferral.py         followers outside the quorum get entries later
                   ├── lease.py            lease, check-quorum
                   ├── read_index.py       linearizable reads
                   ├── snapshot.py         state for followers far behind
@@ -50,7 +49,8 @@ Deviations from the thesis:
 - *Followers know how fresh they are* without synchronised clocks: the leader echoes their own clock (follower.py).
 - *A lost disk* needs no membership change: the replica comes back as RECOVERING and becomes a voter again (recovery.py,
   with the safety argument).
-- *A busy leader sends at once only to a quorum*; the other followers get several entries together (deferral.py).
+- *A busy leader sends at once only to a quorum*; the other followers get many entries together
+  (../spare_replicas.py).
 - *Its read rounds ask only a quorum*, too, and the followers answer them with a short message (read_index.py).
 - *Idle groups send nothing* and rely on the liveness of nodes (quiesce.py).
 - *Leaders are spread*: a group may have a preferred leader, which gets the leadership once it keeps up; and a leader

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Millis
-from kvstore.replication.raft import append, deferral, membership, read_index
+from kvstore.replication.raft import append, membership, read_index
 from kvstore.replication.raft.effects import Effects
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def advance(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     is_first_of_term = replica.commit < leadership.first_index
     committed = replica.log.between(replica.commit, index)
     replica.commit = index
-    deferral.on_commit(leadership, index)
+    leadership.spares.on_answered(now, [progress.peer for progress in leadership.followers if progress.match < index])
     leadership.uncommitted_bytes -= sum([len(entry.payload) for entry in committed])
     out.committed += committed
     if not is_first_of_term:

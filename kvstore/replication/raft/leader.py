@@ -24,6 +24,7 @@ from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.data_model.log_entries import LogPosition
 from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft.configuration import Configuration
+from kvstore.replication.spare_replicas import SpareReplicas
 
 FOREVER = Millis(1 << 62)
 
@@ -41,7 +42,6 @@ class LeaderState:
         "caught_up_index",
         "commit_sample",
         "commit_sampled_at",
-        "deferred",
         "drain_at",
         "first_index",
         "followers",
@@ -60,21 +60,28 @@ class LeaderState:
         "round",
         "round_index",
         "round_requesters",
-        "sent_to_all_at",
+        "spares",
         "transfer",
         "uncommitted_bytes",
+        "undeferred",
         "voters",
     )
 
     def __init__(
-        self, me: NodeId, configuration: Configuration, peers: tuple[NodeId, ...], first_index: Index, now: Millis
+        self,
+        me: NodeId,
+        configuration: Configuration,
+        peers: tuple[NodeId, ...],
+        first_index: Index,
+        now: Millis,
+        defer_ms: int,
     ) -> None:
         self.first_index = first_index  # index of the empty entry that begins this term
         self.progress = {peer: Progress(peer, first_index, now) for peer in peers}
         self.set_members(me, configuration, peers, first_index, now)
         self.uncommitted_bytes = 0
-        self.sent_to_all_at = now  # when a new entry was last sent to the spare followers, too
-        self.deferred: Deferred | None = None
+        self.spares = SpareReplicas(defer_ms)  # the followers that the last commit did not need
+        self.undeferred = first_index  # while they rest, they get the entries up to this one
 
         # in a group of one no other replica can be elected
         self.lease_until: Millis = FOREVER if not self.voters else Millis(0)
@@ -126,13 +133,6 @@ class LeaderState:
         if self._is_simple:
             return reached_by_majority(values)
         return self._configuration.reached_by_quorum(dict(zip(self._counted, values, strict=True)))
-
-
-class Deferred(NamedTuple):
-    """Followers outside the last quorum get the entries after `after` by the time `until` (`deferral.py`)."""
-
-    after: Index
-    until: Millis
 
 
 class PendingTransfer:
@@ -211,7 +211,6 @@ class Progress:
         "follower_clock",
         "follower_clock_sent_at",
         "heartbeat_sent_at",
-        "is_spare",
         "lease_ms",
         "lost_at",
         "match",
@@ -238,7 +237,6 @@ class Progress:
         self.commit = Index(0)  # the follower's commit index
         self.window: deque[tuple[Index, int]] = deque()  # per message in flight: its last index, its bytes
         self.window_bytes = 0
-        self.is_spare = False  # it was not in the quorum of the last commit
         self.moved_at = now  # when its match last grew, or the first message was sent since
         self.lost_at = Millis(0)  # when a loss was last detected
         self.probed_at: Millis | None = None  # a probe is in flight since

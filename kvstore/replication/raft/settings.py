@@ -32,7 +32,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     announce_bytes_min: int = 4 << 10
     """A commit of this many payload bytes is sent to the followers at once: applying them costs more than a message."""
     defer_ms: Millis = Millis(0)
-    """How long the followers outside the quorum may wait for an entry (`deferral.py`)."""
+    """The interval for the rest of followers outside the quorum (`replication/spare_replicas.py`)."""
     round_grace_ms: Millis = Millis(10)
     """How much longer than usual a read round waits for the quickest followers, before it asks the others."""
     uncommitted_bytes_max: int = 32 << 20

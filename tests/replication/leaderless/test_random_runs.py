@@ -9,6 +9,7 @@ import pytest
 
 from kvstore.clocks.causality import EMPTY_VERSIONS, Versions, merged
 from kvstore.core.ids import NodeId
+from kvstore.replication import spare_replicas
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import Answer, ReadDone, WriteDone
 from tests.support.leaderless.cluster import LeaderlessCluster
@@ -20,10 +21,10 @@ KEY = b"k"
 class RandomRun:
     """One seed."""
 
-    def __init__(self, seed: int, *, fallback_nodes: int = 0) -> None:
+    def __init__(self, seed: int, *, fallback_nodes: int = 0, defer_ms: int = 0) -> None:
         """With fallback nodes some writes count hints."""
         self.rng = Random(seed)
-        self.cluster = LeaderlessCluster(3, seed, fallback_nodes=fallback_nodes)
+        self.cluster = LeaderlessCluster(3, seed, fallback_nodes=fallback_nodes, defer_ms=defer_ms)
         self.replaces: dict[bytes, list[bytes]] = {}
         """What a write's client had read."""
         self.writes: dict[int, bytes] = {}
@@ -145,6 +146,16 @@ def test_what_was_acknowledged_with_hints_stays_too(seed: int) -> None:
     replaced = {old for value in run.acknowledged for old in run.replaces[value]}
     assert not found & replaced, f"replaced and back: {found & replaced}"
     assert all(hint_store.is_done for hint_store in run.cluster.fallback_nodes.values()), "hints that were not returned"
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_what_was_acknowledged_stays_although_replicas_rest(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(spare_replicas, "IDLE_MS", 0)
+    run = RandomRun(seed, defer_ms=100)
+    run.go(200)
+    replaced = {old for value in run.replaces for old in run.replaces[value]}
+    assert run.acknowledged - replaced <= set(run.known.values)
+    assert not any(replica.write_replicator for replica in run.cluster.replicas.values())
 
 
 def test_random_runs_do_count_hints() -> None:

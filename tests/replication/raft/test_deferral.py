@@ -3,6 +3,7 @@
 import pytest
 
 from kvstore.replication.raft.effects import TransferLeadership
+from kvstore.replication.spare_replicas import REST_BYTES, REST_INTERVALS
 from tests.support.raft.steps import appends, led_by_n1
 
 DEFER_MS = 10
@@ -15,6 +16,14 @@ def busy_leader(count=3):
     cluster.propose("n1", "first")
     cluster.settle()
     return cluster
+
+
+def commit_steadily(cluster, ms, payload="a"):
+    for _ in range(ms // 5):
+        cluster.propose("n1", payload)
+        assert receivers(cluster) == ["n2"]
+        cluster.settle()
+        cluster.pass_time(5)
 
 
 def receivers(cluster):
@@ -34,12 +43,13 @@ def test_the_quorum_commits_without_the_others(count, quorum):
     assert is_committed(cluster)
 
 
-def test_a_spare_follower_gets_the_entries_in_one_message_after_the_delay():
+def test_a_spare_follower_gets_the_entries_in_one_message_when_the_commits_pause():
     cluster = busy_leader()
     for payload in "abc":
         cluster.propose("n1", payload)
         cluster.settle()
         cluster.pass_time(3)
+    cluster.pass_time(DEFER_MS - 4)
     assert not receivers(cluster)
     cluster.pass_time(1)
     (request,) = appends(cluster, "n3")
@@ -61,6 +71,7 @@ def test_the_reply_of_a_spare_follower_does_not_fetch_deferred_entries():
     assert cluster["n3"].last.index == cluster["n1"].last.index - 1
 
 
+@pytest.mark.detects("stalls-end-a-rest")
 def test_a_stalled_follower_delays_one_commit():
     cluster = busy_leader()
     cluster.cut(["n1", "n3"], ["n2"])
@@ -75,12 +86,36 @@ def test_a_stalled_follower_delays_one_commit():
         assert is_committed(cluster)
 
 
+def test_a_stall_during_a_long_rest_delays_a_commit_no_longer():
+    cluster = busy_leader()
+    commit_steadily(cluster, 2 * DEFER_MS)
+    cluster.cut(["n1", "n3"], ["n2"])
+    cluster.propose("n1", "b")
+    cluster.run(DEFER_MS, step_ms=1)
+    assert is_committed(cluster)
+
+
+def test_large_entries_shorten_the_rest():
+    cluster = busy_leader()
+    commit_steadily(cluster, DEFER_MS, "x" * (REST_BYTES // 2))
+    cluster.propose("n1", "b")
+    assert receivers(cluster) == ["n2", "n3"]
+
+
+def test_nothing_is_deferred_after_a_slow_commit():
+    cluster = busy_leader()
+    cluster.pass_time(DEFER_MS)
+    cluster.propose("n1", "slow")
+    cluster.pass_time(DEFER_MS)
+    cluster.settle()
+    for payload in "ab":
+        cluster.propose("n1", payload)
+    assert [len(appends(cluster, name)) for name in ("n2", "n3")] == [2, 2]
+
+
 def test_a_faster_follower_takes_the_place_in_the_quorum():
     cluster = busy_leader()
-    cluster.pass_time(DEFER_MS - 1)
-    cluster.propose("n1", "a")
-    cluster.settle()
-    cluster.pass_time(1)
+    commit_steadily(cluster, REST_INTERVALS * DEFER_MS)
     cluster.propose("n1", "b")
     assert receivers(cluster) == ["n2", "n3"]
     cluster.in_flight.reverse()
