@@ -104,11 +104,7 @@ class HintsInFlight(NamedTuple):
 class HintStoreEffects(Effects):
     """The effects of a step. `compact`: the last log entry that is not needed any more; None: unchanged."""
 
-    __slots__ = ("compact",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.compact: Index | None = None
+    compact: Index | None = None
 
 
 class HintStore:

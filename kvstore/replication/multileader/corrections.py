@@ -43,7 +43,7 @@ class Corrections:
     """Finds the copies of replaced values at one leader, and removes them."""
 
     def __init__(self) -> None:
-        self._waiting: deque[tuple[bytes, Dot | Fields]] = deque(maxlen=WAITING_MAX)
+        self.waiting: deque[tuple[bytes, Dot | Fields]] = deque(maxlen=WAITING_MAX)
         """Keys with the dot of a twin, or with the part of a CRDT that a twin has added."""
         self._undone_until = 0
         """A state transfer has undone writes up to this timestamp. Those are gone, but no client has replaced them."""
@@ -56,7 +56,7 @@ class Corrections:
         if settings.policy is CRDT:
             if write.value is not None and self._is_second_attempt(state, write):
                 added = deltas.in_empty_places(deltas.decode(write.value).added, merge_states(known).fields)
-                self._waiting += [(key, added)] if added else []
+                self.waiting += [(key, added)] if added else []
         elif settings.policy is not SIBLINGS or change.renewed:
             return
         elif write.client:
@@ -78,7 +78,7 @@ class Corrections:
         present = {each.identity for each in known.siblings}
         arrived = (each for each in after.siblings if each.value is not None and each.identity not in present)
         late = [each for each in arrived if not each.renewed and self._is_second_attempt(state, each)]
-        self._waiting += [(key, each.dot) for each in (*late, *replaced_twins(known.siblings, after.siblings))]
+        self.waiting += [(key, each.dot) for each in (*late, *replaced_twins(known.siblings, after.siblings))]
 
     def _is_second_attempt(self, state: "ReplicaState", write: Sibling) -> bool:
         """Return whether this leader has applied the operation of a write before, under another dot."""
@@ -88,10 +88,10 @@ class Corrections:
 
     def write_waiting(self, state: "ReplicaState") -> None:
         """Remove the twins that were found, if this leader may write."""
-        if not (self._waiting and _may_write(state)):
+        if not _may_write(state):
             return
-        while self._waiting:
-            key, twin = self._waiting.popleft()
+        while self.waiting:
+            key, twin = self.waiting.popleft()
             with suppress(Corruption):  # the repair brings the row of another leader, which has checked it, too
                 state.row_repair.check(state, key)
                 _remove_twin(state, key, twin)

@@ -47,7 +47,7 @@ def put_all(state: ReplicaState, now: Instant, request: WriteRequested) -> tuple
     """
     puts = request.commands
     table = state.table
-    if not isinstance(puts, PutBatch) or not are_plain(state.settings) or len(state.row_repair):
+    if not isinstance(puts, PutBatch) or not are_plain(state.settings) or state.row_repair.unserved:
         return None
 
     keys = puts.keys

@@ -73,13 +73,3 @@ class Recovery:
             state.is_recovering = False
             state.merged_vector = {}
             state.reads.delay_until(Index(state.log.last + 1))
-
-    def begin_step(self, state: ReplicaState, now: Instant) -> None:
-        if self.transfer is not None or len(state.row_repair):
-            state.garbage.on_copying_records(now.wall, state.clock.latest)
-
-    def end_step(self, state: ReplicaState, out: Effects) -> None:
-        out.damaged = state.newly_damaged
-        state.newly_damaged = []
-        if self.transfer is not None:
-            self.transfer.keep_tree(state)

@@ -40,7 +40,7 @@ class RowRepair:
     """The damaged rows of one leader."""
 
     def __init__(self) -> None:
-        self._keys: dict[bytes, Context | None] = {}
+        self.unserved: dict[bytes, Context | None] = {}
         """What must be applied before the key is served; None: its row is still damaged."""
         self._required_vectors: dict[bytes, Context] = {}
         """For each damaged row: a leader that has applied this has every change that was applied to the key here."""
@@ -58,18 +58,18 @@ class RowRepair:
         """Number of damaged rows since the start."""
 
     def __len__(self) -> int:
-        return len(self._keys)
+        return len(self.unserved)
 
     @property
     def keys(self) -> tuple[bytes, ...]:
         """The keys that cannot be served."""
-        return tuple(sorted(self._keys))
+        return tuple(sorted(self.unserved))
 
     def add(self, key: bytes, vector: Context) -> bool:
         """Record a damaged row, and what is applied now. Return False if it is recorded already."""
-        if key in self._keys:
+        if key in self.unserved:
             return False
-        self._keys[key], self._required_vectors[key] = None, vector
+        self.unserved[key], self._required_vectors[key] = None, vector
         self.found += 1
         return True
 
@@ -87,14 +87,14 @@ class RowRepair:
 
     def check(self, state: "ReplicaState", key: bytes) -> None:
         """Raise Corruption if the key cannot be served."""
-        if self._keys and key in self._keys:
+        if self.unserved and key in self.unserved:
             if self.is_lost(state, key):
                 raise Corruption.of_lost_key(key)
             raise Corruption("the row of this key is damaged, and is being repaired from another leader", key=key)
 
     def check_range(self, state: "ReplicaState", start: bytes, end: bytes) -> None:
         """Raise Corruption if a key from `start` to before `end` (b"": no end) cannot be served."""
-        for key in self._keys:
+        for key in self.unserved:
             if is_within(key, start, end):
                 self.check(state, key)
 
@@ -142,7 +142,7 @@ class RowRepair:
 
         Their rows are damaged, or their new records are ahead of the vector.
         """
-        return [key for key in self._keys if is_within(key, start, end)]
+        return [key for key in self.unserved if is_within(key, start, end)]
 
     def tick(self, state: "ReplicaState", now: Instant, out: Effects) -> None:
         """Request the rows that are still damaged, from another leader each time."""
@@ -167,12 +167,12 @@ class RowRepair:
     def _repeat_stuck_repairs(self, state: "ReplicaState", now: Millis, peers: list[NodeId]) -> None:
         """Repair keys again whose new records depend on writes that none of these leaders has had for `stuck_ms`."""
         available = reduce(joined, (state.links[peer].vector for peer in peers), state.vector)
-        stuck = [key for key, goal in self._keys.items() if goal is not None and not descends(available, goal)]
+        stuck = [key for key, goal in self.unserved.items() if goal is not None and not descends(available, goal)]
         self._stuck_since = {key: self._stuck_since.get(key, now) for key in stuck}
         for key in stuck:
             if now - self._stuck_since[key] >= state.settings.stuck_ms:
                 del self._stuck_since[key]
-                self._keys[key], self._required_vectors[key] = None, state.vector
+                self.unserved[key], self._required_vectors[key] = None, state.vector
 
     def on_fetched(self, state: "ReplicaState", sender: NodeId, page: StateFetched, *, is_transferring: bool) -> bool:
         """Restore a damaged row from a response. Return False if the response belongs to no such request."""
@@ -198,7 +198,7 @@ class RowRepair:
             versions = decode(record)
             observe_writes(state, versions.siblings)
             state.garbage.record(key, versions)
-        self._keys[key] = vector
+        self.unserved[key] = vector
         self.missing_keys.add(key)
         del self._required_vectors[key], self._attempts[key]
         self._also_damaged_at.pop(key, None)
@@ -206,8 +206,8 @@ class RowRepair:
 
     def on_applied(self, state: "ReplicaState") -> None:
         """Serve repaired keys again if everything in their records is applied now."""
-        for key in [key for key, goal in self._keys.items() if goal is not None and descends(state.vector, goal)]:
-            del self._keys[key]
+        for key in [key for key, goal in self.unserved.items() if goal is not None and descends(state.vector, goal)]:
+            del self.unserved[key]
             self.missing_keys.discard(key)
             state.step_log.delay_reads(key)
 

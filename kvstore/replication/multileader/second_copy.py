@@ -61,7 +61,7 @@ class SecondCopies:
     """The writes that are on this leader's disk, and wait for that of a candidate."""
 
     def __init__(self) -> None:
-        self._waiting: deque[Write] = deque()
+        self.waiting: deque[Write] = deque()
         self.has_dropped_writes = False
         """Whether writes before the first waiting one were dropped after their deadline, and may lack their copy."""
         self._standstills: dict[Link, _Standstill] = {}
@@ -73,22 +73,15 @@ class SecondCopies:
         """The candidates that the writes did not need, if the present step has finished any."""
         self.check_at = NEVER
 
-    def __len__(self) -> int:
-        return len(self._waiting)
-
-    @property
-    def writes(self) -> list["Write"]:
-        return list(self._waiting)
-
     def add(self, write: "Write") -> None:
-        self._waiting.append(write)
+        self.waiting.append(write)
 
     def pop_finished(self, state: ReplicaState) -> list["Write"]:
         """Remove and return the writes that a candidate has on disk; all, if there is no candidate."""
         links = candidates(state)
         finished = []
-        while self._waiting and (not links or _is_copied(self._waiting[0], links)):
-            finished.append(self._waiting.popleft())
+        while self.waiting and (not links or _is_copied(self.waiting[0], links)):
+            finished.append(self.waiting.popleft())
             self._contact_ms = self._clock_ms
             self.has_dropped_writes = False
 
@@ -101,7 +94,7 @@ class SecondCopies:
         if self._spare is not None:
             state.spares.on_answered(now, self._spare)
             self._spare = None
-        if not self._waiting:
+        if not self.waiting:
             self.check_at = NEVER
             self._standstills.clear()
             return False
@@ -136,7 +129,7 @@ class SecondCopies:
 
     def _drop_late_writes(self, now: Millis) -> None:
         """Bound the queue beside a disk that hangs. The last late write stays: its copy proves the earlier ones."""
-        waiting = self._waiting
+        waiting = self.waiting
         while len(waiting) > 1 and max(waiting[0].request.deadline, waiting[1].request.deadline) <= now:
             waiting.popleft()
             self.has_dropped_writes = True

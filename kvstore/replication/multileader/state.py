@@ -274,6 +274,11 @@ class ReplicaState:
         if self.row_repair.add(key, joined(self.vector, {self.actor: self.counter})):
             self.newly_damaged.append(key)
 
+    def pop_newly_damaged(self) -> list[bytes]:
+        keys = self.newly_damaged
+        self.newly_damaged = []
+        return keys
+
     def on_missing(self, key: bytes) -> None:
         """Start the repair of a key whose row was damaged at the source of a state transfer."""
         self.on_damage(key)

@@ -23,8 +23,9 @@ class LogShipper:
 
     def __init__(self) -> None:
         self._unavailable: set[NodeId] | None = None
-        self._layout = (ALL_TO_ALL, "")
-        """The topology and the preferred hub by which the links have their scopes."""
+        self.topology = ALL_TO_ALL
+        """By this one and the preferred hub, the links have their scopes."""
+        self._preferred_hub = ""
         self.hub: NodeId | None = None
         """The present hub of a star."""
 
@@ -36,11 +37,9 @@ class LogShipper:
         """Assign the scopes of all links again if the set of unavailable leaders has changed."""
         settings = state.settings
         links = state.links
-        if settings.topology == ALL_TO_ALL == self._layout[0]:
-            return  # each leader sends its own writes, whichever others are available
-
-        if (settings.topology, settings.hub) != self._layout:
-            self._layout = (settings.topology, settings.hub)
+        if settings.topology != self.topology or settings.hub != self._preferred_hub:
+            self.topology = settings.topology
+            self._preferred_hub = settings.hub
             self._unavailable = None  # so that the scopes are assigned below
             self.hub = None
 

@@ -269,7 +269,7 @@ def test_the_error_of_a_write_beside_a_disk_that_hangs_names_the_node_of_that_di
 def test_writes_beside_disks_that_hang_time_out_and_do_not_pile_up(monkeypatch):
     def note(self, write):
         add_write(self, write)
-        waiting.append(len(self))
+        waiting.append(len(self.waiting))
 
     waiting, add_write = [], SecondCopies.add
     monkeypatch.setattr(SecondCopies, "add", note)
