@@ -15,7 +15,7 @@ def add_former_actors(cluster, count):
     """Let n1 write to the default keyspace under this many further actors."""
     with cluster.client(near="n1") as db:
         for _ in range(count):
-            db.put("former", b"v")
+            db.put("former", b"v", write="all")  # a leader ships only the writes of its present actor at once
             leader_at(cluster, "n1").replica.state.write_as_another()
         db.put("former", b"v")
     cluster.sleep(1.5)
