@@ -5,8 +5,8 @@ monotonic clock of a virtual machine does not count a pause. So its time goes on
 clocks of its callers decide (`node/peers/jump_evidence.py`):
 
 1. A write of a caller who has the earlier time disputes the jump, which is then held without a limit.
-2. A write of a caller with a later time, or without a clock, ends the hold before it gets its timestamp. Otherwise its
-   value would lose the time of the jump later.
+2. A read or write of a caller with a later time ends the hold before it is handled, and so does a write or transaction
+   without a clock. Otherwise the read would find expired values, and the write would lose the time of the jump later.
 3. A jump that nobody has disputed is followed after `HOLD_MS`, so that readers do not find expired values for long.
 
 The hold also ends when the clock returns. Nothing is stored: a restart cannot tell a jump from the time it was down.

@@ -794,7 +794,7 @@ class Write(_message.Message):
     def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ..., to_first_leader: _Optional[bool] = ..., quota_exemptions: _Optional[_Iterable[str]] = ..., bulk_calls: _Optional[int] = ..., bulk_keys: _Optional[int] = ..., only_node: _Optional[str] = ..., never_waits: _Optional[bool] = ..., caller_wall: _Optional[int] = ...) -> None: ...
 
 class Read(_message.Message):
-    __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible", "to_first_leader", "digests", "is_validated")
+    __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible", "to_first_leader", "digests", "is_validated", "caller_wall")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
@@ -807,6 +807,7 @@ class Read(_message.Message):
     TO_FIRST_LEADER_FIELD_NUMBER: _ClassVar[int]
     DIGESTS_FIELD_NUMBER: _ClassVar[int]
     IS_VALIDATED_FIELD_NUMBER: _ClassVar[int]
+    CALLER_WALL_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     level: ReadLevel
     max_staleness_ms: int
@@ -819,10 +820,11 @@ class Read(_message.Message):
     to_first_leader: bool
     digests: int
     is_validated: bool
-    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., to_first_leader: _Optional[bool] = ..., digests: _Optional[int] = ..., is_validated: _Optional[bool] = ...) -> None: ...
+    caller_wall: int
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., to_first_leader: _Optional[bool] = ..., digests: _Optional[int] = ..., is_validated: _Optional[bool] = ..., caller_wall: _Optional[int] = ...) -> None: ...
 
 class Page(_message.Message):
-    __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "may_be_empty", "spans", "beside", "omit")
+    __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "may_be_empty", "spans", "beside", "omit", "caller_wall")
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -837,6 +839,7 @@ class Page(_message.Message):
     SPANS_FIELD_NUMBER: _ClassVar[int]
     BESIDE_FIELD_NUMBER: _ClassVar[int]
     OMIT_FIELD_NUMBER: _ClassVar[int]
+    CALLER_WALL_FIELD_NUMBER: _ClassVar[int]
     start: bytes
     end: bytes
     limit: int
@@ -851,7 +854,8 @@ class Page(_message.Message):
     spans: bool
     beside: _containers.RepeatedScalarFieldContainer[int]
     omit: int
-    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., may_be_empty: _Optional[bool] = ..., spans: _Optional[bool] = ..., beside: _Optional[_Iterable[int]] = ..., omit: _Optional[int] = ...) -> None: ...
+    caller_wall: int
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., may_be_empty: _Optional[bool] = ..., spans: _Optional[bool] = ..., beside: _Optional[_Iterable[int]] = ..., omit: _Optional[int] = ..., caller_wall: _Optional[int] = ...) -> None: ...
 
 class PageReply(_message.Message):
     __slots__ = ("rows", "more", "resume", "spans", "counted")

@@ -74,6 +74,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 read.to_first_leader,
                 read.digests,
                 read.is_validated,
+                read.caller_wall,
             )
 
         case "page":
@@ -94,6 +95,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 page.spans,
                 tuple(page.beside),
                 page.omit,
+                page.caller_wall,
             )
 
         case "history":
@@ -155,6 +157,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.read.as_of = request.as_of
             call.read.lock = request.lock
             call.read.spans = request.spans
+            call.read.caller_wall = request.caller_wall
 
         case PageRequest():
             call.page.SetInParent()
@@ -172,6 +175,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.page.spans = request.spans
             call.page.beside.extend(request.beside)
             call.page.omit = request.omit
+            call.page.caller_wall = request.caller_wall
 
         case HistoryRequest():
             call.history.SetInParent()

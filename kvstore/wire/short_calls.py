@@ -54,6 +54,7 @@ class ShortRead(_Array):
     after: bytes = b""
     read_quorum: Uint32 = 0
     is_validated: bool = False
+    caller_wall: Uint64 = 0
 
     max_staleness_ms: ClassVar = 0
     as_of: ClassVar = 0

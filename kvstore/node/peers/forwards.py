@@ -177,8 +177,7 @@ class Forwards:
             request = msgspec.structs.replace(request, expires_at=on_peers_clock)
 
         left = self._open_requests.remaining_ms(request_id, out.now.monotonic)
-        wall = out.now.wall if type(request) is WriteRequest else 0
-        out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request, wall=wall))
+        out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request, wall=out.now.wall))
 
     def _next_copy(self, number: int, now: Millis, delay_ms: int) -> Forward:
         """Return a copy of an open admin request or poll, and record that it is sent now."""

@@ -1,6 +1,6 @@
 """Decides from the events of a step whether a jump of the wall clock stays held (`clocks/held_jump.py`).
 
-It runs before the events are handled, so that a write never gets the earlier time unless its caller has that, too.
+It runs before the events are handled, so that a caller who has the later time never gets the earlier one.
 
 The nodes of a cluster decide together. If one of them uses the later time, its timestamps would move the others anyway,
 so they follow. That includes a node that has restarted, and one of 1.0, which holds no jump. A dispute reaches the
@@ -23,7 +23,7 @@ from kvstore.node.step.effects import (
     PeerMessage,
 )
 from kvstore.node.step.output import StepOutput
-from kvstore.node.step.requests import PageRequest, ReadRequest, Request, WriteRequest
+from kvstore.node.step.requests import PageRequest, ReadLevel, ReadRequest, Request, WriteRequest
 
 
 class Reading(NamedTuple):
@@ -52,6 +52,8 @@ def _readings_in(event: Event, on_own_clock: int) -> Iterator[Reading]:
     match event:
         case ClientRequest(request=WriteRequest(caller_wall=0)) | OfflineLeaderMessages():
             yield Reading(on_own_clock)  # gateways, offline leaders and clients of 1.0 take their time from the node
+        case ClientRequest(request=ReadRequest(caller_wall=0) as read) if _begins_transaction(read):
+            yield Reading(on_own_clock)  # its write would end the hold, after a queue has taken its dates from the read
         case ClientRequest(request=request):
             yield from _readings_in_request(request)
         case FrameArrived(messages=messages):
@@ -73,4 +75,10 @@ def _readings_in_request(request: Request) -> Iterator[Reading]:
         case WriteRequest():
             yield Reading(request.caller_wall, disputes=request.caller_wall > 0)
         case ReadRequest() | PageRequest():
+            yield Reading(request.caller_wall)
             yield Reading(wall_of(Timestamp(request.as_of)))  # a later snapshot would be refused
+
+
+def _begins_transaction(read: ReadRequest) -> bool:
+    is_new_snapshot = read.level == ReadLevel.SNAPSHOT and not read.as_of
+    return bool(read.lock or (is_new_snapshot and read.keys))  # the marks of a backup have no keys

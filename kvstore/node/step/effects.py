@@ -148,7 +148,7 @@ class Forward(msgspec.Struct, frozen=True, gc=False):
     expires_at: int = 0
     """For a change of the cluster: the time on the receiver's monotonic clock from which this copy counts as lost."""
     wall: int = 0
-    """For a write: the time that the sender uses (`peers/jump_evidence.py`)."""
+    """For a data request: the time that the sender uses (`peers/jump_evidence.py`)."""
 
 
 class RepeatedForward(msgspec.Struct, frozen=True, gc=False):

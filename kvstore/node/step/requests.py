@@ -157,6 +157,8 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """Multileader: the number of keys at the end for which the answer has only digests."""
     is_validated: bool = False
     """Whether a new snapshot may lack commits of other keys, because the client validates its reads of those."""
+    caller_wall: int = 0
+    """As in `WriteRequest`."""
     covers_keyspace: bool = False
     """Set by the leader when it chooses `as_of`, for the receipt (`spanning.covers_keyspace`)."""
     covers_partition: bool = False
@@ -188,6 +190,8 @@ class PageRequest(msgspec.Struct, frozen=True, gc=False):
     """Leader mode: the numbers in the keyspace of further partitions whose rows are wanted, if they can be merged."""
     omit: int = 0
     """The rows that the answer may leave out (`ranges.Omit`)."""
+    caller_wall: int = 0
+    """As in `WriteRequest`."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, gc=False):

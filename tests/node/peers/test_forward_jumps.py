@@ -8,6 +8,7 @@ import time_machine
 import kvstore
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.clocks.held_jump import HOLD_MS
+from kvstore.sim.scheduler import SimClock
 from kvstore.testing import SimCluster
 
 JUMP_S = 7_200
@@ -129,9 +130,50 @@ def test_the_first_write_after_a_correction_moves_the_whole_cluster(mode, has_cl
         assert times_ahead_s(db) == [0, 0, 0]
 
 
-def test_a_read_of_a_recent_snapshot_confirms_a_jump():
+@pytest.fixture
+def resume_after_pause(monkeypatch):
+    """Move the wall clocks of nodes and clients, as the end of a pause of their virtual machines does."""
+
+    def resume(cluster):
+        monkeypatch.setattr(SimClock, "epoch", SimClock.epoch + JUMP_S * 10**6)
+        cluster.sleep(1)
+
+    return resume
+
+
+@pytest.mark.detects("callers-confirm-a-jump")
+@pytest.mark.parametrize("read", [lambda db: db.get("session"), lambda db: list(db.scan())], ids=["get", "scan"])
+@pytest.mark.parametrize(("nodes", "mode"), [(1, "leader"), *((3, mode) for mode in MODES)])
+def test_the_first_read_after_a_pause_finds_no_expired_value(nodes, mode, read, resume_after_pause):
+    with SimCluster(nodes, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("session", b"ada", ttl=600)
+        resume_after_pause(cluster)
+        assert not read(db)
+
+
+@pytest.mark.parametrize("has_clock", [True, False])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_job_that_is_delayed_or_taken_after_a_pause_stays_hidden(nodes, has_clock, resume_after_pause, monkeypatch):
+    with SimCluster(nodes, partitions=1) as cluster:
+        mails, of_other_worker = (cluster.client().queue("mails") for _ in range(2))
+        mails.put(b"welcome")
+        monkeypatch.setattr(ClientRuntime, "is_inside_node", not has_clock)
+
+        resume_after_pause(cluster)
+        job = mails.take(timeout=1)
+        assert of_other_worker.take(timeout=1) is None
+        job.finish()
+
+        resume_after_pause(cluster)
+        mails.put(b"reminder", delay=600)
+        assert of_other_worker.take(timeout=1) is None
+
+
+def test_a_read_of_a_recent_snapshot_confirms_a_jump(monkeypatch):
     with SimCluster(1) as cluster:
         boot_and_correct(cluster, -JUMP_S)
+        monkeypatch.setattr(ClientRuntime, "is_inside_node", True)  # it sends no time of its own
         assert cluster.client().get("visit", as_of=cluster.utcnow()) == b""
 
 
