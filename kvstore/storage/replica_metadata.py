@@ -2,7 +2,7 @@
 
     row g(replica_set) := record(msgpack [storage_id, [term, index], voter_status, staging, [term, index], cursor, disk,
                                           joined, configuration, missing_keys, collected_timestamp, shutdown_record,
-                                          retained_log, confirmed_writes, is_watched])
+                                          retained_log, confirmed_writes, is_watched, lacks_operations])
 
 The storage id is the number in the keys of all rows of a state (`keys.py`). A snapshot is received under a new storage
 id (`staging`, 0: none). When it is complete, one small write points the replica at it; the former state is marked in
@@ -190,6 +190,8 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
     """In an embedded database: by actor, how many writes its cluster had confirmed at the last flush or close."""
     is_watched: bool = False
     """Multileader mode: whether the partition has had a watch, so that it keeps a longer log."""
+    lacks_operations: bool = False
+    """Without a leader: whether it was rebuilt so recently that a retry may repeat a write it has forgotten."""
 
     @property
     def is_recovering(self) -> bool:
@@ -222,6 +224,9 @@ class ReplicaMetadata(msgspec.Struct, array_like=True, frozen=True):
 
     def as_watched(self) -> "ReplicaMetadata":
         return msgspec.structs.replace(self, is_watched=True)
+
+    def with_lacking_operations(self, lacks_operations: bool) -> "ReplicaMetadata":
+        return msgspec.structs.replace(self, lacks_operations=lacks_operations)
 
     @property
     def log_cut(self) -> Index:

@@ -37,6 +37,7 @@ def create_children(
                 collected_timestamp=parent.collected_timestamp,
             )
 
+        child = child.with_lacking_operations(parent.lacks_operations)
         if is_older_disk:
             child = child.as_behind()
         put_metadata(batch, partition_id, child)

@@ -8,6 +8,7 @@ import pytest
 
 from kvstore.core.errors import KvError, Overloaded
 from kvstore.faults import Crash, SlowDisk
+from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.requests.causal_writes import CausalWrites
 from kvstore.testing import LocalCluster, SimCluster
 from tests.support.seeds import heavy_after
@@ -61,6 +62,37 @@ def test_no_addition_ends_in_doubt_if_its_replica_returns(mode, seed):
 def test_a_replica_that_has_lost_its_disk_does_not_add_again(mode, seed):
     acknowledged, in_doubt, total = add_during_crashes(mode, seed, loses_disk=True)
     assert acknowledged <= total <= acknowledged + in_doubt
+
+
+@pytest.mark.detects("rebuilt-replicas-refuse-retries")
+@pytest.mark.parametrize("mode", MODES)
+def test_a_rebuilt_replica_does_not_add_again_after_a_restart(mode, monkeypatch):
+    def refuse(*args):
+        raise Overloaded("nothing was done")
+
+    async def main(likes):
+        await likes.value()
+        monkeypatch.setattr(CausalPartition, "_send_replies", lambda *args: None)
+        adding = asyncio.create_task(likes.add(1))
+        await asyncio.sleep(0.3)
+
+        monkeypatch.undo()
+        monkeypatch.setattr(CausalWrites, "write", refuse)
+        for loses_disk in (True, False):
+            cluster.inject(Crash(("n1",), torn=False))
+            if loses_disk:
+                cluster.wipe(1)
+            cluster.start(1, wait=False)
+            await asyncio.sleep(5)
+
+        monkeypatch.undo()
+        with pytest.raises(KvError) as failure:
+            await adding
+        assert failure.value.maybe_applied
+        assert await likes.value() == 1
+
+    with SimCluster(mode=mode, conflicts="crdt", partitions=1) as cluster:
+        cluster.run(main(cluster.async_client(zone=cluster.zone_of(1), timeout=30).counter("likes")))
 
 
 @pytest.mark.parametrize("mode", MODES)
