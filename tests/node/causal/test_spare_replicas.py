@@ -3,6 +3,7 @@
 import pytest
 
 from kvstore.data_model.commands import Command, Kind, batch_of, encode
+from kvstore.node.config.sections import LeaderlessConfig
 from kvstore.node.step.effects import LinkLost, Stopping
 from kvstore.node.step.requests import (
     Acks,
@@ -24,8 +25,8 @@ both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 class Writer(SteppedCluster):
     """A client that writes through n1. Time passes only in `run` and `pass_time`."""
 
-    def __init__(self, mode):
-        super().__init__()
+    def __init__(self, mode, **parts):
+        super().__init__(**parts)
         self.run(3_000)
         self.answer("n1", CreateKeyspaceRequest(Settings("notes", mode, 3, 1)))
         self.run(2_000)
@@ -64,9 +65,9 @@ class Writer(SteppedCluster):
         return self.holders(b"z%d" % self.now) == ALL
 
 
-def resting(mode):
+def resting(mode, **parts):
     """Return a cluster in which n3 rests, and lacks the key a."""
-    cluster = Writer(mode)
+    cluster = Writer(mode, **parts)
     for key in (b"first", b"second", b"a"):
         assert cluster.write(key).receipt.on_disk == 2
     assert cluster.holders(b"a") == {"n1", "n2"}
@@ -179,6 +180,13 @@ def test_a_resting_leader_gets_the_writes_of_one_that_crashes(notices):
     cluster = resting("multileader")
     cluster.crash("n1")
     cluster.report_down("n1", at=notices)
+    assert cluster.holders(b"a") == {"n2", "n3"}
+
+
+def test_a_resting_replica_soon_gets_the_writes_of_a_coordinator_that_crashes():
+    cluster = resting("leaderless", leaderless=LeaderlessConfig(exchange_interval_ms=3_600_000))
+    cluster.crash("n1")
+    cluster.run(10_000)
     assert cluster.holders(b"a") == {"n2", "n3"}
 
 

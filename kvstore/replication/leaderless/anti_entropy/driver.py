@@ -273,8 +273,14 @@ class AntiEntropyDriver:
             self._apply_effects(replica, now, self._scheduler.on_peer_up(now, peer), out)
 
     def on_peer_down(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
-        if self._scheduler is not None:
-            self._apply_effects(replica, now, self._scheduler.on_peer_down(now, peer), out)
+        if self._scheduler is None:
+            return
+
+        # It may have kept its last writes from a resting replica (`deferred_stores.py`), and has no hints for them.
+        if replica.state.settings.defer_ms:
+            for other in replica.state.up:
+                self._scheduler.compare_soon(now, other)
+        self._apply_effects(replica, now, self._scheduler.on_peer_down(now, peer), out)
 
     def _apply_effects(self, replica: "LeaderlessReplica", now: Instant, done: Exchanged, out: Effects) -> None:
         out.send += done.send

@@ -205,10 +205,14 @@ class ExchangeScheduler:
     def on_peer_up(self, now: Instant, peer: NodeId) -> Exchanged:
         """Compare soon with a node that has become reachable."""
         self._down.discard(peer)
+        self.compare_soon(now, peer)
+        return self._advance(now, Exchanged())
+
+    def compare_soon(self, now: Instant, peer: NodeId) -> None:
+        """Bring the next regular exchange with a peer forward, if this replica begins it."""
         if peer in self._due:
             soon = Millis(now.monotonic + self._jitter(self._settings.after_up_ms))
             self._due[peer] = min(self._due[peer], soon)
-        return self._advance(now, Exchanged())
 
     def on_peer_down(self, now: Instant, peer: NodeId) -> Exchanged:
         """Abort the exchange with a node that has become unreachable."""
