@@ -13,6 +13,8 @@ WAIT_S_MAX: Final = 3.0
 POLL_INTERVAL_S: Final = 0.1
 ROUND_S_MAX: Final = 2.0
 """No further request begins with less time left: a node may wait almost this long for a peer that hangs."""
+REPLICA_LAG_MS: Final = 200
+"""A replica that learns of a write this much later, as a follower does, counts the age of its figures from then."""
 
 
 async def fetch_sizes(runtime: ClientRuntime, deadline: float) -> dict[str, KeyspaceBytes]:
@@ -36,7 +38,7 @@ async def fetch_sizes(runtime: ClientRuntime, deadline: float) -> dict[str, Keys
 
 def _is_worth_waiting_for(size: KeyspaceBytes, asked_after_ms: float) -> bool:
     """A busy keyspace never has a current size. One that includes the writes before this call is enough."""
-    return size.is_being_measured and (size.age_ms is None or size.age_ms > asked_after_ms)
+    return size.is_being_measured and (size.age_ms is None or size.age_ms + REPLICA_LAG_MS > asked_after_ms)
 
 
 async def _request(runtime: ClientRuntime, keyspaces: list[KeyspaceInfo], deadline: float) -> dict[str, KeyspaceBytes]:

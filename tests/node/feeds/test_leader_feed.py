@@ -66,7 +66,7 @@ def reported(
             id=1, raft=SimpleNamespace(log=log), offset_of=lambda _: 0, log_start_of=lambda _: 0
         ),
     )
-    place = (SimpleNamespace(ancestors=()), 0, None)
+    place = SimpleNamespace(keyspace=SimpleNamespace(ancestors=()))
     feed = LogFeed(cast(Any, host), NodeId("n1"), cast(Any, place), LogReader(host.raft_group.id))
     found = [together for together in feed.after(log_position(0)) if together.rows]
     for together in found:
