@@ -1,7 +1,7 @@
-"""The public name of `kvstore.client.codecs`. Type checkers read this file, and programs get that module itself."""
+"""The public name of `kvstore.client.values.codecs`. Type checkers read this file, and programs get that one."""
 
 import sys
 
-from kvstore.client.codecs import *  # noqa: F403
+from kvstore.client.values.codecs import *  # noqa: F403
 
-sys.modules[__name__] = sys.modules["kvstore.client.codecs"]
+sys.modules[__name__] = sys.modules["kvstore.client.values.codecs"]

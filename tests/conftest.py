@@ -114,7 +114,7 @@ def process_defaults() -> Iterator[None]:
 def default_transport(pytestconfig: pytest.Config) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         if pytestconfig.getoption("--grpc-alone"):
-            patch.setattr("kvstore.client.config.TRANSPORT_DEFAULT", "grpc")
+            patch.setattr("kvstore.client.arguments.config.TRANSPORT_DEFAULT", "grpc")
             patch.setenv("KVSTORE_TRANSPORT", "grpc")  # for the programs that tests start
         yield
 
@@ -126,7 +126,7 @@ def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """
     for name in ("TIMEOUT_S_MIN", "LEADER_TIMEOUT_S", "WELCOME_TIMEOUT_S"):
         monkeypatch.setattr(f"kvstore.client.rpc.request_timeouts.{name}", 10.0)
-    monkeypatch.setattr("kvstore.client.rpc.routing.ClusterMap.set_slow", lambda *_, **__: None)
+    monkeypatch.setattr("kvstore.client.routes.routing.ClusterMap.set_slow", lambda *_, **__: None)
 
 
 @cache

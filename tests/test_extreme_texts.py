@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.readers import MalformedHistory, read_history
-from kvstore.client.config import parse_url, read_config_file
+from kvstore.client.arguments.config import parse_url, read_config_file
 from kvstore.core.errors import ConfigError, Corruption, KvError
 from kvstore.node.config.variables import settings_in
 from kvstore.server.config_file import read_config

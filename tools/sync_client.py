@@ -1,6 +1,6 @@
-"""Writes the classes of kvstore/client/sync from those of aio and recipes; `regenerate.py` runs it.
+"""Writes the classes of kvstore/client/sync from the asynchronous ones; `regenerate.py` runs it.
 
-`AsyncSpace` in aio/space.py becomes `Space` in sync/space.py, with the same methods, signatures and docstrings. An
+`AsyncSpace` in api/space.py becomes `Space` in sync/space.py, with the same methods, signatures and docstrings. An
 object of a synchronous class holds the asynchronous one (`_inner`) and the thread with its event loop (`_thread`).
 
 - Most methods call the same method of `_inner`: a coroutine runs on that thread, an object that is returned is wrapped.
@@ -24,8 +24,8 @@ from typing import Any
 
 ROOT = Path(__file__).parents[1]
 PACKAGE = Path("kvstore", "client", "sync")
-MARK = '"""Generated from kvstore/client/'
-FIRST_LINE = MARK + '{}.py by tools/regenerate.py: do not edit."""\n'
+MARK = '"""Generated from '
+FIRST_LINE = MARK + '{} by tools/regenerate.py: do not edit."""\n'
 
 INTERNAL = {
     "begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "is_cut_off",
@@ -113,7 +113,8 @@ def functions_of(node: ast.ClassDef) -> list[Function]:
     return [each for each in node.body if isinstance(each, Function)]
 
 
-PATHS = {path.stem: path for each in ("aio", "recipes") for path in sorted(ROOT.glob(f"kvstore/client/{each}/*.py"))}
+FOLDERS = ("client/aio", "client/api", "layers/*")
+PATHS = {path.stem: path for each in FOLDERS for path in sorted(ROOT.glob(f"kvstore/{each}/*.py"))}
 SOURCES = {name: ast.parse(path.read_text("utf-8")) for name, path in PATHS.items()}
 NAMES = {node.name: node.name.removeprefix("Async") for module in SOURCES.values() for node in classes_of(module)}
 NAMES["AsyncClient"] = "BaseClient"  # `Client` is written by hand, on top of it
@@ -221,9 +222,6 @@ class BodyTranslator(ast.NodeTransformer):
         value = None if node.value is None else self.visit(node.value)
         return ast.AnnAssign(node.target, sync_type(node.annotation), value, node.simple)
 
-    def visit_ImportFrom(self, node: ast.ImportFrom) -> list[ast.stmt]:
-        return ast.parse("\n".join(sync_imports(node))).body
-
     def visit_AsyncWith(self, node: ast.AsyncWith) -> ast.AST:
         return self.generic_visit(ast.With(node.items, node.body))
 
@@ -242,10 +240,8 @@ class BodyTranslator(ast.NodeTransformer):
 
 
 class ClassTranslator:
-    def __init__(self, node: ast.ClassDef, lazy_imports: dict[str, str], module: str = "") -> None:
-        """`lazy_imports`, by name: those that methods do themselves, because modules would import each other."""
+    def __init__(self, node: ast.ClassDef, module: str = "") -> None:
         self._node = node
-        self._lazy_imports = lazy_imports
         self._direct = DIRECT.get(module, ())
         self.methods = {each.name: each for each in functions_of(node)}
 
@@ -303,9 +299,6 @@ class ClassTranslator:
         docstring = ast.get_docstring(method, clean=False)
         if "overload" not in decorators(method):
             body = self._copied(method) if self._is_copied(method) else ast.parse(self._forwarding(method)).body
-            names = {each.id for line in body for each in ast.walk(line) if isinstance(each, ast.Name)}
-            imports = [line for name, line in self._lazy_imports.items() if name in names]
-            body = [*ast.parse("\n".join(imports)).body, *body]
         if docstring:
             body = [ast.Expr(ast.Constant(sync_text(docstring))), *body]
 
@@ -387,26 +380,18 @@ def properties(constructor: Function) -> Iterator[ast.stmt]:
 def module_source(name: str, module: ast.Module) -> str:
     """A module of the synchronous client, with more imports than it needs."""
     head = [IMPORTS]
-    lazy_imports = {}
-    source = f"kvstore.client.{PATHS[name].parent.name}.{name}"
+    source = ".".join(PATHS[name].relative_to(ROOT).with_suffix("").parts)
 
     for node in module.body:
         if isinstance(node, ast.ImportFrom):
             head += sync_imports(node)
-        elif isinstance(node, ast.If):  # TYPE_CHECKING
-            imports = [each for each in node.body if isinstance(each, ast.ImportFrom)]
-            lazy_imports = {line.split()[-1]: line for each in imports for line in sync_imports(each)}
         elif isinstance(node, ast.Assign | ast.AnnAssign):
             target = node.targets[0] if isinstance(node, ast.Assign) else node.target
             head.append(f"from {source} import {ast.unparse(target)}")
         elif isinstance(node, ast.ClassDef | Function):
             head.append(f"from {source} import {node.name}")
 
-    # Of the lazy imports, the module gets only those that its classes use.
-    classes = "\n".join(ClassTranslator(node, lazy_imports, name).source() for node in classes_of(module))
-    lazy_imports = {name: line for name, line in lazy_imports.items() if line in classes or f"-> '{name}" in classes}
-    if lazy_imports:
-        head += ["if TYPE_CHECKING:", *(f"    {line}" for line in lazy_imports.values())]
+    classes = "\n".join(ClassTranslator(node, name).source() for node in classes_of(module))
     return "\n".join([*head, classes])
 
 
@@ -422,7 +407,7 @@ def generate(target: Path) -> None:
     for name, module in SOURCES.items():
         if classes_of(module):
             path = PACKAGE / f"{'base_client' if name == 'client' else name}.py"
-            source = FIRST_LINE.format(f"{PATHS[name].parent.name}/{name}") + module_source(name, module)
+            source = FIRST_LINE.format(PATHS[name].relative_to(ROOT).as_posix()) + module_source(name, module)
             source = ruff(path, source, "check", "--fix", "--select=F401,I")
             (target / path).write_text(ruff(path, source, "format"), encoding="utf-8")
 

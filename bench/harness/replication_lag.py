@@ -14,7 +14,7 @@ from itertools import permutations
 from bench.harness.store import Sampler, StoreFailed
 from bench.harness.workload import LoadResult
 from kvstore.benchmark.latencies import Latencies
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 
 Load = Callable[[], LoadResult | None]
 PAUSE_S = 0.02

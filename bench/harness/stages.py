@@ -16,7 +16,7 @@ from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE, Call, check_read_after_write, drive_open, preload, put_all, put_or_get
 from kvstore.benchmark.latencies import Latencies
 from kvstore.client import AsyncClient
-from kvstore.client.options import TIMEOUT_DEFAULT_S
+from kvstore.client.arguments.options import TIMEOUT_DEFAULT_S
 
 KEY_COUNT = 20_000
 OUTSTANDING_MAX = 4_096

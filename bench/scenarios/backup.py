@@ -31,8 +31,8 @@ from bench.stores.etcd_load import EtcdLoad
 from bench.stores.etcd_peer import EtcdCluster
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, drive, put_all, put_or_get
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.partitioning.keyspaces import MODES
 
 HEAD = ("", "seconds", "MB/s", "files MB", "puts/s", "of those alone")

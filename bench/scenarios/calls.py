@@ -14,9 +14,9 @@ from bench.harness.processes import cpu_seconds
 from bench.harness.workload import VALUE_BYTES, key_of
 from bench.load import exit_on_failure, folder_option, mode_option, nodes_option, output_option, print_figures
 from bench.stores.kvstore_cluster import KvstoreCluster
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.arguments.options import ReplicationMode
 
 HEAD = ("call", "calls/s", "node µs/call", "client µs/call", "÷ get or put")
 KEYS = 20_000

@@ -18,7 +18,7 @@ from bench.load import exit_on_failure, folder_option, output_option, print_figu
 from bench.scenarios import flood
 from bench.stores.kvstore_cluster import KvstoreCluster
 from kvstore.benchmark.latencies import Latencies
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import KvError
 
 PAUSE_S = 0.01

@@ -22,7 +22,7 @@ from bench.load import exit_on_failure, folder_option, nodes_option, output_opti
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, LoadTarget, drive, put_all
 from kvstore.benchmark.latencies import Latencies
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 
 HEAD = ("keys", "puts/s", "node µs/put", "p99 ms", "longest ms", "disk MB", "per user byte", "heap MB", "mapped MB")
 KEY_NUMBERS = 10**12

@@ -11,7 +11,7 @@ from bench.compare import CommaList
 from bench.harness.processes import cpu_seconds, memory_of
 from bench.load import exit_on_failure, folder_option, nodes_option, output_option, partitions_option, print_figures
 from bench.stores.kvstore_cluster import KvstoreCluster
-from kvstore.client.options import ReplicationMode
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.partitioning.keyspaces import MODES
 

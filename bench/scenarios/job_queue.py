@@ -15,8 +15,8 @@ import click
 from bench.harness.processes import cpu_seconds
 from bench.load import folder_option, output_option, print_figures
 from bench.stores.kvstore_cluster import DIRECTLY, METRICS_TIMEOUT_S, KvstoreCluster
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.recipes.queue import AsyncQueue
+from kvstore.client.api.client import AsyncClient
+from kvstore.layers.queues.queue import AsyncQueue
 
 QUEUE = "jobs"
 VALUE = bytes(100)

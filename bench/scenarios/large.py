@@ -30,8 +30,8 @@ from bench.harness.workload import VALUE_BYTES, FailureCounter, LoadFailed
 from bench.load import exit_on_failure, folder_option, output_option, print_figures
 from bench.scenarios.fill import batches, in_order_option, nth_key
 from bench.stores.kvstore_load import KEYSPACE, drive
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology

@@ -29,8 +29,8 @@ from bench.load import exit_on_failure, folder_option, output_option, partitions
 from bench.scenarios.fill import LatencyRecorder, wait_for_flushes
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE, LAST_WRITER_WINS, Call, LoadTarget, drive, preload, put_or_get
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.local.cluster import ProcessCluster
 
 HEAD: Final = (

@@ -30,7 +30,7 @@ from bench.load import (
 )
 from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
 from bench.stores.kvstore_load import Call, drive_open
-from kvstore.client.options import TIMEOUT_DEFAULT_S
+from kvstore.client.arguments.options import TIMEOUT_DEFAULT_S
 
 BEFORE, DURING, AFTER = 3, 8, 9
 """The lines before, during and after the spike."""

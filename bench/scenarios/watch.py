@@ -20,8 +20,8 @@ from bench.load import folder_option, mode_option, output_option, partitions_opt
 from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.kvstore_load import KEYSPACE
 from kvstore.benchmark.latencies import Latencies
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
 
 Keys = AsyncSpace[bytes]
 

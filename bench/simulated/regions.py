@@ -13,7 +13,7 @@ from typing import NamedTuple
 import click
 
 from bench.harness.report import OUTPUTS, print_table
-from kvstore.client.options import ReplicationMode
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.testing import SimCluster
 

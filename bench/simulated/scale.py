@@ -25,8 +25,8 @@ from bench.load import MODES, exit_on_failure, output_option
 from bench.simulated import scale_loads
 from bench.simulated.node_meter import idle_rate
 from bench.simulated.scale_loads import Call, Space
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.node.config.sections import MEMBERS_MAX
 from kvstore.testing import SimCluster
 

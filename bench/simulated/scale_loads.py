@@ -7,7 +7,7 @@ from random import Random
 from typing import Final
 
 from bench.simulated.node_meter import NodeMeter, metered
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.space import AsyncSpace
 from kvstore.core.errors import TransactionConflict
 from kvstore.testing import SimCluster
 

@@ -10,9 +10,9 @@ import grpc
 from bench.stores import etcd_messages
 from bench.stores.worker_clients import CALL_TIMEOUT_S, EtcdClient
 from kvstore.client import Client
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.recipes.queue import AsyncQueue
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.ranges import range_after
+from kvstore.layers.queues.queue import AsyncQueue
 
 OWN_CONNECTION: Final = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
 """The channels of a process would share one connection by default."""

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from chaos.reporting.formatting import shorten
 from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.records import Record
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.values.records import Record
 from kvstore.clocks.versions import Version
 
 _VALUE_WIDTH: Final = 32
@@ -85,6 +85,9 @@ def unwrapped(value: Any) -> Any:
 def find(holder: Any, attribute: str) -> Any:
     """Return an attribute of a client's object, or of the parts that it consists of; None if none has it."""
     while holder is not None and not hasattr(holder, attribute):
-        parts = (getattr(holder, name, None) for name in ("_view", "view", "_location", "_store", "_space", "_layout"))
+        parts = (
+            getattr(holder, name, None)
+            for name in ("_view", "view", "_location", "_base", "base", "_store", "_space", "_layout")
+        )
         holder = next((part for part in parts if part is not None), None)
     return getattr(holder, attribute, None)

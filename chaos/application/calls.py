@@ -33,8 +33,12 @@ from kvstore.testing.threads import SimThread
 from kvstore.testing.workers import Process, current_process, end_if_killed, is_caller_killed
 
 _MODULES: Final = {
-    "aio": "data_space space edits batch transaction causal_transaction documents crdt_values parameters",
-    "recipes": "lock queue job lease election",
+    "client.aio": "data_space edits batch transaction causal_transaction crdt_values",
+    "client.api": "space",
+    "layers.coordination": "lock lease election",
+    "layers.documents": "documents",
+    "layers.parameters": "parameters",
+    "layers.queues": "queue job",
 }
 """The coroutines of their public classes are recorded, and the blocking counterparts of these."""
 _BLOCKS: Final = {
@@ -302,7 +306,7 @@ def _recorded_methods() -> list[tuple[type, str, str]]:
 def _asynchronous_classes() -> Iterator[tuple[type, str]]:
     for package, names in _MODULES.items():
         for name in names.split():
-            module = import_module(f"kvstore.client.{package}.{name}")
+            module = import_module(f"kvstore.{package}.{name}")
             for kind in vars(module).values():
                 is_its_own = isinstance(kind, type) and kind.__module__ == module.__name__
                 if is_its_own and any(base.__name__.startswith("Async") for base in kind.__mro__):

@@ -28,7 +28,7 @@ from chaos.shrinking.summary import summarize
 from chaos.simulation.command import run_guarded
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.process_pool import freeze_memory
-from kvstore.client.options import ReplicationMode
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.local.cluster import environment
 
 EXIT_INVALID = 1

@@ -11,7 +11,7 @@ from typing import Any, Final
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.unique_keys import UniqueKeys
 from chaos.workloads.workload import LEADER, WorkloadConfig
-from kvstore.client.config import KEYSPACE_DEFAULT
+from kvstore.client.arguments.config import KEYSPACE_DEFAULT
 
 GENERATED_PREFIXES: Final = ("CJK UNIFIED IDEOGRAPH-", "CJK COMPATIBILITY IDEOGRAPH-", "HANGUL SYLLABLE ")
 """Prefixes of generated names, which are skipped: about a hundred thousand."""

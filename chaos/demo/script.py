@@ -33,8 +33,8 @@ from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
 from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadConfig, final_reads
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.embedded.database import open_database_async

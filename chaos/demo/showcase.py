@@ -6,8 +6,8 @@ from typing import Final
 
 from chaos.checkers.verdict import Checked, verdict_of
 from chaos.recording import CheckResult
-from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.api.client import AsyncClient
 from kvstore.local.cluster import ProcessCluster
 
 KEYSPACE: Final = "showcase"

@@ -10,7 +10,7 @@ from chaos.simulation.command import seeds_of
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.process_pool import map_in_processes
 from chaos.workloads.workload import MODES
-from kvstore.client.options import ReplicationMode
+from kvstore.client.arguments.options import ReplicationMode
 
 
 def run_guarded(seed: int, mode: ReplicationMode, episodes: tuple[str, ...] = (), trace: bool = False) -> FeedReport:

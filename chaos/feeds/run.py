@@ -13,8 +13,8 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from chaos.feeds.deliveries import Change, Deliveries
-from kvstore.client.options import ReplicationMode
-from kvstore.client.results import Event, EventKind
+from kvstore.client.arguments.options import ReplicationMode
+from kvstore.client.values.results import Event, EventKind
 from kvstore.clocks.held_jump import HOLD_MS
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, KvError
 from kvstore.core.ids import NodeId

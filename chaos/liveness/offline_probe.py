@@ -7,8 +7,8 @@ from typing import Final
 
 from chaos.liveness.probes import Probes, wait_until
 from chaos.runner.sim_cluster import PinnedTransport
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.config import parse_url
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.config import parse_url
 from kvstore.core.ids import NodeId
 from kvstore.server.offline_leaders.sync_barrier import SyncBarrier
 from kvstore.sim.machine import NullObserver

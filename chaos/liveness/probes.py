@@ -9,8 +9,8 @@ from random import Random
 from typing import Any, Final
 
 from chaos.liveness.stopwatch import Stopwatch, Wait
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.core.errors import KeyspaceExists, KvError
 from kvstore.testing import SimCluster
 

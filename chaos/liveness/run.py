@@ -13,7 +13,7 @@ from typing import Final
 from chaos.liveness.offline_probe import start_offline_probe
 from chaos.liveness.probes import DATA, TIMEOUT_S, Probes, wait_until
 from chaos.liveness.stopwatch import STALL_S, Stopwatch
-from kvstore.client.options import ReplicationMode
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.core.errors import KvError
 from kvstore.faults.catalog import NETWORK_FAULTS, PARTITIONS, PROCESSES
 from kvstore.testing import SimCluster

@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.migration.load import CRDT_KEYSPACES, LEADER_KEYSPACES, PLAIN_KEYSPACES, add_in_both_keyspaces
 from chaos.migration.records import Ledger, Tally
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.format_levels import NEWEST_LEVEL, SERVED_LEVEL
 from kvstore.planning.ring_plan import single_partitions
 from kvstore.sim.cluster import Simulator

@@ -11,9 +11,9 @@ from functools import partial
 from typing import Any, Final
 
 from chaos.runner.sim_cluster import SimTestbed
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.config import KEYSPACE_DEFAULT
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.arguments.config import KEYSPACE_DEFAULT
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.node.config import MIB

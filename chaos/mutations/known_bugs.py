@@ -7,12 +7,12 @@ from typing import Any, Final
 import msgspec
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.recipes.lock import AsyncLock
 from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG, decode_position
 from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.core.ids import Index, PartitionId, ReplicaSetId
 from kvstore.data_model.log_entries import Entry
+from kvstore.layers.coordination.lock import AsyncLock
 from kvstore.node.feeds import leader_feed
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.leader.serving.partition import LeaderPartition

@@ -10,7 +10,7 @@ from typing import Final, cast
 
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, WorkloadConfig
-from kvstore.client.options import ReplicationMode
+from kvstore.client.arguments.options import ReplicationMode
 
 KEYS: Final = 1_000
 """Keys are drawn with a Zipf distribution: the nth key is used 1/n as often as the first."""

@@ -6,7 +6,7 @@ Coroutines run in the cluster's own time: `asyncio.sleep(1)` takes one second of
 from collections.abc import Sequence
 from typing import Protocol
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.ids import NodeId
 from kvstore.faults import Fault
 

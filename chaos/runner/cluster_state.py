@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from chaos.checkers.verdict import Answer, Checked, Verdict
 from chaos.workloads.workload import LEADER, LEADERLESS
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.ids import NodeId, ReplicaSetId
 

@@ -6,9 +6,9 @@ from math import inf
 from random import Random
 from typing import Final, Literal, NamedTuple
 
-from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.client.deadlines import timeout
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.basics.deadlines import timeout
 from kvstore.core.errors import InvalidRequest, KvError, WrongMode
 
 KEYSPACE: Final = "flood"

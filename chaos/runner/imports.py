@@ -15,8 +15,8 @@ from chaos.checkers.progress import Progress, check_progress
 from chaos.recording import CheckResult
 from chaos.runner.cluster_state import elections_since, terms
 from chaos.workloads.workload import LEADER
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.core.errors import KvError
 from kvstore.faults import Heal, NetworkFaults, Weather, between
 from kvstore.faults.units import MILLI

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from chaos.runner.message_counts import LiveMessageCounts
 from chaos.runner.synchronous_worker import SynchronousWorker
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.sync.client import Client
 from kvstore.core.ids import NodeId
 from kvstore.faults import Crash, Fault

@@ -10,7 +10,7 @@ from chaos.checkers.verdict import Checked, Verdict, verdict_of
 from chaos.nemesis.members import Members, draw_member_fault, pending_replacement
 from chaos.nemesis.moves import CANCELLED_SHARE, TOLERANT_REPLICAS, draw_move
 from chaos.workloads.workload import LEADER
-from kvstore.client.aio.cluster_admin import obstacles
+from kvstore.client.api.cluster_admin import obstacles
 from kvstore.core.errors import KvError, NotYetAvailable
 from kvstore.core.ids import METADATA_GROUP, NodeId, ReplicaSetId
 from kvstore.faults import LoseNode, MemberFault, MoveReplicas, SplitFault

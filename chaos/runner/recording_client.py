@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 from chaos.history import REFUSED, HistoryRecorder, Outcome
 from chaos.runner.retry_log import RetryLog
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.records import Receipt
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.values.records import Receipt
 from kvstore.clocks.vector_clocks import VectorClock
 from kvstore.core.errors import KvError, NotFound, PreconditionFailed, TransactionConflict
 

@@ -16,8 +16,8 @@ from typing import Final
 from chaos.history import LOOKED_UP, Operation, Outcome
 from chaos.runner.recording_client import Calls
 from chaos.workloads.workload import LEADER, Workload
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.records import Verdict
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.values.records import Verdict
 from kvstore.core.errors import KvError
 
 OUTCOME_RETENTION_S: Final = 540.0

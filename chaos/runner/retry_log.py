@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc.transport import HasDirectChannel, Listener, Transport, decode_error
 from kvstore.core.errors import KvError
 from kvstore.transactions.messages import PLAIN_BATCHES, decode_any

@@ -26,8 +26,8 @@ from chaos.runner.splits import count_partitions
 from chaos.runner.synchronous_worker import SynchronousWorker
 from chaos.schedules import ScheduledFault
 from chaos.workloads.workload import LEADER, READER, Workload, check_leaders_agree
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.core.errors import KvError, NotReady, RequestFailed
 from kvstore.core.ids import NodeId
 from kvstore.faults import Heal, SplitKeyspace

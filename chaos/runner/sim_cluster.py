@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.config import ParsedUrl
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.config import ParsedUrl
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import NodeId

@@ -19,8 +19,8 @@ from chaos.runner.cluster_state import elections_since, terms
 from chaos.runner.overload import SETTLE_S, SETUP_TIMEOUT_S
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.workloads.workload import LEADER
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.faults import ClientWeather, Crash, Heal, NetworkFaults, SlowDisk, Weather, between

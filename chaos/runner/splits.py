@@ -7,7 +7,7 @@ from typing import Final
 
 from chaos.nemesis.moves import CANCELLED_SHARE
 from chaos.nemesis.nemesis import FaultInjector
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import KvError
 from kvstore.faults import CancelSplit, SplitKeyspace
 

@@ -14,7 +14,7 @@ from queue import SimpleQueue
 from threading import Thread
 from typing import Any, cast
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.loop_thread import Handle
 

@@ -26,9 +26,9 @@ from chaos.simulation.config.transaction_config import draw_transaction_config
 from chaos.simulation.driver import Driver
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
 from kvstore.core.errors import KvError
 from kvstore.faults import Crash, Heal, Restart
 from kvstore.faults.units import MILLI, SECOND

@@ -20,15 +20,15 @@ from random import Random
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple, cast
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.replay import rows_at
 from kvstore.client.backup.results import BackupInfo
 from kvstore.client.backup.targets import open_target
-from kvstore.client.deadlines import clocks
-from kvstore.client.options import ReplicationMode
+from kvstore.client.basics.deadlines import clocks
+from kvstore.client.values import codecs
 from kvstore.clocks.encoding import decode
 from kvstore.clocks.hybrid_clock import last_timestamp_at
 from kvstore.core.errors import KvError, Unavailable

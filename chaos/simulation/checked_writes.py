@@ -14,7 +14,7 @@ from typing import Any, Final
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.single_failures import NOTHING_IS_LOST, TIMEOUT_S
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.node.storage.answers import ROW_SEQUENCES

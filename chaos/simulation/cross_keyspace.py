@@ -14,7 +14,7 @@ from typing import Final
 
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import KvError
 
 COMMITS_STAY: Final = "a drop undoes no commit"

@@ -16,8 +16,8 @@ from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.cross_keyspace import COMMITS_STAY, commit_to_both
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.records import Record
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.values.records import Record
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.faults import (

@@ -15,9 +15,9 @@ from chaos.checkers.excuses import Excused, Reason
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.records import Receipt
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.values.records import Receipt
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.faults import Crash, Mend, Restart, WipeDisk, isolated

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import KEYSPACE
-from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import KvError, TransactionConflict, TransactionExpired
 from kvstore.partitioning.keyspaces import Settings
 

@@ -34,7 +34,7 @@ from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends
 from chaos.workloads.watch import Watches
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.clocks.session_token import UNKNOWN_WRITES
 from kvstore.core.errors import (
     ClockTooFarAhead,

@@ -14,7 +14,7 @@ from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, LEADERLESS, Workload, WorkloadConfig, check_readable, read_back
-from kvstore.client.records import Record
+from kvstore.client.values.records import Record
 from kvstore.partitioning.hashing import partition_of
 
 CHECK: Final = "atomic batches are whole"

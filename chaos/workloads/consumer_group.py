@@ -22,7 +22,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import RecordingClient
 from chaos.workloads.watch import Watches, has_write, values_of
 from chaos.workloads.workload import WorkloadConfig
-from kvstore.client.results import EventKind
+from kvstore.client.values.results import EventKind
 from kvstore.core.errors import KvError
 
 GROUP: Final = "workers"

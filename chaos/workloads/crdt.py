@@ -27,7 +27,7 @@ from chaos.workloads.workload import (
     final_reads,
     read_back,
 )
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.space import AsyncSpace
 from kvstore.clocks.causality import Versions
 from kvstore.core.errors import NotFound
 from kvstore.crdt.state import merge_states, value_of

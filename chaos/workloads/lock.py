@@ -19,10 +19,10 @@ from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
-from kvstore.client.recipes.lock import AsyncLock
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import LockLost
 from kvstore.core.ids import Millis
+from kvstore.layers.coordination.lock import AsyncLock
 
 LOCK: Final = "lock"
 TTLS_MS: Final = (50, 200, 1_000)

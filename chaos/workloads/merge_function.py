@@ -14,8 +14,8 @@ from chaos.models.crdt import Value
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.crdt import MergedValues
 from chaos.workloads.workload import LEADERLESS, MULTILEADER, WorkloadConfig
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.records import Record, Written
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.values.records import Record, Written
 from kvstore.clocks.causality import Versions
 
 FUNCTION: Final = "lines@1"

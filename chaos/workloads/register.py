@@ -23,7 +23,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.atomic_pairs import PARTITIONS_MAX
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
-from kvstore.client.records import Record
+from kvstore.client.values.records import Record
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import KvError, PreconditionFailed
 from kvstore.partitioning.hashing import partition_of

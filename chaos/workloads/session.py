@@ -21,7 +21,7 @@ from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, RETRY_INTERVAL_S, TRIES, Workload, WorkloadConfig
-from kvstore.client.aio.session import AsyncSession
+from kvstore.client.api.session import AsyncSession
 from kvstore.clocks.session_token import UNKNOWN_WRITES
 from kvstore.core.errors import KvError
 

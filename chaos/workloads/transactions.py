@@ -18,7 +18,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.client.records import Record
+from kvstore.client.values.records import Record
 from kvstore.core.errors import KvError, TransactionConflict
 
 PREFIX: Final = "l"

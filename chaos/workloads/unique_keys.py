@@ -25,7 +25,7 @@ from chaos.workloads.workload import (
     final_reads,
     read_back,
 )
-from kvstore.client.records import Written
+from kvstore.client.values.records import Written
 
 REREAD_SHARE: Final = 0.3
 """Share of the turns that read a deleted key."""

@@ -28,7 +28,7 @@ from chaos.history import Instant, Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
-from kvstore.client.results import Event, EventKind
+from kvstore.client.values.results import Event, EventKind
 from kvstore.core.errors import FeedCompacted, KvError
 
 KEYS: Final = 8

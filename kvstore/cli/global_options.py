@@ -10,7 +10,7 @@ from kvstore.cli.formats import KEY_FORMATS, OUTPUTS
 from kvstore.cli.parameters import ArgumentType, Option
 from kvstore.core.text_format import bytes_from, check_local_path
 from kvstore.core.text_format import seconds_from as seconds_from
-lazy from kvstore.client.config import settings_named_in
+lazy from kvstore.client.arguments.config import settings_named_in
 
 CONSISTENCIES = ("linearizable", "leader", "follower")
 ACKS = ("majority", "all", "leader")

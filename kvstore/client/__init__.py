@@ -9,7 +9,7 @@ The path of a request from a call to the wire (down) and of its response back to
       │ rpc/batching.py           waits while too many operations are in flight, then adds this │
       │                           one to the request batch of its partition                     │
       │ rpc/dispatcher.py         sends the batch                                               │ retries after errors
-      │ rpc/connection_pool.py    chooses the node, see rpc/routing.py                          │
+      │ rpc/connection_pool.py    chooses the node, see routes/routing.py                          │
       │ rpc/connection.py         sends the batches for a node once per event-loop turn         │ finds the batch by id
       │ rpc/write_requests.py     encodes the batch as a Call (reads: rpc/read_requests.py)     │ resolves the futures
       ▼ rpc/framed_transport.py   writes a SessionRequest                                       │ reads a SessionReply
@@ -32,41 +32,33 @@ effect once. If the deadline ends the retries, the error shows whether the write
 looks up its result.
 
 *Leaderless keyspaces.* Any replica accepts requests. Each client has its own order of preference and stays with the
-first available node. So it reads its own writes, and all partitions share messages (`rpc/routing.py`). A read returns
-all siblings of a key (`siblings.py`). A record contains each value and a context that replaces it. `get` returns one
+first available node. So it reads its own writes, and all partitions share messages (`routes/routing.py`). A read
+returns all siblings of a key. A record contains each value and a context that replaces it. `get` returns one
 value, which a resolver chooses, or raises ConflictError. Reads do not store the resolved value; `update` does. A delete
 without a context reads the key first, because it replaces only what was read.
 
-Other features build on this path:
+The packages have an order. Each imports only those above it in this list, and its docstring lists its modules:
 
-    CRDT values     `aio/crdt_values.py`. Updates are commands of their own. Reads merge a key's siblings to one value.
-    sessions        `rpc/session_state.py`. They track their reads and writes. Their batches name the state that a
-                    replica must have reached, and reject responses with less.
-    watches         `aio/watch.py`, `rpc/long_polls.py`. A node may hold the poll of a partition for a minute. That
-                    counts neither as silence nor towards the in-flight limit.
-    consumer groups `aio/group_watch.py`. Consumers share the partitions by leases.
-    snapshot reads  With `as_of`, all batches of a request have one timestamp, so all partitions return one snapshot.
-    transactions    `transactions/`. Writes stay in the client until the commit.
-    locks           `recipes/lock.py`. A lock is a key that expires.
-    documents       `aio/documents.py`. Indexes (`index_format.py`) are updated in transactions. `document_schema.py`
-                    turns arguments into a query, and `document_query.py` chooses its indexes.
-    parameters      `aio/parameters.py`. Workers add to an array by edits.
-    tables          `arrow/` reads and writes spaces as tables, for the synchronous client only.
-
-Both clients share `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`,
-`deadlines.py`, `times.py` and `argument_checks.py` (arguments); `records.py`, `results.py` and `key_replicas.py`
-(results); and `method_hints.py`.
-`crdt_rows.py` decodes and updates stored CRDT states. `round_trip.py` checks that a typed value reads back unchanged.
-`resolvers.py` accepts both forms of a resolver, and `convergence.py` waits until replicas agree.
-`cluster_view.py` combines the status reports of all nodes, and `request_rates.py` their counters, for the command line
-and the console.
+    basics/        deadlines, background tasks, and checks of numbers
+    values/        codecs, records and results
+    routes/        where a request goes
+    arguments/     URLs, keys, times and options
+    rpc/           the path above
+    status/        the state of a whole cluster
+    transactions/  writes stay in the client until the commit
+    aio/           the calls on keys: reads, writes, scans, CRDT values, transactions and watches
+    foundation/    the interface of `kvstore.layers`, which has its place here: documents, queues, locks and so on
+    backup/        backups and restores
+    api/           `AsyncClient` and `AsyncSpace`, which offer all of that
+    sync/          the blocking client, mostly generated
+    arrow/         spaces as tables, for the blocking client only
 
 Modules are imported on first use; grpcio is imported only if `KVSTORE_GRPC` selects it.
 """
 
-lazy from kvstore.client.aio.client import AsyncClient
-lazy from kvstore.client.deadlines import timeout
-lazy from kvstore.client.discovery import discover
+lazy from kvstore.client.api.client import AsyncClient
+lazy from kvstore.client.basics.deadlines import timeout
+lazy from kvstore.client.routes.discovery import discover
 lazy from kvstore.client.sync.client import Client, connect
 
 __all__ = ["AsyncClient", "Client", "connect", "discover", "timeout"]

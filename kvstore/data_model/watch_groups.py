@@ -1,4 +1,4 @@
-"""The keyspace in which consumer groups keep their state (`client/aio/group_leases.py`), and the forms of its rows."""
+"""The keyspace in which consumer groups keep their state (`kvstore/layers/groups`), and the forms of its rows."""
 
 import re
 from collections.abc import Iterable

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import tomlkit
 
-from kvstore.client.config import config_path, read_config_file
+from kvstore.client.arguments.config import config_path, read_config_file
 from kvstore.core.errors import ConfigError
 from kvstore.deploy.host.layout import CA_FILE, PASSWORD_FILE
 

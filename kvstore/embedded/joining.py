@@ -10,7 +10,7 @@ import re
 import secrets
 from typing import TYPE_CHECKING
 
-from kvstore.client.config import KEYSPACE_DEFAULT, ParsedUrl, parse_url
+from kvstore.client.arguments.config import KEYSPACE_DEFAULT, ParsedUrl, parse_url
 from kvstore.client.rpc.grpc_transport import OPTIONS, call_error
 from kvstore.core.errors import (
     InvalidRequest,

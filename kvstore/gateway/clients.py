@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.view import view_of
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import Corruption, KvError, NotConnected, Overloaded, QuorumNotMet, QuorumUnreachable
 from kvstore.gateway.commit_delay import CommitDelay

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from typing import Final
 
-from kvstore.client.results import ConsumerGroup
+from kvstore.client.values.results import ConsumerGroup
 from kvstore.core.errors import KvError
 from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.gateway.clients import LocalClients

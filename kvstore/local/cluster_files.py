@@ -7,8 +7,8 @@
     RUNTIME/NAME.json                       registration until `down`, read by clients and `kvstore local`
     STATE/NAME.json                         registration of a cluster whose data is kept, running or not
 
-RUNTIME and the format of a registration are defined by the client (kvstore/client/discovery.py); its `pid` is 0 when no
-node runs. STATE is $XDG_STATE_HOME/kvstore/local or ~/.local/state/kvstore/local.
+RUNTIME and the format of a registration are defined by the client (kvstore/client/routes/discovery.py); its `pid`
+is 0 when no node runs. STATE is $XDG_STATE_HOME/kvstore/local or ~/.local/state/kvstore/local.
 """
 
 import fcntl
@@ -26,7 +26,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from kvstore.client.discovery import RunningCluster, registration_folder
+from kvstore.client.routes.discovery import RunningCluster, registration_folder
 from kvstore.core.errors import ConfigError, ForeignData, InvalidRequest, VersionSkew
 from kvstore.local.ports import free_ports
 from kvstore.local.process import Process

@@ -140,7 +140,7 @@ def _has_nodes_of(record: ClusterRecord, topology: Topology) -> bool:
 
 def _has_port_conflict(topology: Topology) -> bool:
     """Return whether another cluster has base ports of this one. Even one that is down needs them to restart."""
-    from kvstore.client.config import parse_url  # loads protobuf, which `local ls` does not need
+    from kvstore.client.arguments.config import parse_url  # loads protobuf, which `local ls` does not need
 
     taken = {address for cluster in list_clusters() for address in parse_url(cluster.url).endpoints}
     return any(f"{HOST}:{topology.ports.client + i}" in taken for i in range(1, len(topology.nodes) + 1))

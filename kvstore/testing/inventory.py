@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from kvstore.client.config import KEYSPACE_DEFAULT
+from kvstore.client.arguments.config import KEYSPACE_DEFAULT
 from kvstore.client.sync.client import Client
 
 

@@ -16,10 +16,10 @@ from weakref import WeakSet
 
 from google.protobuf.message import Message
 
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.config import KEYSPACE_DEFAULT
-from kvstore.client.deadlines import Duration, seconds_of
-from kvstore.client.options import ReplicationMode
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.config import KEYSPACE_DEFAULT
+from kvstore.client.arguments.options import ReplicationMode
+from kvstore.client.basics.deadlines import Duration, seconds_of
 from kvstore.client.rpc.grpc_transport import WELCOME_TIMEOUT_S, GrpcTransport
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Listener, Transport
@@ -280,7 +280,7 @@ class _SelfClosingRuntime(ClientRuntime):
     def _start(self) -> None:
         super()._start()
         closing = asyncio.Event()
-        self.before_close[closing.set] = None
+        self.tasks.add_release(closing.set)
         self._closer = self.loop.create_task(self._close_when_cancelled(closing))
 
     async def _close_when_cancelled(self, closing: asyncio.Event) -> None:

@@ -18,7 +18,7 @@ from math import ceil, inf
 from types import FrameType
 from typing import Any, NoReturn
 
-from kvstore.client.deadlines import Clocks, clocks
+from kvstore.client.basics.deadlines import Clocks, clocks
 from kvstore.core.errors import ClientClosed
 from kvstore.faults.units import SECOND, Micros
 from kvstore.sim.scheduler import Scheduler, SimClock

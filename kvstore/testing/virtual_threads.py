@@ -26,7 +26,7 @@ from typing import Any, Final
 
 from pytest import MonkeyPatch
 
-from kvstore.client.deadlines import clocks
+from kvstore.client.basics.deadlines import clocks
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Stuck
 from kvstore.testing.frames import application_line, is_application, is_installed, package_of, stack_of
 from kvstore.testing.threads import SimThread

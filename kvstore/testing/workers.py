@@ -13,14 +13,14 @@ from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.client.recipes.acquisition import Acquisition
-from kvstore.client.recipes.lock import AsyncLock
 from kvstore.client.rpc.runtime import ClientRuntime, never_finalize
+from kvstore.layers.coordination.acquisition import Acquisition
+from kvstore.layers.coordination.lock import AsyncLock
 
 if TYPE_CHECKING:
     from pytest import MonkeyPatch
 
-_SHARED_MODULES: Final = ("kvstore.client.rpc.", "kvstore.client.recipes.mirror", "kvstore.testing.sim_transport")
+_SHARED_MODULES: Final = ("kvstore.client.rpc.", "kvstore.layers.mirrors.mirror", "kvstore.testing.sim_transport")
 """Their tasks serve all users of a client, whichever one has started them."""
 STEPS_AFTER_DEATH_MAX: Final = 1_000
 """A task that survives this many cancellations catches them in a loop. It never runs again."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.client.config import read_config_file
+from kvstore.client.arguments.config import read_config_file
 from kvstore.transport.credentials import read_password
 from tests.support.cli.fake_client import CommandLine
 

@@ -9,7 +9,7 @@ import kvstore
 from kvstore.cli.connection import connect
 from kvstore.cli.global_options import GlobalOptions
 from kvstore.client.aio.view import view_of
-from kvstore.client.config import configured_target
+from kvstore.client.arguments.config import configured_target
 from tests.support.cli.fake_shell import ShellDriver
 from tests.support.cli.real_client import command_line_on
 

@@ -84,7 +84,7 @@ from kvstore.cli import main
 sys.argv[1:] = {line.split()} + ["--help"]
 assert main() == 0 and not gc.isenabled()
 import kvstore.client.rpc.framed_transport, kvstore.client.sync.client
-assert not {{"kvstore.cli.verbs.local", "kvstore.node", "kvstore.client.recipes.queue"}} & sys.modules.keys()
+assert not {{"kvstore.cli.verbs.local", "kvstore.node", "kvstore.layers.queues.queue"}} & sys.modules.keys()
 print(*sys.modules)
 """
     assert "asyncio" in loaded(script)

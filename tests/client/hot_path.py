@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
 from kvstore.data_model.commands import TimestampRun, decode_batch, encode
 from kvstore.v1 import kv_pb2 as pb

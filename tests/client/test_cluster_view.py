@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from kvstore.client.cluster_view import CLUSTER, combine_reports
+from kvstore.client.status.cluster_view import CLUSTER, combine_reports
 from tests.support.cli.fake_client import NODES, report
 
 

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client import codecs
+from kvstore.client.values import codecs
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.testing import SimCluster
 

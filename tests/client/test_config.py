@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client
-from kvstore.client.config import config_path, configured_target, read_config_file
-from kvstore.client.options import Acks, Consistency, Quorum
+from kvstore.client.arguments.config import config_path, configured_target, read_config_file
+from kvstore.client.arguments.options import Acks, Consistency, Quorum
 from kvstore.core.errors import ConfigError, InvalidRequest, WrongCluster
 
 

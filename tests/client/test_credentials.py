@@ -6,7 +6,7 @@ import pytest
 
 from kvstore import AsyncClient
 from kvstore.access.tokens import RANDOM_BYTES, format_token
-from kvstore.client.config import configured_target, parse_url
+from kvstore.client.arguments.config import configured_target, parse_url
 from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.transport.credentials import Authorization, ClientCredentials
 

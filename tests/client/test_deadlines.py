@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from kvstore.client.deadlines import MACHINE, block_deadline, timeout
+from kvstore.client.basics.deadlines import MACHINE, block_deadline, timeout
 from kvstore.core.errors import InvalidRequest
 
 

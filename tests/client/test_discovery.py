@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.config import ParsedUrl
-from kvstore.client.discovery import RunningCluster, discover, is_alive, registered, registration_folder
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.config import ParsedUrl
+from kvstore.client.routes.discovery import RunningCluster, discover, is_alive, registered, registration_folder
 from kvstore.core.errors import NotConnected, WrongCluster
 from tests.support.client.fake_cluster import CLUSTER, TIMELINE, FakeCluster
 from tests.support.client.virtual_client import client_of

@@ -6,8 +6,8 @@ import gc
 import pytest
 
 from kvstore import independent
+from kvstore.client.routes.routing import ClusterMap
 from kvstore.client.rpc.batching import READ_BATCHERS_MAX, Batcher
-from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.write_requests import SingleWrites
 from kvstore.core.errors import KvError, PermissionDenied, PreconditionFailed, TransactionExpired
 from kvstore.testing import SimCluster

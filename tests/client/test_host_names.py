@@ -6,7 +6,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from kvstore.client.aio import client
+from kvstore.client.api import client
 from kvstore.client.sync.loop_thread import fast_loop
 from kvstore.core.errors import NotConnected
 from kvstore.system import host_names

@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore import errors
-from kvstore.client.options import Options
-from kvstore.client.records import WRITE_ACKS
+from kvstore.client.arguments.options import Options
+from kvstore.client.values.records import WRITE_ACKS
 from kvstore.testing import SimCluster
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from kvstore.client.keys import encode_key, stored_key, version_of, write_condition_of
-from kvstore.client.records import Record
-from kvstore.client.rpc.routing import Route
+from kvstore.client.arguments.keys import encode_key, stored_key, version_of, write_condition_of
+from kvstore.client.routes.routing import Route
+from kvstore.client.values.records import Record
 from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import EmptyKey, InvalidRequest, KeyTooLarge, WrongTimeline

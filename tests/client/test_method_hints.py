@@ -3,7 +3,7 @@
 import pytest
 
 import kvstore
-from kvstore.client.method_hints import METHODS
+from kvstore.client.basics.method_hints import METHODS
 
 SPACES = [kvstore.Client, kvstore.AsyncClient, kvstore.Transaction, kvstore.AsyncTransaction]
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import kvstore
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import CodecError, ConfigError, InvalidRequest, KvError, NotConnected
 from kvstore.testing import SimCluster

@@ -8,8 +8,7 @@ from typing import get_args
 
 import pytest
 
-from kvstore.client.deadlines import seconds_of
-from kvstore.client.options import (
+from kvstore.client.arguments.options import (
     Acks,
     AcksLevel,
     Consistency,
@@ -20,9 +19,10 @@ from kvstore.client.options import (
     acks_of,
     consistency_of,
 )
-from kvstore.client.records import KeyspaceInfo
-from kvstore.client.rpc.request_modes import ReadMode
+from kvstore.client.basics.deadlines import seconds_of
+from kvstore.client.routes.request_modes import ReadMode
 from kvstore.client.sync.client import Client, connect
+from kvstore.client.values.records import KeyspaceInfo
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMode, WrongTimeline

@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from kvstore import codecs
-from kvstore.client import added_siblings
+from kvstore.client.values import added_siblings
 from kvstore.errors import InvalidRequest, KvError, SiblingsExceeded
 from kvstore.testing import SimCluster
 

@@ -6,9 +6,9 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
-from kvstore.client.deadlines import Clocks, clocks
-from kvstore.client.records import Record
-from kvstore.client.times import AsOf, snapshot_time_of
+from kvstore.client.arguments.times import AsOf, snapshot_time_of
+from kvstore.client.basics.deadlines import Clocks, clocks
+from kvstore.client.values.records import Record
 from kvstore.clocks.hybrid_clock import Timestamp, timestamp_at
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import InvalidRequest

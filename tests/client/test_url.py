@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvstore.client.config import parse_url
-from kvstore.client.options import Acks, Consistency, Options, Quorum
+from kvstore.client.arguments.config import parse_url
+from kvstore.client.arguments.options import Acks, Consistency, Options, Quorum
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest
 from kvstore.tls.certificates import TlsFiles
 

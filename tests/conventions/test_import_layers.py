@@ -1,7 +1,8 @@
 """The import rules: a package imports only itself and lower layers, and only a few packages may do I/O.
 
 LAYERS is the drawing in kvstore/__init__.py. A module belongs to the innermost package listed there; the package
-`kvstore` itself contains only `__init__` and `__main__`. `test_node_order.py` has the order inside the node.
+`kvstore` itself contains only `__init__` and `__main__`. `test_node_order.py` and `test_client_order.py` have the orders
+inside the node and the client.
 """
 
 import os
@@ -64,6 +65,7 @@ IO_MODULES = frozenset(
 )
 ALLOWED_TYPES = ("random.Random",)  # the type may be imported for annotations; the generator is passed as an argument
 
+CLIENT_LAYERS = "kvstore.layers"  # has its place inside the order of the client
 GENERATED = "kvstore.v1"
 # packages that may import the generated code
 USES_PROTOBUF = ("kvstore.wire", "kvstore.server", "kvstore.client", "kvstore.gateway")
@@ -86,6 +88,8 @@ def package_of(module: str) -> str | None:
     """Return the innermost listed package of a module, or None for generated and third-party code."""
     if is_in(module, (GENERATED,)):
         return None
+    if is_in(module, (CLIENT_LAYERS,)):
+        return "kvstore.client"
     parts = module.split(".")
     names = (".".join(parts[:n]) for n in range(len(parts), 0, -1))
     return next((name for name in names if name in LAYER_OF), None)
@@ -196,7 +200,7 @@ def test_the_replication_protocols_know_only_the_messages_of_transactions():
 def test_every_package_has_a_layer() -> None:
     """A package that is not listed would belong to `kvstore` in a top layer, where every import is allowed."""
     packages = {f"kvstore.{path.parent.name}" for path in (ROOT / "kvstore").glob("*/__init__.py")}
-    assert packages - {GENERATED} <= set(LAYER_OF)
+    assert packages - {GENERATED, CLIENT_LAYERS} <= set(LAYER_OF)
 
 
 VIOLATIONS = [

@@ -5,11 +5,11 @@ from math import inf, nan
 
 import pytest
 
-from kvstore.client.parameter_blocks import AMOUNT_MAX
 from kvstore.core.errors import InvalidRequest, NotANumber, NumberOutOfRange, ValueTooLarge, WrongType
 from kvstore.data_model import edits, typed_values
 from kvstore.data_model.edits import AddVector
 from kvstore.data_model.vectors import LENGTH_MAX, WORKERS_MAX, vector_of
+from kvstore.layers.parameters.blocks import AMOUNT_MAX
 from kvstore.node.leader.state.edit_commands import ENTRY_BYTES_MAX
 
 FLOAT32_MAX = (2 - 2**-23) * 2.0**127

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvstore.client.config import config_path, configured_target
+from kvstore.client.arguments.config import config_path, configured_target
 from kvstore.core.errors import ConfigError, Unavailable
 from kvstore.deploy import live_cluster
 from kvstore.deploy.host_folder import HostFolder

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import kvstore
-from kvstore.client import codecs
 from kvstore.client.sync.plain_calls import NOT_BEGUN
+from kvstore.client.values import codecs
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, EmptyKey, UnknownKeyspace
 from kvstore.core.ids import PartitionId
 from kvstore.embedded.database import Database, EmbeddedTransport

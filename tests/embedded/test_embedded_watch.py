@@ -5,9 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 import kvstore
-from kvstore.client.results import EventKind
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.space import Space
+from kvstore.client.values.results import EventKind
 from kvstore.core.errors import InvalidRequest
 
 MODES = ("leader", "leaderless", "multileader")

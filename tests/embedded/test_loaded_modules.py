@@ -13,9 +13,9 @@ print(*sys.modules)
 """
 LIBRARIES = {"grpc", "h2", "hpack", "aiohttp", "rich", "sqlite3"}
 PACKAGES = {"cli", "gateway", "local", "sim", "server.grpc_api", "server.sessions", "embedded.joining"}
-RECIPES = {f"client.recipes.{name}" for name in ("lock", "lease", "election", "queue", "mirror")}
+LAYERS = {f"layers.{name}" for name in ("coordination", "documents", "mirrors", "parameters", "queues")}
 
 
 def test_a_database_loads_neither_grpc_nor_gateways(tmp_path):
     loaded = set(subprocess.check_output([sys.executable, "-c", PROGRAM, tmp_path], text=True).split())
-    assert loaded & (LIBRARIES | {f"kvstore.{name}" for name in PACKAGES | RECIPES}) == set()
+    assert loaded & (LIBRARIES | {f"kvstore.{name}" for name in PACKAGES | LAYERS}) == set()

@@ -2,9 +2,9 @@
 
 from unittest.mock import AsyncMock
 
-from kvstore.client.aio import group_lag
 from kvstore.errors import NoLeader
 from kvstore.gateway import group_monitor
+from kvstore.layers.groups import group_lag
 from tests.support.gateway.api_client import api_of
 from tests.support.server.real_nodes import running_cluster, until
 

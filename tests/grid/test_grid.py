@@ -10,7 +10,7 @@ from itertools import cycle
 
 import pytest
 
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.space import AsyncSpace
 from kvstore.client.sync.space import Space
 from kvstore.testing import SimCluster
 from tests.support.grid.cell import Cell

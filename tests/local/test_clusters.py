@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kvstore.client.discovery import RunningCluster, discover
+from kvstore.client.routes.discovery import RunningCluster, discover
 from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, NotReady
 from kvstore.local import cluster_files
 from kvstore.local.cluster import ProcessCluster

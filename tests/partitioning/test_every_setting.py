@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from kvstore.client.results import settings_of
+from kvstore.client.values.results import settings_of
 from kvstore.core.ids import KeyspaceId, PartitionId
 from kvstore.gateway.http import keyspaces as http
 from kvstore.partitioning.keyspaces import PUBLIC_SETTINGS, Keyspace, Partition, Settings

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from kvstore.client.cluster_view import combine_reports
+from kvstore.client.status.cluster_view import combine_reports
 from kvstore.errors import KvError
 from kvstore.partitioning.keyspaces import MODES
 from kvstore.partitioning.nodes import NodeInfo

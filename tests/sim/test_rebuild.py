@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client.cluster_view import combine_reports
+from kvstore.client.status.cluster_view import combine_reports
 from kvstore.core.errors import KvError, QuorumUnreachable
 from kvstore.faults import Partition, SlowDisk
 from kvstore.node.feeds import feed_delivery

@@ -1,6 +1,6 @@
 """Clients on one side of a network partition of real nodes."""
 
-from kvstore.client.aio.client import create_transport
+from kvstore.client.api.client import create_transport
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster

@@ -18,7 +18,7 @@ import pytest
 from chaos.mixed_versions.processes import mixed_cluster
 from chaos.mixed_versions.revisions import LAST_RELEASE, has_revision
 from kvstore import AsyncClient
-from kvstore.client.aio.client import create_transport
+from kvstore.client.api.client import create_transport
 from kvstore.errors import KvError
 from kvstore.local.topology import Topology
 from kvstore.testing import LocalCluster

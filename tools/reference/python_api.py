@@ -32,12 +32,12 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 ALIASES = {
     "client.aio.edits": "Data ExpiryCondition Timeout",
     "client.backup.results": "Location ProgressCallback",
-    "client.deadlines": "Duration",
-    "client.keys": "Key Token",
-    "client.options": "AcksLevel ConflictHandling ConflictResolution ConsistencyLevel ReplicaCount "
+    "client.basics.deadlines": "Duration",
+    "client.arguments.keys": "Key Token",
+    "client.arguments.options": "AcksLevel ConflictHandling ConflictResolution ConsistencyLevel ReplicaCount "
     "ReplicationMode ReplicationTopology RightName TransactionLevel TransactionStrategy Undecodable",
     "client.rpc.read_requests": "OperationReference",
-    "client.times": "AsOf Ttl",
+    "client.arguments.times": "AsOf Ttl",
     "crdt.updates": "Element Scalar",
     "crdt.merge_functions.functions": "Merge",
     "data_model.vectors": "Dtype",
@@ -46,7 +46,7 @@ ALIASES = {
 }
 """The type aliases of signatures, by their modules."""
 REPORTS = {
-    "client.discovery": "RunningCluster",
+    "client.routes.discovery": "RunningCluster",
     "client.transactions.read_write_set": "Remaining",
     "access.reports": "AccessReport Identity TokenInfo UserInfo",
     "access.state": "UserLimits",
@@ -105,7 +105,8 @@ def _plain(annotation: str) -> str:
 
 def _with_results(roots: list[type]) -> list[type]:
     """Return these classes, and all classes of the client that their methods and fields lead to."""
-    known = {kind.__name__: kind for package in (kvstore.client, kvstore.client.sync) for kind in _defined_in(package)}
+    packages = [import_module(f"kvstore.client.{name}") for name in ("values", "arguments", "sync")]
+    known = {kind.__name__: kind for package in packages for kind in _defined_in(package)}
     found = list(dict.fromkeys(roots))
     for kind in found:
         annotations = [ast.unparse(method.returns) for method in _methods(kind, found)]

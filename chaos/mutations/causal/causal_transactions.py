@@ -1,8 +1,8 @@
 """Rules of causal transactions in multileader mode."""
 
 from chaos.mutations.patching import Break, Rule, combine, do_nothing, replace_with, return_false, return_true
+from kvstore.client.routes.session_state import SessionTracker
 from kvstore.client.rpc.connection_pool import ConnectionPool
-from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.transactions import causal
 from kvstore.client.transactions.causal import CausalAttempt
 from kvstore.client.transactions.causal_requests import CommitsCall

@@ -6,13 +6,14 @@ from typing import Any
 from chaos.checkers.locks import Resource
 from chaos.mutations.patching import Rule, replace_with, return_false, return_true, wrap_with
 from chaos.workloads.lock import LOCK
-from kvstore.client.aio import data_space, group_watch
-from kvstore.client.keys import WriteCondition
-from kvstore.client.recipes.renewal import Renewal
-from kvstore.client.rpc import session_state
+from kvstore.client.aio import data_space
+from kvstore.client.arguments.keys import WriteCondition
+from kvstore.client.foundation.renewal import Renewal
+from kvstore.client.routes import session_state
 from kvstore.clocks.causality import Context
 from kvstore.clocks.session_token import LOG
 from kvstore.data_model.log_entries import Entry
+from kvstore.layers.groups import group_watch
 from kvstore.node.feeds.leader_feed import CountedChanges, LogFeed
 from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leader.serving.reads import LeaderPartitionReads

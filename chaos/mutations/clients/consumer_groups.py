@@ -4,11 +4,11 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.aio import group_watch
-from kvstore.client.aio.group_progress import GroupProgress
-from kvstore.client.aio.group_watch import AsyncGroupWatch
 from kvstore.client.backup import predecessor
 from kvstore.data_model.change_feed import Source
+from kvstore.layers.groups import group_watch
+from kvstore.layers.groups.group_progress import GroupProgress
+from kvstore.layers.groups.group_watch import AsyncGroupWatch
 from kvstore.node.feeds import group_holds
 from kvstore.node.leader.group.shared_group import SharedGroup
 

@@ -7,10 +7,14 @@ from typing import Any
 from msgspec import structs
 
 from chaos.mutations.patching import Rule, replace_with, return_true, wrap_with
-from kvstore.client import document_format, document_pages, document_query, index_format
-from kvstore.client.aio import document_entries, document_indexes, document_search, documents
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.view import view_of
+from kvstore.layers.documents import document_format, documents, index_format
+from kvstore.layers.documents import entries as document_entries
+from kvstore.layers.documents import indexes as document_indexes
+from kvstore.layers.documents import pages as document_pages
+from kvstore.layers.documents import query as document_query
+from kvstore.layers.documents import search as document_search
 
 
 def _as_for_reads(read_catalog: Callable[..., Any]) -> Callable[..., Any]:

@@ -5,9 +5,9 @@ from collections.abc import Callable, Collection, Sequence
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, combine, replace_with, wrap_with
-from kvstore.client.aio import group_subscription
-from kvstore.client.rpc import routing
+from kvstore.client.routes import routing
 from kvstore.data_model.change_feed import Cursor
+from kvstore.layers.groups import group_subscription
 from kvstore.node.metadata.commands import keyspaces
 from kvstore.node.upkeep.size_reading import SizeReading
 from kvstore.partitioning import hashing

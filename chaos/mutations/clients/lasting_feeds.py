@@ -5,15 +5,15 @@ from functools import partial
 from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
-from kvstore.client.aio.group_leases import PartitionAssignment
-from kvstore.client.recipes import mirror
-from kvstore.client.recipes.mirror_state import MirrorState
 from kvstore.clocks.encoding import decode_context
 from kvstore.core.format_levels import COPIED_LOSERS, SERVED_LEVEL
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.data_model.change_feed import Sources
 from kvstore.data_model.merged_feeds import MergedFeeds
 from kvstore.data_model.seen_writes import RecentWrites, SeenWrites
+from kvstore.layers.groups.group_leases import PartitionAssignment
+from kvstore.layers.mirrors import mirror
+from kvstore.layers.mirrors.mirror_state import MirrorState
 from kvstore.node.causal.reader_hold import ReaderHold
 from kvstore.node.feeds import feed_copy
 from kvstore.node.feeds.feed_copy import FeedCopies

@@ -7,9 +7,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.aio import parameters
-from kvstore.client.aio.parameters import StoredParameters
 from kvstore.data_model import edits
+from kvstore.layers.parameters import parameters
+from kvstore.layers.parameters.parameters import StoredParameters
 
 
 def _without_clock(add_vector: Callable[..., Any]) -> Callable[..., Any]:

@@ -5,13 +5,14 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, combine, replace_with, wrap_with
 from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.recipes import dead_letters, queue, renewal
-from kvstore.client.recipes.dead_notes import DEAD, DeadNotes, _encode_note
-from kvstore.client.recipes.election import AsyncElection
-from kvstore.client.recipes.held_job import HeldJob
-from kvstore.client.recipes.job_store import TIMESTAMPS_PER_S, Claim, JobEntry, JobStore
-from kvstore.client.recipes.mirror_state import MirrorState
+from kvstore.client.foundation import renewal
 from kvstore.client.transactions.requests import TransactionEnd
+from kvstore.layers.coordination.election import AsyncElection
+from kvstore.layers.mirrors.mirror_state import MirrorState
+from kvstore.layers.queues import dead_letters, queue
+from kvstore.layers.queues.dead_notes import DEAD, DeadNotes, _encode_note
+from kvstore.layers.queues.held_job import HeldJob
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobEntry, JobStore
 
 Method = Callable[..., Any]
 

@@ -5,8 +5,8 @@ from functools import partial
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.aio.group_leases import PartitionAssignment
 from kvstore.data_model.change_feed import Cursor
+from kvstore.layers.groups.group_leases import PartitionAssignment
 from kvstore.node.feeds.causal_feeds import CausalFeed
 from kvstore.node.feeds.split_feeds import FeedDivision
 

@@ -5,7 +5,7 @@ from math import inf
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.recipes import lock_turn
+from kvstore.layers.coordination import lock_turn
 from kvstore.node.leader.group.apply_budget import ApplyBudget, may_take_long
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators

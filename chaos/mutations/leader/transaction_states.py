@@ -1,8 +1,8 @@
 """Rules for limits, expiries and lock objects, which only tests reach."""
 
 from chaos.mutations.patching import Rule, replace_with, return_false
-from kvstore.client.recipes.acquisition import Acquisition
 from kvstore.client.transactions.read_write_set import ReadWriteSet
+from kvstore.layers.coordination.acquisition import Acquisition
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 
 RULES = (

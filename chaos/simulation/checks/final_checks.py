@@ -19,7 +19,7 @@ from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.checks.split_invariants import NOTHING_LEFT
 from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.traffic import Traffic
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.space import AsyncSpace
 from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId

@@ -17,7 +17,7 @@ from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.config.run_config import RunConfig
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import MergedValues
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.space import AsyncSpace
 from kvstore.clocks.causality import Versions
 from kvstore.clocks.encoding import decode, encode, may_expire
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of

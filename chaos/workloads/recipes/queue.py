@@ -23,9 +23,9 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, final_reads, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.client.recipes.job import AsyncJob
-from kvstore.client.recipes.queue import AsyncQueue
 from kvstore.core.errors import LockLost
+from kvstore.layers.queues.job import AsyncJob
+from kvstore.layers.queues.queue import AsyncQueue
 
 NOT_LOST: Final = "no job is lost"
 ONCE: Final = "a job takes effect once"

@@ -20,7 +20,7 @@ from kvstore.cli.execute import FAILED, INTERRUPTED
 from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.plan_view import Bar, Progress, progress_display
 from kvstore.cli.results import CliResult
-from kvstore.client.options import ReplicationMode
+from kvstore.client.arguments.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, PermissionDenied
 

@@ -17,11 +17,11 @@ from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.cli.verbs.import_keys import BATCH_BYTES, BATCH_KEYS
 from kvstore.client.aio.view import view_of
-from kvstore.client.deadlines import clocks
-from kvstore.client.records import Record
-from kvstore.client.results import Event, EventKind
+from kvstore.client.basics.deadlines import clocks
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
+from kvstore.client.values.records import Record
+from kvstore.client.values.results import Event, EventKind
 from kvstore.core.errors import FeedCompacted, KvError
 from kvstore.data_model.change_feed import Cursor
 

@@ -6,7 +6,7 @@ the copy. So reads use a session with the positions of the watch.
 
 from collections import defaultdict
 
-from kvstore.client.results import Event
+from kvstore.client.values.results import Event
 from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.session_token import SessionState
 from kvstore.core.ids import PartitionId

@@ -13,8 +13,8 @@ from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.copying.copier import Copier
 from kvstore.cli.error_messages import describe_error, remedy_for
 from kvstore.client.backup.copies import check_replaceable, find_write_after, replace_by_copy, set_fence
-from kvstore.client.records import KeyspaceInfo
-from kvstore.client.results import settings_of
+from kvstore.client.values.records import KeyspaceInfo
+from kvstore.client.values.results import settings_of
 from kvstore.core.errors import KvError
 from kvstore.core.text_format import format_names
 from kvstore.partitioning.keyspaces import PUBLIC_SETTINGS

@@ -28,9 +28,9 @@ from kvstore.cli.file_formats.pairs import (
     quoted_names,
 )
 from kvstore.cli.formats import json_bytes
-from kvstore.client import codecs
-from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import rows_of
+from kvstore.client.basics.extras import require
+from kvstore.client.values import codecs
 
 pa = require("pyarrow")
 pq = require("pyarrow.parquet")

@@ -3,10 +3,10 @@
 from typing import Any
 
 from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.keys import Token, context_of, is_newer_than, version_of
-from kvstore.client.records import Receipt, Record
-from kvstore.client.rpc.routing import Route
-from kvstore.client.siblings import record_of
+from kvstore.client.arguments.keys import Token, context_of, is_newer_than, version_of
+from kvstore.client.arguments.siblings import record_of
+from kvstore.client.routes.routing import Route
+from kvstore.client.values.records import Receipt, Record
 from kvstore.clocks.causality import Versions
 from kvstore.clocks.versions import CausalVersion
 from kvstore.core.errors import CodecError, PreconditionFailed

@@ -2,16 +2,16 @@
 
 from datetime import UTC, datetime
 
-from kvstore.client import codecs
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.view import ViewHolder
-from kvstore.client.argument_checks import check_limit
-from kvstore.client.deadlines import Duration, clocks
-from kvstore.client.keys import encode_key_part
-from kvstore.client.records import Written, expiry_time
-from kvstore.client.results import LostCount, LostValue, LostValues, LostVersion, time_of_timestamp
+from kvstore.client.arguments.keys import encode_key_part
+from kvstore.client.basics.argument_checks import check_limit
+from kvstore.client.basics.deadlines import Duration, clocks
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.read_requests import OperationReference, operation_of
+from kvstore.client.values import codecs
+from kvstore.client.values.records import Written, expiry_time
+from kvstore.client.values.results import LostCount, LostValue, LostValues, LostVersion, time_of_timestamp
 from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
 from kvstore.core.ids import OperationId
 from kvstore.v1 import admin_pb2 as pb

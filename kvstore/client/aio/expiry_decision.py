@@ -3,10 +3,10 @@
 from typing import Any
 
 from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.deadlines import clocks
-from kvstore.client.records import conflict_error
-from kvstore.client.rpc.routing import Route
-from kvstore.client.siblings import found, is_present
+from kvstore.client.arguments.siblings import found, is_present
+from kvstore.client.basics.deadlines import clocks
+from kvstore.client.routes.routing import Route
+from kvstore.client.values.records import conflict_error
 from kvstore.clocks.causality import Versions
 from kvstore.core.limits import RECORD_BYTES_MAX
 from kvstore.data_model.edits import Edited, EditResult, Expire, apply_edit

@@ -8,10 +8,10 @@ from typing import Final
 
 from kvstore.client.aio.transaction import LOCKS_AFTER_CONFLICTS, AsyncTransaction, begin_attempt, retry_delay_s
 from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.keys import Key
-from kvstore.client.options import Acks, AcksLevel, TransactionStrategy
-from kvstore.client.rpc.routing import Route
-from kvstore.client.times import Ttl
+from kvstore.client.arguments.keys import Key
+from kvstore.client.arguments.options import Acks, AcksLevel, TransactionStrategy
+from kvstore.client.arguments.times import Ttl
+from kvstore.client.routes.routing import Route
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt
 from kvstore.core.errors import InvalidRequest, TransactionConflict, TransactionExpired
 

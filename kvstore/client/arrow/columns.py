@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import inspect
 
-from kvstore.client import codecs
-from kvstore.client.arrow import require
-from kvstore.client.pydantic_models import with_model_fields
+from kvstore.client.basics.extras import require
+from kvstore.client.values import codecs
+from kvstore.client.values.pydantic_models import with_model_fields
 from kvstore.core.errors import CodecError, InvalidRequest
 
 pa: Final = require("pyarrow")

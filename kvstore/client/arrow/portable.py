@@ -6,9 +6,9 @@ from functools import cache
 from typing import Any
 from uuid import uuid4
 
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import KeyspaceView, view_of
-from kvstore.client.config import ParsedUrl
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.arguments.config import ParsedUrl
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.space import Space
 from kvstore.core.errors import InvalidRequest

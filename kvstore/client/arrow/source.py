@@ -7,10 +7,10 @@ from typing import Any, Final
 import pyarrow as pa
 
 from kvstore.client.aio.view import view_of
-from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import Column, check_fields, columns_of, infer, type_of_codec
 from kvstore.client.arrow.partitions import ReadPlan, plan_read, read_chunks
 from kvstore.client.arrow.portable import PortableSpace
+from kvstore.client.basics.extras import require
 from kvstore.client.sync.space import Space
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError, InvalidRequest

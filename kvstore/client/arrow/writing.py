@@ -8,18 +8,18 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from kvstore.client import codecs
 from kvstore.client.aio.view import view_of
-from kvstore.client.arrow import require
+from kvstore.client.arguments.kept_expiry import keeps_expiry
+from kvstore.client.arguments.keys import encode_key
+from kvstore.client.arguments.times import Ttl, expires_ms_of
 from kvstore.client.arrow.columns import AS_JSON, VALUE, columns_of, fields_of, rows_of, type_of_codec
 from kvstore.client.arrow.portable import PortableSpace
-from kvstore.client.distinct_keys import DistinctKeys
-from kvstore.client.kept_expiry import keeps_expiry
-from kvstore.client.keys import encode_key
-from kvstore.client.pydantic_models import convert_model, has_dataclasses, validate_dataclasses
+from kvstore.client.basics.distinct_keys import DistinctKeys
+from kvstore.client.basics.extras import require
 from kvstore.client.sync.space import Space
-from kvstore.client.times import Ttl, expires_ms_of
 from kvstore.client.transactions.scopes import check_plain_call
+from kvstore.client.values import codecs
+from kvstore.client.values.pydantic_models import convert_model, has_dataclasses, validate_dataclasses
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.text_format import format_names
 

@@ -9,7 +9,7 @@ from collections import defaultdict
 from msgspec.structs import replace
 
 from kvstore.client.backup.pages import Row
-from kvstore.client.rpc.routing import Route
+from kvstore.client.routes.routing import Route
 from kvstore.clocks import causality, encoding
 from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR
 from kvstore.core.ids import PartitionId

@@ -5,16 +5,16 @@ from typing import Final
 
 import msgspec
 
+from kvstore.client.arguments.options import Acks
+from kvstore.client.arguments.times import is_far_ahead
 from kvstore.client.backup.calls import GRACE_S, Calls
 from kvstore.client.backup.manifest import Manifest
 from kvstore.client.backup.pages import Row
 from kvstore.client.backup.replay import expiry_of
-from kvstore.client.options import Acks
-from kvstore.client.records import WRITE_ACKS
+from kvstore.client.routes.request_modes import WriteMode
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.bulk import Bulk, WriteColumns
-from kvstore.client.rpc.request_modes import WriteMode
-from kvstore.client.rpc.routing import Route
-from kvstore.client.times import is_far_ahead
+from kvstore.client.values.records import WRITE_ACKS
 from kvstore.clocks import encoding
 from kvstore.clocks.causality import Versions
 from kvstore.core.errors import BackupError, KvError, PreconditionFailed, Unavailable

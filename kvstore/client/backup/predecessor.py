@@ -8,21 +8,21 @@ tokens (`server/admin/timestamp_floor.py`), except after a drop.
 from collections.abc import Collection
 from typing import Final
 
-from kvstore.client.aio.group_leases import (
+from kvstore.client.arguments.options import Options
+from kvstore.client.backup.calls import Calls, run_all
+from kvstore.client.backup.results import FailedStep
+from kvstore.client.routes.routing import Route
+from kvstore.clocks.hybrid_clock import timestamp_at
+from kvstore.core.errors import ClockTooFarAhead, KvError, UnknownKeyspace
+from kvstore.core.ids import Millis, PartitionId
+from kvstore.core.staged_names import final_name
+from kvstore.layers.groups.group_leases import (
     consumer_groups,
     create_state_keyspace,
     group_rows,
     keyspace_ids,
     store_group_starts,
 )
-from kvstore.client.backup.calls import Calls, run_all
-from kvstore.client.backup.results import FailedStep
-from kvstore.client.options import Options
-from kvstore.client.rpc.routing import Route
-from kvstore.clocks.hybrid_clock import timestamp_at
-from kvstore.core.errors import ClockTooFarAhead, KvError, UnknownKeyspace
-from kvstore.core.ids import Millis, PartitionId
-from kvstore.core.staged_names import final_name
 from kvstore.v1 import admin_pb2 as pb
 
 MARKS_AT_ONCE: Final = 32

@@ -16,7 +16,7 @@ from kvstore.client.backup.manifest import FILE_NAME
 from kvstore.client.backup.results import Location
 from kvstore.client.backup.retention import Reason, State, Stored
 from kvstore.client.backup.targets import Target, open_target
-from kvstore.client.deadlines import Duration, clocks, seconds_of
+from kvstore.client.basics.deadlines import Duration, clocks, seconds_of
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import BackupError
 from kvstore.core.ids import origin_of

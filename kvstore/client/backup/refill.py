@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Sequence
 from functools import reduce
 from typing import Final
 
+from kvstore.client.arguments.options import Options
 from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.intents import records_by_partition, with_actor
@@ -23,11 +24,10 @@ from kvstore.client.backup.pages import Row
 from kvstore.client.backup.predecessor import begin_salvaged_groups
 from kvstore.client.backup.replay import rows_at
 from kvstore.client.backup.results import RestoreResult, time_of
-from kvstore.client.options import Options
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.bulk import Bulk
 from kvstore.client.rpc.connection_pool import fetch_ring
-from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.status_reports import fetch_reports
+from kvstore.client.status.status_reports import fetch_reports
 from kvstore.clocks import encoding
 from kvstore.clocks.causality import Context, Versions, descends, joined
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of

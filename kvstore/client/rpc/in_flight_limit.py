@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvstore.client.rpc.routing import Route
+from kvstore.client.routes.routing import Route
 from kvstore.core.errors import ClientClosed, KvError, UnknownKeyspace
 
 if TYPE_CHECKING:

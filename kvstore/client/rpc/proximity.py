@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from math import inf
 from typing import Final
 
-from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.routes.routing import ClusterMap
 from kvstore.core.ids import PartitionId
 
 NEAR_S: Final = 0.010

@@ -20,8 +20,8 @@ from collections import deque
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.request_batch import DONE, HELD, QUEUED, SENT, UNASSIGNED, WAITING, RequestBatch
-from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_attempts import awaits_replicas
 from kvstore.core.errors import DeadlineExceeded, KvError
 from kvstore.core.staged_names import is_intents

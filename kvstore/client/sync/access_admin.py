@@ -1,14 +1,14 @@
-"""Generated from kvstore/client/aio/access_admin.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/client/api/access_admin.py by tools/regenerate.py: do not edit."""
 
 from collections.abc import Sequence
 
 from kvstore.access.reports import AccessReport, Identity
-from kvstore.client.aio.access_admin import AsyncAccessAdmin
-from kvstore.client.deadlines import Duration
-from kvstore.client.keys import Key
-from kvstore.client.options import RightName
+from kvstore.client.api.access_admin import AsyncAccessAdmin
+from kvstore.client.arguments.keys import Key
+from kvstore.client.arguments.options import RightName
+from kvstore.client.arguments.times import Ttl
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle
-from kvstore.client.times import Ttl
 
 
 class AccessAdmin(Handle):

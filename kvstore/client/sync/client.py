@@ -4,11 +4,11 @@ from collections.abc import Callable, Coroutine
 from types import TracebackType
 from typing import Any, Never, Self
 
-from kvstore.client.aio.client import AsyncClient, create_transport
-from kvstore.client.config import ParsedUrl, TransportName, configured_target
-from kvstore.client.deadlines import Duration
-from kvstore.client.method_hints import unknown_argument
-from kvstore.client.options import AcksLevel, ConflictResolution, ConsistencyLevel, ReplicaCount
+from kvstore.client.api.client import AsyncClient, create_transport
+from kvstore.client.arguments.config import ParsedUrl, TransportName, configured_target
+from kvstore.client.arguments.options import AcksLevel, ConflictResolution, ConsistencyLevel, ReplicaCount
+from kvstore.client.basics.deadlines import Duration
+from kvstore.client.basics.method_hints import unknown_argument
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.base_client import BaseClient
 from kvstore.client.sync.loop_thread import LoopThread, Runner, without_internals

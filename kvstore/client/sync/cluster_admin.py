@@ -1,13 +1,13 @@
-"""Generated from kvstore/client/aio/cluster_admin.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/client/api/cluster_admin.py by tools/regenerate.py: do not edit."""
 
 from collections.abc import Iterator, Sequence
 
-from kvstore.client.aio.cluster_admin import (
+from kvstore.client.api.cluster_admin import (
     AsyncClusterAdmin,
 )
-from kvstore.client.deadlines import Duration
-from kvstore.client.results import CompactionResult, ConsumerGroup
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.values.results import CompactionResult, ConsumerGroup
 from kvstore.data_model.size_reports import KeyspaceBytes
 from kvstore.planning.cluster_plan import ClusterPlan
 from kvstore.planning.recovery_plan import RecoveryPlan

@@ -1,11 +1,11 @@
 """Generated from kvstore/client/aio/conflicts.py by tools/regenerate.py: do not edit."""
 
 from kvstore.client.aio.conflicts import AsyncConflicts
-from kvstore.client.deadlines import Duration
-from kvstore.client.records import Written
-from kvstore.client.results import LostCount, LostValue, LostValues
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.rpc.read_requests import OperationReference
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.values.records import Written
+from kvstore.client.values.results import LostCount, LostValue, LostValues
 
 
 class Conflicts[V](Handle):

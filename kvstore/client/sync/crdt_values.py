@@ -16,11 +16,11 @@ from kvstore.client.aio.crdt_values import (
     AsyncSet,
     Timeout,
 )
-from kvstore.client.keys import Key
-from kvstore.client.method_hints import takes_no_value
-from kvstore.client.records import Written
+from kvstore.client.arguments.keys import Key
+from kvstore.client.arguments.times import Ttl
+from kvstore.client.basics.method_hints import takes_no_value
 from kvstore.client.sync.loop_thread import Handle
-from kvstore.client.times import Ttl
+from kvstore.client.values.records import Written
 from kvstore.clocks.versions import Version
 from kvstore.crdt.updates import Element, Scalar
 

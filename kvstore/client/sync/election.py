@@ -1,4 +1,4 @@
-"""Generated from kvstore/client/recipes/election.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/layers/coordination/election.py by tools/regenerate.py: do not edit."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -6,10 +6,14 @@ from math import inf
 from types import TracebackType
 from typing import Self
 
-from kvstore.client.deadlines import Duration
-from kvstore.client.recipes.election import AsyncElection, Leader, Observer
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.errors import KvError
+from kvstore.layers.coordination.election import (
+    AsyncElection,
+    Leader,
+    Observer,
+)
 
 
 class Election[V](Handle):
@@ -62,7 +66,7 @@ class Election[V](Handle):
 
         It waits through outages and restores.
         """
-        observer = Observer(self._inner._location, self._inner._name)
+        observer = Observer(self._inner._base, self._inner._name)
         try:
             while True:
                 yield self._inner._leader_of(self._thread.run(observer.next_change()))

@@ -7,9 +7,9 @@ from contextvars import Context
 from os import getpid
 from typing import Any, Final
 
-from kvstore.client.aio.session import AsyncSession
 from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.client.green_threads import green_library
+from kvstore.client.api.session import AsyncSession
+from kvstore.client.basics.green_threads import green_library
 from kvstore.client.sync.loop_thread import Handle, LoopThread, Runner
 from kvstore.client.sync.plain_calls import NOT_BEGUN
 from kvstore.client.transactions.attempt import Attempt

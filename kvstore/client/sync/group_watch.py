@@ -1,12 +1,12 @@
-"""Generated from kvstore/client/aio/group_watch.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/layers/groups/group_watch.py by tools/regenerate.py: do not edit."""
 
 from contextlib import suppress
 from types import TracebackType
 
-from kvstore.client.aio.group_watch import AsyncGroupWatch
-from kvstore.client.results import Event
 from kvstore.client.sync.watch import Watch
+from kvstore.client.values.results import Event
 from kvstore.core.errors import ClientClosed
+from kvstore.layers.groups.group_watch import AsyncGroupWatch
 
 
 class GroupWatch[V](Watch[V]):

@@ -1,15 +1,15 @@
-"""Generated from kvstore/client/recipes/job.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/layers/queues/job.py by tools/regenerate.py: do not edit."""
 
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, Self
 
-from kvstore.client.recipes.job import AsyncJob
+from kvstore.client.arguments.times import Ttl
 from kvstore.client.sync.exclusive_runner import inner_of, runner_of
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.sync.transaction import TransactionSpace
-from kvstore.client.times import Ttl
 from kvstore.core.errors import ClientClosed
+from kvstore.layers.queues.job import AsyncJob
 
 
 class Job[V](Handle):
@@ -75,7 +75,7 @@ class Job[V](Handle):
         self._thread.run(self._inner.extend(visibility))
 
     def __enter__(self) -> Self:
-        self._inner._store.location.check_plain_call("job.finish(tx=tx), with the block around the function")
+        self._inner._store.base.check_plain_call("job.finish(tx=tx), with the block around the function")
         try:
             self._thread.run(self._inner._begin_block())
         except BaseException as error:

@@ -1,14 +1,14 @@
-"""Generated from kvstore/client/recipes/lease.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/layers/coordination/lease.py by tools/regenerate.py: do not edit."""
 
 from math import inf
 from types import TracebackType
 from typing import Self
 
-from kvstore.client.deadlines import Duration
-from kvstore.client.keys import Key
-from kvstore.client.recipes.lease import AsyncLease
+from kvstore.client.arguments.keys import Key
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.errors import KvError
+from kvstore.layers.coordination.lease import AsyncLease
 
 
 class Lease[V](Handle):

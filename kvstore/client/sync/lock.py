@@ -1,15 +1,15 @@
-"""Generated from kvstore/client/recipes/lock.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/layers/coordination/lock.py by tools/regenerate.py: do not edit."""
 
 from contextlib import suppress
 from math import inf
 from types import TracebackType
 from typing import Self
 
-from kvstore.client.deadlines import Duration
-from kvstore.client.recipes.lock import AsyncLock
+from kvstore.client.basics.callers import current_caller
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle, acquire_lock
-from kvstore.client.transactions.callers import current_caller
 from kvstore.core.errors import KvError
+from kvstore.layers.coordination.lock import AsyncLock
 
 
 class Lock(Handle):

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 from weakref import WeakSet, finalize
 
 from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.deadlines import Duration
-from kvstore.client.green_threads import (
+from kvstore.client.arguments.keys import Key
+from kvstore.client.basics.deadlines import Duration
+from kvstore.client.basics.green_threads import (
     GreenLoopThread,
     QueuelessExecutor,
     SocketSignal,
     green_library,
     has_green_sockets,
 )
-from kvstore.client.keys import Key
 from kvstore.client.rpc.direct_calls import Unfinished
 from kvstore.client.rpc.runtime import ClientRuntime, never_finalize, register_fork_aware
 from kvstore.client.rpc.write_requests import NO_NUMBER
@@ -435,8 +435,8 @@ async def _end(last: Last) -> None:
 
 
 if TYPE_CHECKING:
-    from kvstore.client.recipes.lock import AsyncLock
-    from kvstore.client.recipes.mirror import AsyncMirror
+    from kvstore.layers.coordination.lock import AsyncLock
+    from kvstore.layers.mirrors.mirror import AsyncMirror
 
 
 class Handle:

@@ -4,8 +4,8 @@ from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from kvstore.client.keys import Key, encode_key, replacing
-from kvstore.client.records import Record
+from kvstore.client.arguments.keys import Key, encode_key, replacing
+from kvstore.client.values.records import Record
 from kvstore.core.errors import InvalidRequest, NotFound, PreconditionFailed
 
 if TYPE_CHECKING:

@@ -1,17 +1,17 @@
-"""Generated from kvstore/client/recipes/mirror.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/layers/mirrors/mirror.py by tools/regenerate.py: do not edit."""
 
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from types import TracebackType
 from typing import Any, Self
 
-from kvstore.client.deadlines import Duration
-from kvstore.client.keys import Key
-from kvstore.client.recipes.mirror import (
-    AsyncMirror,
-)
-from kvstore.client.recipes.mirror_state import Change
+from kvstore.client.arguments.keys import Key
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle, close_mirror
 from kvstore.core.errors import KvError
+from kvstore.layers.mirrors.mirror import (
+    AsyncMirror,
+)
+from kvstore.layers.mirrors.mirror_state import Change
 
 
 class Mirror[V](Handle, Mapping[bytes, V]):

@@ -1,9 +1,9 @@
-"""Generated from kvstore/client/aio/parameters.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/layers/parameters/parameters.py by tools/regenerate.py: do not edit."""
 
-from kvstore.client.aio.parameters import AsyncParameters, AsyncWorker
-from kvstore.client.deadlines import Duration
-from kvstore.client.parameter_blocks import Array, Rows
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.layers.parameters.blocks import Array, Rows
+from kvstore.layers.parameters.parameters import AsyncParameters, AsyncWorker
 
 
 class Parameters(Handle):

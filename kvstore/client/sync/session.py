@@ -1,11 +1,11 @@
-"""Generated from kvstore/client/aio/session.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/client/api/session.py by tools/regenerate.py: do not edit."""
 
 from types import TracebackType
 from typing import Self
 
-from kvstore.client.aio.session import AsyncSession
-from kvstore.client.codecs import V
+from kvstore.client.api.session import AsyncSession
 from kvstore.client.sync.space import Space
+from kvstore.client.values.codecs import V
 
 
 class Session(Space[V]):

@@ -1,19 +1,18 @@
 """SpaceHandle: the methods that only a synchronous space has. The others are generated."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from kvstore.client.aio.view import KeyspaceView, view_of
-from kvstore.client.arrow import require
-from kvstore.client.keys import Key
-from kvstore.client.records import Record
+from kvstore.client.arguments.keys import Key
+from kvstore.client.arguments.times import AsOf, Ttl
+from kvstore.client.basics.extras import require
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.sync.mapping import SpaceMapping
-from kvstore.client.times import AsOf, Ttl
-
-if TYPE_CHECKING:
-    from kvstore.client.arrow.source import ArrowSource
-    from kvstore.client.sync.space import Space
+from kvstore.client.values.records import Record
+lazy from kvstore.client.arrow.source import ArrowSource, open_source
+lazy from kvstore.client.arrow.writing import write_table
+lazy from kvstore.client.sync.space import Space
 
 
 class SpaceHandle[V](Handle):
@@ -76,8 +75,6 @@ class SpaceHandle[V](Handle):
         and with `snapshot=False`, it is read like `scan`. `snapshot=True` raises WrongMode in the other modes.
         """
         require("pyarrow")
-        from kvstore.client.arrow.source import open_source
-
         return open_source(cast("Space[V]", self).with_options(as_of=as_of), prefix, columns, key_column, snapshot)
 
     def write_arrow(
@@ -97,6 +94,4 @@ class SpaceHandle[V](Handle):
         engine kept its metadata.
         """
         require("pyarrow")
-        from kvstore.client.arrow.writing import write_table
-
         return write_table(cast("Space[V]", self), table, key_column, ttl, keep_ttl)

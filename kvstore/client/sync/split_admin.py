@@ -1,11 +1,11 @@
-"""Generated from kvstore/client/aio/split_admin.py by tools/regenerate.py: do not edit."""
+"""Generated from kvstore/client/api/split_admin.py by tools/regenerate.py: do not edit."""
 
 from collections.abc import Iterator
 
-from kvstore.client.aio.split_admin import (
+from kvstore.client.api.split_admin import (
     AsyncSplitAdmin,
 )
-from kvstore.client.deadlines import Duration
+from kvstore.client.basics.deadlines import Duration
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.partitioning.split import SplitPlan, SplitProgress, SplitView
 

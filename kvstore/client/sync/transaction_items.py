@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Any, cast
 
-from kvstore.client.keys import Key, encode_key
+from kvstore.client.arguments.keys import Key, encode_key
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.transactions.joining import Joinable
 from kvstore.core.errors import NotFound

@@ -7,8 +7,8 @@ from typing import Self
 from kvstore.client.aio.watch import (
     AsyncWatch,
 )
-from kvstore.client.results import Event
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.values.results import Event
 
 
 class Watch[V](Handle):

@@ -10,13 +10,13 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from kvstore.client.records import Receipt
+from kvstore.client.routes.request_modes import WriteMode
+from kvstore.client.routes.routing import Route
+from kvstore.client.routes.session_state import SessionTracker
 from kvstore.client.rpc.request_batch import READ_BYTES_MAX, RequestBatch, copy_error
-from kvstore.client.rpc.request_modes import WriteMode
-from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.transactions.requests import SharedCall
+from kvstore.client.values.records import Receipt
 from kvstore.core.errors import (
     Corruption,
     KvError,

@@ -11,7 +11,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
-from kvstore.client.transactions.callers import open_scopes
+from kvstore.client.basics.callers import open_scopes
 from kvstore.core.errors import TransactionError
 from kvstore.data_model.commands import Command
 

@@ -7,10 +7,10 @@ commit detects added, changed and removed keys. That record does not depend on h
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kvstore.client.options import Options
+from kvstore.client.arguments.options import Options
+from kvstore.client.routes.request_modes import ReadMode
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.read_requests import PageRow
-from kvstore.client.rpc.request_modes import ReadMode
-from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.transactions.read_write_set import KeyRow, ScannedRange, merge_own_writes

@@ -11,7 +11,7 @@ from types import AsyncGeneratorType, FrameType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final
 from weakref import ref
 
-from kvstore.client.transactions.callers import open_scopes
+from kvstore.client.basics.callers import open_scopes
 from kvstore.client.transactions.corrected_call import call_with_tx
 from kvstore.core.errors import InvalidRequest
 

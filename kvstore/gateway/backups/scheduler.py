@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.access.rights import BACKUP_SCHEDULE
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.space import AsyncSpace
 from kvstore.client.backup.schedule_state import KEY, Lease, ScheduleState, decode_state
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import BackupError, KvError, UnknownKeyspace

@@ -10,10 +10,10 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from kvstore.client import codecs, records
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import view_of
-from kvstore.client.keys import replacing
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.arguments.keys import replacing
+from kvstore.client.values import codecs, records
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.data_model.typed_values import ValueType, escape, to_plain_value, type_of
 from kvstore.gateway.console.replicas import Key

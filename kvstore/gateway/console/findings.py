@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from kvstore.client.cluster_view import NO_ANSWER, ClusterView
+from kvstore.client.status.cluster_view import NO_ANSWER, ClusterView
 from kvstore.core.recovery_advice import LocalNodes, for_down_nodes, for_lost_nodes
 from kvstore.core.text_format import format_count, format_names
 

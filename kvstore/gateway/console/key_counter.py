@@ -14,10 +14,10 @@ from typing import Final, Literal, NamedTuple
 import msgspec
 
 from kvstore.access.rights import KeyRange
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.records import Record
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.values import codecs
+from kvstore.client.values.records import Record
 from kvstore.core.errors import KvError
 from kvstore.core.ids import KeyspaceId
 from kvstore.node.storage.row_sizes import measure_rows

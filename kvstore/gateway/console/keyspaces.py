@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from kvstore.access.rights import KeyRange, Right
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.staged_names import is_hidden
 from kvstore.core.text_format import quoted

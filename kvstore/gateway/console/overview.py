@@ -10,8 +10,15 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from kvstore.client.cluster_view import ClusterView, NodeView, OfflineLeaderView, PartitionView, Report, combine_reports
-from kvstore.client.request_rates import MetricsSample, Rates, rates
+from kvstore.client.status.cluster_view import (
+    ClusterView,
+    NodeView,
+    OfflineLeaderView,
+    PartitionView,
+    Report,
+    combine_reports,
+)
+from kvstore.client.status.request_rates import MetricsSample, Rates, rates
 from kvstore.core.errors import KvError
 from kvstore.core.recovery_advice import LocalNodes
 from kvstore.gateway.console.faults import own_cluster

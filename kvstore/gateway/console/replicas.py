@@ -5,8 +5,8 @@ from typing import Final
 
 import msgspec
 
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.key_replicas import KeyReplicas, ReplicaCopy
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.key_replicas import KeyReplicas, ReplicaCopy
 from kvstore.core.errors import KvError
 from kvstore.gateway.console.faults import own_cluster
 from kvstore.gateway.http.routing import Call

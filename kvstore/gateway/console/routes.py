@@ -12,7 +12,7 @@ from typing import Annotated, Final
 import msgspec
 
 from kvstore.access.rights import Right
-from kvstore.client.results import ConsumerGroup
+from kvstore.client.values.results import ConsumerGroup
 from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.gateway.console.editing import open_key, save_key
 from kvstore.gateway.console.faults import Faults, change_faults, faults_for

@@ -1,9 +1,9 @@
 """The calls Put, Delete and Transact with `isolation` causal. The caller's client executes them."""
 
 from kvstore.client.aio.causal_transaction import CausalSpace, CausalTransaction
-from kvstore.client.omitted import OMITTED
-from kvstore.client.records import Written
-from kvstore.client.rpc.request_modes import WriteMode
+from kvstore.client.basics.omitted import OMITTED
+from kvstore.client.routes.request_modes import WriteMode
+from kvstore.client.values.records import Written
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_read_receipt, encode_record

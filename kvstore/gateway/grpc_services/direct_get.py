@@ -7,8 +7,8 @@ from time import perf_counter
 from typing import Final
 
 from kvstore.client.aio.view import view_of
+from kvstore.client.routes.request_modes import ReadMode
 from kvstore.client.rpc.read_requests import decode_rows
-from kvstore.client.rpc.request_modes import ReadMode
 from kvstore.client.rpc.request_timeouts import LEADER_TIMEOUT_S
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_record

@@ -9,7 +9,7 @@ import grpc
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 
-from kvstore.client.deadlines import timeout
+from kvstore.client.basics.deadlines import timeout
 from kvstore.gateway.clients import LocalClients
 from kvstore.gateway.grpc_services import levels, locks, reads, sessions
 from kvstore.gateway.grpc_services.call import Call

@@ -4,7 +4,7 @@ A node reads only one of them: `acks` and `level` under a leader, and otherwise 
 strongest demand moves to that field, or the request is refused.
 """
 
-from kvstore.client.rpc.request_modes import ReadMode
+from kvstore.client.routes.request_modes import ReadMode
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest
 from kvstore.partitioning.keyspaces import Settings, majority_of
 from kvstore.v1 import kv_pb2 as pb

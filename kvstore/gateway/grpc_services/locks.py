@@ -1,4 +1,4 @@
-"""The service Locks. The key is the whole state, in the form that `kvstore.client.recipes.lock` writes.
+"""The service Locks. The key is the whole state, in the form that `kvstore.layers.coordination.lock` writes.
 
 A write is conditional on the version that was read just before, so a call can be repeated at any node.
 """
@@ -8,19 +8,19 @@ import random
 from contextlib import closing, suppress
 from typing import Final
 
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import view_of
-from kvstore.client.deadlines import MACHINE
-from kvstore.client.recipes.lock import (
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.basics.deadlines import MACHINE
+from kvstore.core.errors import InvalidRequest, PreconditionFailed
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.layers.coordination.lock import (
     POLL_DELAY_S_FIRST,
     POLL_DELAY_S_MAX,
     check_mode,
     create_turn,
     held_error,
 )
-from kvstore.client.recipes.owned_key import lost_error
-from kvstore.core.errors import InvalidRequest, PreconditionFailed
-from kvstore.gateway.grpc_services.call import Call
+from kvstore.layers.coordination.owned_key import lost_error
 from kvstore.v1 import coordination_pb2 as pb
 
 WAIT_SHARE: Final = 0.9

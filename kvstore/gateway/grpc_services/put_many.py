@@ -1,10 +1,10 @@
 """The call PutMany. The client sends the pairs of one Raft group together, and those of several groups concurrently."""
 
 from kvstore.access.rights import Right
-from kvstore.client.keys import check_replace
+from kvstore.client.arguments.keys import check_replace
+from kvstore.client.arguments.times import ttl_ms_of
+from kvstore.client.routes.request_modes import WriteMode
 from kvstore.client.rpc.bulk import BulkWrite, Ended
-from kvstore.client.rpc.request_modes import WriteMode
-from kvstore.client.times import ttl_ms_of
 from kvstore.core.errors import InvalidRequest, KvError, ValueTooLarge
 from kvstore.data_model.commands import Kind, alternative_to_atomic, check_key
 from kvstore.data_model.typed_values import escape_marked

@@ -5,10 +5,10 @@ from contextlib import aclosing
 from typing import Final
 
 from kvstore.access.rights import Right
-from kvstore.client.argument_checks import check_limit
-from kvstore.client.records import Record, Verdict
-from kvstore.client.rpc.request_modes import ReadMode
+from kvstore.client.basics.argument_checks import check_limit
+from kvstore.client.routes.request_modes import ReadMode
 from kvstore.client.rpc.scan import Range
+from kvstore.client.values.records import Record, Verdict
 from kvstore.core.errors import InvalidRequest, RequestTooLarge
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.ranges import range_after, start_after

@@ -9,7 +9,7 @@ from typing import Final
 
 from google.protobuf.message import Message
 
-from kvstore.client.records import Receipt, Record
+from kvstore.client.values.records import Receipt, Record
 from kvstore.clocks.versions import CausalVersion
 from kvstore.v1 import kv_pb2 as pb
 

@@ -3,16 +3,16 @@
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 
-from kvstore.client import codecs
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import KeyspaceView, view_of
-from kvstore.client.options import Options
-from kvstore.client.records import KeyspaceInfo, Receipt, Record
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.arguments.options import Options
+from kvstore.client.routes.request_modes import ReadMode, WriteMode
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns
 from kvstore.client.rpc.read_requests import find_result
-from kvstore.client.rpc.request_modes import ReadMode, WriteMode
-from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, history_pages
+from kvstore.client.values import codecs
+from kvstore.client.values.records import KeyspaceInfo, Receipt, Record
 from kvstore.clocks.causality import Versions
 from kvstore.core.ids import OperationId, TimelineId
 from kvstore.data_model.commands import StoredResult

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from kvstore.client.aio.leaderless_conditions import check_one_condition
-from kvstore.client.options import Level, Quorum
+from kvstore.client.arguments.options import Level, Quorum
 from kvstore.clocks.causality import EMPTY_VERSIONS
 from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp

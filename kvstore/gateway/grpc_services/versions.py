@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from kvstore.client.keys import WriteCondition
+from kvstore.client.arguments.keys import WriteCondition
 from kvstore.clocks.hybrid_clock import Timestamp, last_timestamp_at
 from kvstore.clocks.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, WrongMode

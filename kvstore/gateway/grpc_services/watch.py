@@ -12,9 +12,9 @@ from typing import Final
 from kvstore.access.rights import Right
 from kvstore.client.aio.view import view_of
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.results import Event, EventKind, record_of_event
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage
+from kvstore.client.values.results import Event, EventKind, record_of_event
 from kvstore.core.errors import NotConnected, QuorumUnreachable
 from kvstore.core.ids import PartitionId
 from kvstore.data_model.change_feed import Cursor, Source

@@ -8,7 +8,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.aio.view import view_of
-from kvstore.client.omitted import OMITTED
+from kvstore.client.basics.omitted import OMITTED
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.gateway.http.routing import Call, Content, Route

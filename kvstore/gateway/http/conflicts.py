@@ -3,7 +3,7 @@
 from datetime import datetime
 from typing import Final
 
-from kvstore.client import results
+from kvstore.client.values import results
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import (
     KEYSPACE_PATH,

@@ -9,10 +9,10 @@ from typing import Annotated, Final, Literal, NamedTuple
 import msgspec
 from msgspec import Meta
 
-from kvstore.client import records
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.view import view_of
-from kvstore.client.omitted import or_omitted
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.basics.omitted import or_omitted
+from kvstore.client.values import records
 from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import ConflictError, InvalidRequest, NotFound, PreconditionFailed, WrongMode
 from kvstore.core.mode_names import transaction_advice

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from kvstore.client.records import KeyspaceInfo
+from kvstore.client.values.records import KeyspaceInfo
 from kvstore.core.feed_retention import FEED_BYTES_LIMIT
 from kvstore.core.limits import PARTITIONS_MAX, VALUE_BYTES_MAX
 from kvstore.gateway.http.routing import Call, Route

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import RequestTooLarge
 from kvstore.server.access.caller import Caller
 from kvstore.server.http.messages import HttpError, Request

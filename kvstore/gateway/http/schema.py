@@ -7,10 +7,10 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from kvstore.client import records
-from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.deadlines import seconds_of
-from kvstore.client.results import Event, record_of_event
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.basics.deadlines import seconds_of
+from kvstore.client.values import records
+from kvstore.client.values.results import Event, record_of_event
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import ConflictError, InvalidRequest, KvError, PreconditionFailed, RequestTooLarge
 from kvstore.core.limits import KEY_BYTES_MAX, REQUEST_BYTES_MAX

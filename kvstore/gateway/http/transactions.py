@@ -8,11 +8,11 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from kvstore.client import records
 from kvstore.client.aio.causal_transaction import CausalSpace
 from kvstore.client.aio.leaderless_conditions import has_version_in
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.aio.view import view_of
+from kvstore.client.values import records
 from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import InvalidRequest
 from kvstore.gateway.http.routing import Call, Route

@@ -10,7 +10,7 @@ from msgspec import Meta
 
 from kvstore.access.rights import Right
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.results import Event, EventKind
+from kvstore.client.values.results import Event, EventKind
 from kvstore.core.errors import ClientClosed, KvError, NotReady
 from kvstore.data_model.change_feed import Cursor
 from kvstore.gateway.http.routing import Call, Content, Route

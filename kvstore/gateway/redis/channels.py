@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from kvstore.access.rights import Right
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.results import Event, EventKind
+from kvstore.client.values.results import Event, EventKind
 from kvstore.core.errors import KvError, WrongMode
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.data_model.typed_values import to_plain_value

@@ -7,8 +7,8 @@ from functools import partial
 from typing import Final
 
 from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.client.deadlines import timeout
-from kvstore.client.options import TransactionStrategy
+from kvstore.client.arguments.options import TransactionStrategy
+from kvstore.client.basics.deadlines import timeout
 from kvstore.core.errors import KvError, PermissionDenied, TransactionConflict, TransactionExpired, WrongType
 from kvstore.core.ids import PartitionId
 from kvstore.data_model.commands import StoredValue

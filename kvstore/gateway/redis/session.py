@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from weakref import proxy
 
 from kvstore.access.rights import NO_RIGHTS
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.ids import PartitionId
 from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.gateway.redis.keys import Database

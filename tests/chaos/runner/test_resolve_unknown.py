@@ -10,7 +10,7 @@ from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve_operation
 from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import WorkloadConfig
-from kvstore.client.records import Verdict
+from kvstore.client.values.records import Verdict
 from kvstore.core.errors import PreconditionFailed, TransactionConflict
 
 

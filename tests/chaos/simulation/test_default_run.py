@@ -11,7 +11,7 @@ from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.rare_failures import MOVES
 from chaos.simulation.run import DRAW_FUNCTIONS, SimulationRun, config_of
 from chaos.simulation.single_failures import NOTHING_IS_LOST, TWO_COPIES, SingleFailures
-from kvstore.client.records import Receipt
+from kvstore.client.values.records import Receipt
 from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator

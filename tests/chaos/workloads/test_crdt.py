@@ -7,7 +7,7 @@ from chaos.history import Operation, Outcome
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.workloads.crdt import Carts
 from chaos.workloads.workload import LEADERLESS, WorkloadConfig
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster
 from tests.support.client.virtual_client import play

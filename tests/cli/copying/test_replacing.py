@@ -9,9 +9,9 @@ import pytest
 
 from kvstore.cli.copying import replacing
 from kvstore.cli.copying.copier import Copier
-from kvstore.client.aio import group_lag
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.errors import DeadlineExceeded, InvalidRequest, KvError, PermissionDenied, Unavailable, UnknownKeyspace
+from kvstore.layers.groups import group_lag
 from kvstore.local.process import wait_until
 from kvstore.node.leader.transactions.transaction_coordinator import Retry, TransactionCoordinators
 from kvstore.node.replicas.registry import Replicas

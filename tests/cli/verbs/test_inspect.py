@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cli.verbs import inspect
-from kvstore.client.records import Outcome, Verdict
+from kvstore.client.values.records import Outcome, Verdict
 from tests.support.cli.fake_client import NODES, CommandLine, report, version
 
 

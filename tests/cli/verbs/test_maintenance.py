@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvstore.client.results import RepairResult, ScrubResult
+from kvstore.client.values.results import RepairResult, ScrubResult
 from tests.support.cli.fake_client import NODES, CommandLine, report
 
 

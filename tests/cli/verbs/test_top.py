@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram, generate_la
 
 from kvstore.cli.verbs import top
 from kvstore.cli.verbs.top import parse_metrics
-from kvstore.client.request_rates import MetricsSample, quantile_ms, rates
+from kvstore.client.status.request_rates import MetricsSample, quantile_ms, rates
 from tests.support.cli.fake_client import CommandLine, report
 
 INFINITE = float("inf")

@@ -7,9 +7,9 @@ from typing import Any, Self
 
 import pytest
 
-from kvstore.client.records import Sibling
-from kvstore.client.results import ConsumerGroup, Event, EventKind
 from kvstore.client.sync.group_watch import GroupWatch
+from kvstore.client.values.records import Sibling
+from kvstore.client.values.results import ConsumerGroup, Event, EventKind
 from kvstore.core.ids import PartitionId, TimelineId
 from kvstore.data_model.change_feed import Cursor
 from kvstore.testing import SimCluster

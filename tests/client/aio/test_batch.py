@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.values import codecs
 from kvstore.core.errors import (
     ConsistencyNotSupported,
     EmptyKey,

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 import kvstore
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.group_watch import AsyncGroupWatch, PartitionAssignment
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import DeadlineExceeded
+from kvstore.layers.groups.group_watch import AsyncGroupWatch, PartitionAssignment
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.virtual_client import client_of, play
 

@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.values import codecs
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
 from kvstore.core.ids import ClientId, Millis, OperationId

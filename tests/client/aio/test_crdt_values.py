@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.clocks.causality import merged
 from kvstore.clocks.encoding import decode
 from kvstore.core.errors import InvalidRequest, KvError, NotConnected, NotReady, OutcomeUnknown, QuorumNotMet

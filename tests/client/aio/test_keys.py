@@ -5,9 +5,9 @@ from datetime import timedelta
 
 import pytest
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.deadlines import timeout
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.basics.deadlines import timeout
+from kvstore.client.values import codecs
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import (
     CodecError,

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.records import Record, Sibling, Verdict
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.values import codecs
+from kvstore.client.values.records import Record, Sibling, Verdict
 from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.clocks.versions import CausalVersion, Version
 from kvstore.core.errors import (

@@ -5,8 +5,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.values import codecs
 from kvstore.core.errors import (
     DeadlineExceeded,
     InvalidRequest,

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.transactions import read_write_set
+from kvstore.client.values import codecs
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from kvstore.client.aio import client
+from kvstore.client.api import client
 from kvstore.errors import BackupError
 from kvstore.testing import SimCluster
 

@@ -12,7 +12,7 @@ from kvstore.client.backup import blocks
 from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.prune import Prune
 from kvstore.client.backup.targets import FolderTarget, open_target
-from kvstore.client.deadlines import MACHINE, clocks
+from kvstore.client.basics.deadlines import MACHINE, clocks
 from kvstore.core.ids import origin_of
 from kvstore.testing import SimCluster
 from tests.support.client.backups import restored

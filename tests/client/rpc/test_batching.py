@@ -5,7 +5,7 @@ import asyncio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX
 from kvstore.data_model.commands import PutBatch, decode_batch
 from kvstore.v1 import kv_pb2 as pb

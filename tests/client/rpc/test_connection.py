@@ -2,7 +2,7 @@
 
 import asyncio
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc.connection import GATHER_FROM, GATHER_S_MAX, STUCK_S
 from tests.support.client.fake_cluster import LATENCY_S, FakeCluster
 from tests.support.client.virtual_client import play

@@ -8,7 +8,7 @@ from textwrap import dedent
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.fake_feeds import FeedCluster
 from tests.support.client.real_node import served

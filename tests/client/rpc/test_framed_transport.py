@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc import framed_transport, grpc_transport
 from kvstore.client.rpc.framed_transport import FramedTransport
 from kvstore.core.errors import MalformedFrame, NotConnected, RequestTooLarge

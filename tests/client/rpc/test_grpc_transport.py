@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc import grpc_transport
 from kvstore.client.rpc.grpc_transport import GrpcTransport, call_error, session_error
 from kvstore.core.errors import (

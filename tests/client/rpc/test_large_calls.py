@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc.bulk import ATOMIC_OPERATIONS_MAX
 from kvstore.core.errors import DeadlineExceeded, RequestTooLarge
 from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX

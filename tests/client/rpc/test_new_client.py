@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc import connection_pool, framed_transport
 from kvstore.server.runtime import NodeRuntime
 from kvstore.transport import python_channel

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc import grpc_transport
 from kvstore.client.rpc.framed_transport import FramedTransport
 from kvstore.node.peers.forwards import Forwards
@@ -91,7 +91,7 @@ async def test_the_lock_requests_of_a_lost_connection_leave_the_queue(cluster):
             leader = cluster.runtimes[cluster.leader_of(b"jobs")].node.open_requests
             await until(lambda: leader.requests_open >= 9, "they do not wait")
             for each in lost:
-                each._runtime.before_close.clear()  # as if its process were killed
+                each._runtime.tasks._releases.clear()  # as if its process were killed
                 await each.close()
             await asyncio.gather(*waiters, return_exceptions=True)
         async with asyncio.timeout(5):  # each request would take a second

@@ -5,9 +5,9 @@ from concurrent.futures import Future
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.client.routes.request_modes import WriteMode
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.request_batch import DONE
-from kvstore.client.rpc.request_modes import WriteMode
-from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_requests import OperationIdAllocator, SingleWrites
 from kvstore.core.errors import Corruption, NoLeader, PermissionDenied, RequestTooLarge
 from kvstore.v1 import ring_pb2

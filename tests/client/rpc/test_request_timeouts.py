@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc.request_timeouts import LEADER_TIMEOUT_S, TIMEOUT_S_MIN, WELCOME_TIMEOUT_S
 from kvstore.client.rpc.retry_policy import BUDGET_MAX, BUDGET_PER_RESPONSE
 from kvstore.core.errors import DeadlineExceeded

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.routes.routing import ClusterMap
 from kvstore.core.errors import UnknownKeyspace, WrongCluster, WrongTimeline
 from kvstore.partitioning.hashing import partition_of
 from kvstore.v1 import ring_pb2

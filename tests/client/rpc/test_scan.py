@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.values import codecs
 from kvstore.core.errors import InvalidRequest, KvError, NoLeader
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.client.fake_cluster import FakeCluster

@@ -9,12 +9,12 @@ import pytest
 from msgspec.msgpack import encode as pack
 
 import kvstore
-from kvstore.client.options import Options
-from kvstore.client.records import KeyspaceInfo
+from kvstore.client.arguments.options import Options
+from kvstore.client.routes.request_modes import ReadMode
+from kvstore.client.routes.routing import Route
+from kvstore.client.routes.session_state import SessionTracker
 from kvstore.client.rpc.read_requests import SingleReads
-from kvstore.client.rpc.request_modes import ReadMode
-from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.session_state import SessionTracker
+from kvstore.client.values.records import KeyspaceInfo
 from kvstore.clocks.causality import Sibling, Versions
 from kvstore.clocks.encoding import encode
 from kvstore.clocks.session_token import KEYS_MAX

@@ -8,10 +8,10 @@ from random import Random
 import pytest
 
 from kvstore import independent
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc import bulk, scan
 from kvstore.client.rpc.read_requests import ScanPageCall
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
-from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import Corruption, KvError, Overloaded, PreconditionFailed, StorageFull, ValueTooLarge
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader.rows import mvcc_store

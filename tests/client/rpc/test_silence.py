@@ -6,7 +6,7 @@ from itertools import cycle, repeat
 
 import pytest
 
-from kvstore.client.config import parse_url
+from kvstore.client.arguments.config import parse_url
 from kvstore.errors import KvError, NotConnected, Unavailable
 from kvstore.faults import Partition
 from kvstore.testing import SimCluster

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc import framed_transport, long_polls, write_attempts
 from kvstore.transport import python_channel
 from tests.support.server.real_nodes import running_cluster, until

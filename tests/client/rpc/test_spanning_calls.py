@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kvstore import independent
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
-from kvstore.client.rpc.routing import Route
 from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.versions import CausalVersion
 from kvstore.core.errors import (

@@ -6,9 +6,9 @@ from inspect import signature
 
 import pytest
 
-from kvstore.client.records import Verdict
 from kvstore.client.rpc.request_batch import KeysBatch
 from kvstore.client.rpc.scan import ScanCursor
+from kvstore.client.values.records import Verdict
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.client.cluster_view import combine_reports
+from kvstore.client.status.cluster_view import combine_reports
 from kvstore.faults import Partition
 from kvstore.gateway.console.findings import findings_of
 from kvstore.testing import SimCluster

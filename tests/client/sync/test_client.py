@@ -13,18 +13,18 @@ from weakref import WeakSet
 import pytest
 
 import kvstore
-from kvstore.client import codecs
 from kvstore.client.aio.batch import AsyncBatch
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionCounter
-from kvstore.client.recipes.lock import AsyncLock
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.api.space import AsyncSpace
 from kvstore.client.sync.batch import Batch
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.lock import Lock
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.transaction import Transaction, TransactionCounter
+from kvstore.client.values import codecs
 from kvstore.core.errors import ClientClosed, ConflictError, DeadlineExceeded, NotConnected, PreconditionFailed
+from kvstore.layers.coordination.lock import AsyncLock
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster
 from tests.support.client.real_node import served

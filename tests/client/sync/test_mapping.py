@@ -7,8 +7,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from kvstore.client import codecs
 from kvstore.client.sync.client import Client
+from kvstore.client.values import codecs
 from kvstore.core.errors import InvalidRequest, NotFound
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.fake_leaderless import FakeLeaderlessCluster

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 import kvstore
-from kvstore.client import codecs
 from kvstore.client.sync.client import Client
+from kvstore.client.values import codecs
 from kvstore.core.errors import TransactionConflict
 from tests.support.client.fake_store import TransactionalCluster
 

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from kvstore.client import codecs
-from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.results import Event, EventKind
+from kvstore.client.api.client import AsyncClient
 from kvstore.client.rpc import long_polls
+from kvstore.client.values import codecs
+from kvstore.client.values.results import Event, EventKind
 from kvstore.clocks.causality import Sibling, Versions
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, InvalidRequest, NotConnected, UnknownKeyspace
 from tests.support.client import virtual_client

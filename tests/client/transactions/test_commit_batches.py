@@ -6,8 +6,8 @@ import gc
 import pytest
 
 from kvstore import independent
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.dispatcher import RequestDispatcher
-from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.requests import Commits, LockBatch, LockedReads, TransactionEnd
 from kvstore.core.errors import KvError, OutcomeUnknown, RequestTooLarge, StorageFull, TransactionConflict, WrongType
 from kvstore.node.leader.transactions.one_phase_commit import OnePhaseCommit

@@ -5,8 +5,8 @@ from contextlib import nullcontext
 
 import pytest
 
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.dispatcher import RequestDispatcher
-from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import OperationExpired, OutcomeUnknown, TransactionConflict
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.faults import ClockJump

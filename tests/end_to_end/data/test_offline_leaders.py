@@ -10,8 +10,8 @@ import pytest
 
 import kvstore
 from kvstore.cli.connection import connect
-from kvstore.client.cluster_view import combine_reports
-from kvstore.client.config import parse_url
+from kvstore.client.arguments.config import parse_url
+from kvstore.client.status.cluster_view import combine_reports
 from kvstore.client.sync.client import Client
 from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.short_vectors import OMITTED_MIN, TOTAL_KEY

@@ -6,9 +6,9 @@ from threading import Thread
 
 import pytest
 
-from kvstore.client.results import Event, EventKind
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.space import Space
+from kvstore.client.values.results import Event, EventKind
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 

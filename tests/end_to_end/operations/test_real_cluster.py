@@ -10,7 +10,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from kvstore.client.discovery import discover
+from kvstore.client.routes.discovery import discover
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import NotReady
 from kvstore.local.cluster import ProcessCluster, environment

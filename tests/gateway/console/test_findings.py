@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.client.cluster_view import ClusterView, PartitionView, combine_reports
+from kvstore.client.status.cluster_view import ClusterView, PartitionView, combine_reports
 from kvstore.gateway.console.findings import FINDINGS_MAX, Health, LocalNodes, findings_of, health_of
 from kvstore.gateway.console.overview import MAPPED_KEYSPACES_MAX, MAPPED_PARTITIONS_MAX, links_of, partition_map
 from tests.support.cli.fake_client import NODES, report

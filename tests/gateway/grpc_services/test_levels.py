@@ -6,7 +6,7 @@ from itertools import count, product
 import grpc
 import pytest
 
-from kvstore.client.rpc.request_modes import ReadMode
+from kvstore.client.routes.request_modes import ReadMode
 from kvstore.gateway.grpc_services import levels, wording
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.testing import LocalCluster

@@ -7,7 +7,7 @@ import os
 import pytest
 from aiohttp import web
 
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.space import AsyncSpace
 from kvstore.core import errors
 from kvstore.server.http import bodies
 from kvstore.server.http import connection as http_connection

@@ -8,7 +8,7 @@ from io import BytesIO
 
 import pytest
 
-from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.api.space import AsyncSpace
 from kvstore.gateway.http import ranges, watch
 from kvstore.gateway.http.api import API_ROUTES
 from kvstore.gateway.http.keys import JSON_FORM

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 import pytest
 import redis as redis_py
 
-from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.routes.routing import ClusterMap
 from kvstore.core.errors import WrongPartition
 from kvstore.gateway.redis import connection, keys
 from kvstore.gateway.redis.commands import cluster as cluster_commands

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.routes.routing import ClusterMap
 from kvstore.faults import ClientWeather, NetworkFaults, Weather, between
 from kvstore.testing import SimCluster
 

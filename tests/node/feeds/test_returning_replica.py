@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.client.results import EventKind
+from kvstore.client.values.results import EventKind
 from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.data_model import merged_feeds, seen_writes
 from kvstore.data_model.change_feed import DELIVERED_KEY, Cursor

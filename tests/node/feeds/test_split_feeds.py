@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvstore.client.results import EventKind
+from kvstore.client.values.results import EventKind
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.node.feeds import causal_feeds
 from kvstore.testing import SimCluster

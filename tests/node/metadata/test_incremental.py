@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.routes.routing import ClusterMap
 from kvstore.core.errors import NotConnected, UnknownKeyspace
 from kvstore.core.format_levels import SERVED_LEVEL
 from kvstore.data_model.log_entries import Entry

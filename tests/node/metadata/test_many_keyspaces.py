@@ -4,7 +4,7 @@ import sys
 
 import msgspec
 
-from kvstore.client.cluster_view import combine_reports
+from kvstore.client.status.cluster_view import combine_reports
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.raft.snapshots import rolling as rolling_snapshot
 from kvstore.node.step.requests import (

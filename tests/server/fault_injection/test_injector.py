@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.node import config

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.local.ports import free_ports
 from kvstore.server.storage.address_file import ADDRESS_FILE
 from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, config_of, members_on, running_cluster, until

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import ConfigError, NotReady
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.local.cluster import environment

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from kvstore.client.deadlines import MACHINE
+from kvstore.client.basics.deadlines import MACHINE
 from kvstore.server.process import clock
 
 PASSED_S = {time.CLOCK_MONOTONIC: 100, time.CLOCK_BOOTTIME: 160}

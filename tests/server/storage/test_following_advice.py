@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 
 from kvstore.client.backup.refill import Refill
-from kvstore.client.results import settings_of
+from kvstore.client.values.results import settings_of
 from kvstore.errors import DeadlineExceeded, Unavailable
 from kvstore.local.process import wait_until
 from kvstore.server.monitoring.event_log import ClusterEventLog

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from kvstore.client.aio.client import AsyncClient
+from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.embedded.database import AsyncDatabase

@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from kvstore.client.results import EventKind
+from kvstore.client.values.results import EventKind
 
 both_modes = pytest.mark.parametrize("mode", ["multileader", "leaderless"])
 

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from random import Random
 from typing import Any, ClassVar
 
-from kvstore.client.aio.client import AsyncClient
-from kvstore.client.config import ParsedUrl
+from kvstore.client.api.client import AsyncClient
+from kvstore.client.arguments.config import ParsedUrl
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport

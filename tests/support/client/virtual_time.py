@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from contextvars import copy_context
 from typing import Any
 
-from kvstore.client.deadlines import Clocks, clocks
+from kvstore.client.basics.deadlines import Clocks, clocks
 
 IDLE_TURNS_MAX = 100_000
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from kvstore.client.config import ConfigFile
+from kvstore.client.arguments.config import ConfigFile
 from kvstore.local.cluster import environment
 from kvstore.node.config import config_from
 

@@ -3,7 +3,7 @@
 import asyncio
 
 from kvstore import codecs
-from kvstore.client.config import parse_url
+from kvstore.client.arguments.config import parse_url
 from kvstore.core.limits import VALUE_BYTES_MAX
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine

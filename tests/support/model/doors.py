@@ -9,7 +9,7 @@ import grpc
 from kvstore import errors
 from kvstore.client.aio.causal_transaction import CausalSpace
 from kvstore.client.aio.leaderless_conditions import has_version_in
-from kvstore.client.keys import version_of
+from kvstore.client.arguments.keys import version_of
 from kvstore.v1 import kv_pb2 as pb
 
 

@@ -1,6 +1,6 @@
 """Gives the multileader keyspace of a SimCluster writers that never return."""
 
-from kvstore.client.config import parse_url
+from kvstore.client.arguments.config import parse_url
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
 from kvstore.testing.sim_cluster import AsyncSimClient, SimClient

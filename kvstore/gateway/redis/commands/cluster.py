@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.client.options import Acks
-from kvstore.client.rpc.routing import Route
+from kvstore.client.arguments.options import Acks
+from kvstore.client.routes.routing import Route
 from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import DeadlineExceeded, PreconditionFailed, Unavailable, UnknownKeyspace

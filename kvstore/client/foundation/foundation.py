@@ -1,0 +1,153 @@
+"""Foundation: what a layer gets of the client."""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from math import inf
+from random import Random
+from typing import Any
+
+from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.transaction import AsyncTransactionSpace
+from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.aio.watch import AsyncWatch
+from kvstore.client.arguments.keys import Key
+from kvstore.client.basics.deadlines import Duration
+from kvstore.client.transactions.scopes import check_plain_call
+from kvstore.client.values import codecs
+from kvstore.client.values.codecs import Codec
+from kvstore.client.values.records import KeyspaceInfo
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.ids import ClientId
+from kvstore.core.staged_names import final_name
+
+
+class Foundation[V]:
+    """The keys of a layer's object, with transactions, watches, time, ids, and tasks that end with the client."""
+
+    def __init__(self, view: KeyspaceView[V]) -> None:
+        # Renewals and calls with `tx=` are allowed inside a transaction. The others call `check_plain_call`.
+        self._view = view.unguarded().with_codec(codecs.raw)
+        self._runtime = view.runtime
+
+        self.keyspace = view.keyspace
+        self.prefix = view.prefix
+        self.codec = view.codec
+        """Converts the values of the application. A layer applies it itself, since its own rows have other forms."""
+        self.keys = AsyncDataSpace(self._view)
+        """The keys below the prefix, with values as bytes."""
+        self.tasks = view.runtime.tasks
+        self.has_found_keyspace = False
+        """Whether `info` has ever succeeded. If so, a missing keyspace is not a misspelled name."""
+
+    # --- keys and transactions ----------------------------------------------------------------------------------------
+
+    def below(self, prefix: str | bytes) -> "Foundation[V]":
+        """Return the keys that have a further prefix."""
+        return Foundation(self._view.below(prefix, self.codec))
+
+    def with_codec[W](self, codec: Codec[W]) -> "Foundation[W]":
+        return Foundation(self._view.with_codec(codec))
+
+    def durable(self, what: str) -> "Foundation[V]":
+        """Return the same keys with linearizable reads, and with writes that survive the loss of a leader.
+
+        Raises InvalidRequest, which names `what`, if the application has asked for a snapshot or for weaker writes.
+        """
+        return Foundation(self._view.with_options(self._view.options.durable(what)).with_codec(self.codec))
+
+    def stored_key(self, key: Key) -> bytes:
+        """Add the prefix to a key. Raises InvalidRequest or KeyTooLarge."""
+        return self._view.stored_key(key)
+
+    def keys_in(self, tx: AsyncTransactionSpace[Any]) -> AsyncTransactionSpace[bytes]:
+        """Return `keys` in the application's transaction, which may have begun in any space."""
+        if not isinstance(tx, AsyncTransactionSpace):
+            raise InvalidRequest(f"tx must be a transaction, got {tx!r}")
+        return tx.keyspace(self.keyspace).space(self.prefix)
+
+    def check_plain_call(self, corrected: str = "") -> None:
+        """Raise InvalidRequest inside a transaction. `corrected` is the call with `tx`, if there is one."""
+        check_plain_call(self._view, corrected)
+
+    async def info(self, timeout: Duration | None = None) -> KeyspaceInfo:
+        """Return the settings of the keyspace that has the name now. It usually needs no request."""
+        info = await self.keys.info(timeout=timeout)
+        self.has_found_keyspace = True
+        return info
+
+    @property
+    def is_being_replaced(self) -> bool:
+        """After UnknownKeyspace: whether a keyspace has the name again, or a restore is filling one for it."""
+        cluster_map = self._runtime.cluster_map
+        is_being_filled = self.keyspace in map(final_name, cluster_map.staged_names)
+        return is_being_filled or cluster_map.id_of(self.keyspace) is not None
+
+    def watch(self, key: Key | None = None, *, prefix: str | bytes = "", snapshot: bool = False) -> AsyncWatch[bytes]:
+        """Watch some of `keys`, as `watch` of a space does."""
+        return AsyncWatch(self._view, key, prefix, snapshot=snapshot)
+
+    def renewing(self) -> AbstractContextManager[None]:
+        """Let the calls of this block overtake those that wait, because they renew or release what others wait for."""
+        return self._runtime.dispatcher.lease_priority()
+
+    # --- time ---------------------------------------------------------------------------------------------------------
+
+    def clock(self) -> float:
+        """Read the client's monotonic clock, in seconds. It is virtual in a simulation."""
+        return self._runtime.clock()
+
+    @property
+    def latest_timestamp(self) -> int:
+        """The latest time of the cluster that this client has seen. `snapshot_time` returns the present one."""
+        return self._runtime.latest_timestamp
+
+    @property
+    def timeout_s(self) -> float:
+        """The timeout of a call that is given none."""
+        return self._view.options.timeout_s
+
+    def deadline(self, timeout: Duration | None) -> float:
+        """Return the time of `clock` at which a call that begins now must end. Raises DeadlineExceeded."""
+        return self._view.deadline(timeout)
+
+    def seconds_until(self, deadline: float) -> float:
+        """Return the rest of a call's time as the timeout of another call."""
+        return self._view.seconds_until(deadline)
+
+    def round_trip_s(self, key: Key) -> float:
+        """Return the shortest round trip to the leader of a key in seconds; 0 if it is not known."""
+        route = self._view.known_route()
+        leader = route and self._runtime.cluster_map.leader_of(route.partition_id_of(self.stored_key(key)))
+        measured = (each.round_trip_s for each in self._runtime.pool.connections if leader and each.node == leader)
+        return min((each for each in measured if each < inf), default=0.0)
+
+    # --- ids ----------------------------------------------------------------------------------------------------------
+
+    @property
+    def client_id(self) -> ClientId:
+        """A forked child has another one. So an object that keeps it can tell that it belongs to the parent."""
+        return self._runtime.operation_ids.client
+
+    def new_id(self) -> str:
+        """Return an id that is unique in the cluster. Those of one client increase."""
+        return f"{self.client_id:016x}{self._runtime.operation_ids.allocate(1):012x}"
+
+    @property
+    def rng(self) -> Random:
+        """The client's random numbers, which a simulation seeds."""
+        return self._runtime.rng
+
+    @property
+    def describe_process(self) -> Callable[[], str]:
+        """Returns the text by which others recognize this process, for example as the holder of a lock."""
+        return self._runtime.describe_process
+
+    # --- the client ---------------------------------------------------------------------------------------------------
+
+    @property
+    def is_closed(self) -> bool:
+        return self._runtime.closed
+
+    def check_loop(self) -> None:
+        """Raise RuntimeError outside the client's event loop. Calls of `keys` check that themselves."""
+        self._runtime.check_loop()

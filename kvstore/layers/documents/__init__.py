@@ -1,0 +1,12 @@
+"""Documents: typed values whose indexes change in the same transaction.
+
+`documents`, `search`  the calls; the rounds of `find`, `page` and `count`
+`entries`              the index entries that a write changes
+`indexes`              creating, rebuilding and dropping an index
+`batches`              many documents in each transaction, for `put_many` and a backfill
+`checks`, `refusals`   the mistakes in queries that only stored values show
+`schema`, `query`      from arguments to a query; the indexes that can answer it
+`pages`, `paths`       a page and its cursor; a path through a document
+`document_format`, `index_format`, `index_terms`  the stored forms
+`field_types`, `field_forms`                      how the values of a field compare; their forms in JSON
+"""

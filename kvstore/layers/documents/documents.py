@@ -1,0 +1,353 @@
+"""AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/guides/documents.md` has the rules.
+
+The client maintains documents (`document_format.py`) and their indexes (`index_format.py`) with
+transactions. The nodes know nothing of either.
+"""
+
+from asyncio import Lock
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, attempt_of
+from kvstore.client.aio.view import KeyspaceView, error_of_some
+from kvstore.client.arguments.kept_expiry import keeps_expiry
+from kvstore.client.arguments.keys import Key, encode_key, list_of_keys
+from kvstore.client.arguments.times import Ttl, ttl_ms_of
+from kvstore.client.basics.argument_checks import check_limit
+from kvstore.client.transactions.scopes import independent
+from kvstore.client.values import codecs
+from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed, TransactionError
+from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.data_model.commands import StoredValue
+from kvstore.layers.documents import document_format as form
+from kvstore.layers.documents import indexes as document_indexes
+from kvstore.layers.documents.batches import PlainSpace, run_in_batches
+from kvstore.layers.documents.checks import check_time_zones, check_undeclared_text
+from kvstore.layers.documents.document_format import DOCUMENTS
+from kvstore.layers.documents.entries import keyspace_of, read_catalog, read_for_update, update_entries
+from kvstore.layers.documents.index_format import ENTRY_BYTES, ID_BYTES, Index, name_of
+from kvstore.layers.documents.pages import Page, cursor_of, position_of
+from kvstore.layers.documents.query import Query, sources_for
+from kvstore.layers.documents.schema import Schema
+from kvstore.layers.documents.search import Match, Tx, search
+
+_ANY = object()
+
+
+class AsyncDocuments[V]:
+    """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode outside leader mode.
+
+    Prefix and key have at most 426 bytes together. A document has at most 4,000 index entries; above 2,000 it may have
+    to be deleted before other values can replace all of them. Whole objects and nested lists are not indexed, so `find`
+    and a unique index refuse them. The type cannot be a union, and its annotations must be defined when the program
+    runs. Sessions and `as_of` are refused. Every write reads the catalog of indexes, so transactions that are both
+    `pessimistic` and `snapshot` write one at a time.
+    """
+
+    def __init__(
+        self, space: PlainSpace | AsyncTransactionSpace[Any], view: KeyspaceView[Any], prefix: Key, kind: type[V]
+    ) -> None:
+        if view.options.snapshot is not None:
+            raise InvalidRequest("documents cannot be used with as_of: use a view without it")
+
+        self._space: PlainSpace | Tx = space.space(prefix, codec=codecs.raw)
+        self._view = view.below(prefix, codecs.raw)
+        self._codec = codecs.typed_json(kind)
+        self._schema = Schema(kind)
+        self._kind = kind
+
+    async def get(self, key: Key) -> V | None:
+        """Return a document, or None if it does not exist."""
+        data = await self._read(lambda tx: tx.get(DOCUMENTS + encode_key(key)))
+        return None if data is None else self._decode(encode_key(key), data)
+
+    async def get_many[K: (str, bytes)](self, keys: Iterable[K]) -> dict[K, V]:
+        """Return the documents that exist, in the given order, as of one instant. They are read together."""
+        names = {key: encode_key(key) for key in list_of_keys(keys)}
+
+        found = await self._read(lambda tx: tx.get_many(DOCUMENTS + name for name in names.values()))
+        return {
+            key: self._decode(name, found[DOCUMENTS + name]) for key, name in names.items() if DOCUMENTS + name in found
+        }
+
+    async def put(self, key: Key, document: V, *, if_absent: bool = False, ttl: Ttl | None = None) -> None:
+        """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue.
+
+        With `if_absent=True` it raises PreconditionFailed if the key has a document, which is in `error.current`. That
+        error does not fail a transaction.
+        """
+        await self._put(encode_key(key), document, ttl, None if if_absent else _ANY)
+
+    async def put_many[K: (str, bytes)](
+        self, items: Mapping[K, V] | Iterable[tuple[K, V]], *, ttl: Ttl | None = None
+    ) -> None:
+        """Write any number of documents as `put` does, with many in each transaction.
+
+        All keys and documents are validated before anything is sent. The writes are independent of each other: if some
+        fail, one error is raised, and its `.failed` maps each failed key to its own error. To write all or none, call
+        this in a transaction.
+        """
+        documents = dict(items)
+        given = {encode_key(key): key for key in documents}
+        encoded = {name: self._encode(name, documents[key]) for name, key in given.items()}
+        ttl_ms_of(ttl)
+
+        if isinstance(self._space, AsyncTransactionSpace):
+            await self._write(encoded, ttl, _ANY)
+            return
+
+        def work(tx: Tx, names: Sequence[bytes]) -> Awaitable[bool]:
+            return self._replace(tx, {name: encoded[name] for name in names}, ttl, _ANY, False)
+
+        if failed := await run_in_batches(self._space, work, list(encoded), stops_early=False):
+            errors = {given[name]: error for name, error in failed.items()}
+            raise error_of_some(errors, len(encoded), has_written=len(failed) < len(encoded))
+
+    async def update(
+        self, key: Key, change: Callable[[V | None], V], *, ttl: Ttl | None = None, keep_ttl: bool | None = None
+    ) -> V:
+        """Read a document, change it, and `put` the result, in one transaction. Returns the new document.
+
+            await tickets.update("17", lambda ticket: replace(ticket, status="closed"))
+
+        `change` gets None if the key has no document. It may be called several times, so it should have no side
+        effects; its exceptions are passed on. If the document expires, the call needs `ttl` or `keep_ttl`, as the
+        `update` of a key does.
+        """
+        name = encode_key(key)
+
+        async def work(tx: AsyncTransaction[bytes]) -> V:
+            with independent():  # as for a plain `update`, `change` may use the client
+                return await tx.documents(b"", self._kind).update(name, change, ttl=ttl, keep_ttl=keep_ttl)
+
+        if not isinstance(self._space, AsyncTransactionSpace):
+            return await AsyncDataSpace(self._view).run_transaction(work)
+
+        while True:  # it repeats only if another task of this transaction has written the document meanwhile
+            old, is_kept = await self._read_for_update(name, ttl, keep_ttl)
+            document = change(None if old is None else self._decode(name, old))
+            with suppress(PreconditionFailed):
+                await self._put(name, document, ttl, old, keep_ttl=is_kept)
+                return document
+
+    async def delete(self, key: Key) -> bool:
+        """Delete a document and its index entries. Returns whether it existed."""
+        return await self._write({encode_key(key): None}, None, _ANY)
+
+    async def find(self, /, **fields: Any) -> dict[bytes, V]:
+        """Return the documents that have all these values, by key, as of one instant.
+
+        One of the fields needs an index that begins with it. Of several indexes it uses the most selective one. A value
+        is that of the field, and passes through its validators and its serializer. One that the field's type
+        cannot have raises InvalidRequest.
+        """
+        if not fields:
+            raise InvalidRequest("find needs a field that has an index (create_index): to list all documents, use page")
+
+        self._schema.check_keywords(fields)
+        matches, _ = await self._search(self._schema.query(fields, None, None, None))
+        return {key: self._decode(key, data) for _, key, data in sorted(matches, key=lambda match: match.key)}
+
+    async def page(
+        self,
+        where: dict[str, Any] | None = None,
+        *,
+        order_by: str | Sequence[str] | None = None,
+        start: Any = None,
+        end: Any = None,
+        after: Key | None = None,
+        limit: int = 100,
+    ) -> Page[V]:
+        """Return the first `limit` documents of a query, as of one instant.
+
+            page = await photos.page({"owner": "ann"}, order_by="-taken", limit=20)
+            more = await photos.page({"owner": "ann"}, order_by="-taken", limit=20, after=page.cursor)
+
+        `where` has fields and values as for `find`; without it, all documents count. `order_by` is a field or a tuple
+        of fields, each with a `-` if it descends. Documents with equal values are in the order of their keys. The first
+        of these fields must be at least `start` and less than `end`, also if it descends.
+
+        `after` is the `cursor` of the page before, as text or bytes; without `order_by` it may be a key, too. The
+        cursor of another `where` or `order_by` raises InvalidRequest. Only the last page has fewer than `limit`
+        documents, and it may have none.
+
+        The query needs an index of one or more fields of `where`, followed by those of `order_by`. Otherwise it raises
+        InvalidRequest, which has the call of `create_index`. If the index has all fields, the cost does not grow with
+        the collection.
+        """
+        query = self._schema.query(where, order_by, start, end)
+        check_limit(limit, may_be_zero=True)
+        low = b"" if after is None else position_of(after, query, self._view.prefix) + b"\0"
+
+        matches, following = await self._search(query, low, limit, needs_order=True)
+        page = Page({key: self._decode(key, data) for _, key, data in matches})
+        if following is not None:
+            page.cursor = cursor_of(matches[-1].position, following, query, self._view.prefix)
+        return page
+
+    async def count(
+        self,
+        where: dict[str, Any] | None = None,
+        *,
+        order_by: str | Sequence[str] | None = None,
+        start: Any = None,
+        end: Any = None,
+    ) -> int:
+        """Return the number of documents on all pages of a query, as of one instant.
+
+            await photos.count({"owner": "ann"}, order_by="-taken", start=monday)
+
+        It reads these documents, so its cost grows with the result. Without `order_by`, any index of `find` serves.
+        """
+        matches, _ = await self._search(self._schema.query(where, order_by, start, end), keeps_data=False)
+        return len(matches)
+
+    async def create_index(self, field: str | Sequence[str], *, unique: bool = False, rebuild: bool = False) -> None:
+        """Index a field or a tuple of fields, also in existing documents, while writers continue.
+
+            await photos.create_index(("owner", "-taken"))
+
+        A `-` in front of a name makes that field descend. A path such as `user.email` names a field of a nested object,
+        or of each object in a list. Fields below one list take their values from the same element. With `unique`, no
+        two documents may have the same values in all the fields.
+
+        A finished index is left as it is, unless `rebuild` is set, or a release before 1.0 has created it. After an
+        error, such as DuplicateValue, call this again or drop the index. If a document would get too many entries, the
+        call raises TransactionTooLarge with its key, and removes the new index.
+        """
+        random_id = self._view.runtime.rng.getrandbits(4 * ID_BYTES)
+        columns, is_paired = self._schema.index(field)
+        new = Index.of(columns, bool(unique), is_paired, random_id, self._view.prefix)
+        await document_indexes.create_index(self._space_for_indexes(), new, rebuild)
+
+    async def drop_index(self, field: str | Sequence[str]) -> None:
+        """Remove the index that `create_index` makes of this argument, if it exists, and then its entries.
+
+        If that is interrupted, the next `create_index` or `drop_index` on this prefix deletes the other entries.
+        """
+        await document_indexes.drop_index(self._space_for_indexes(), name_of(self._schema.columns(field)))
+
+    def _encode(self, key: bytes, document: V) -> bytes:
+        if len(key) > (limit := KEY_BYTES_MAX - len(self._view.prefix) - ENTRY_BYTES):
+            raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(key)}", key=key)
+        return self._codec.encode(document)
+
+    def _decode(self, key: bytes, data: bytes) -> V:
+        try:
+            return self._codec.decode(data)
+        except CodecError as error:
+            raise codecs.unreadable_value(key, error) from None
+
+    async def _search(
+        self,
+        query: Query,
+        low: bytes = b"",
+        limit: int | None = None,
+        *,
+        needs_order: bool = False,
+        keeps_data: bool = True,
+    ) -> tuple[list[Match], bytes | None]:
+        async def work(tx: Tx) -> tuple[list[Match], bytes | None]:
+            async with _lock_of(tx):
+                sources = sources_for((await read_catalog(tx)).values(), query, needs_order)
+                if limit == 0:
+                    return [], None
+
+                is_first_page = not low
+                if is_first_page:
+                    await check_undeclared_text(tx, sources[0], query, needs_order)
+                matches, following = await search(tx, sources, query, low, limit, keeps_data)
+                if is_first_page and not matches:
+                    await check_time_zones(tx, sources[0], query)
+                return matches, following
+
+        return await self._read(work)
+
+    async def _read_for_update(self, key: bytes, ttl: Ttl | None, keep_ttl: bool | None) -> tuple[bytes | None, bool]:
+        """Return a stored document, and whether its replacement keeps its expiry."""
+        assert isinstance(self._space, AsyncTransactionSpace), "only a transaction keeps what it has read"
+        await read_catalog(self._space, for_write=True)  # all writers lock the catalog before their document
+
+        row = await self._space.read_stored(DOCUMENTS + key, for_update=True)
+        is_kept = row is not None and keeps_expiry(await keyspace_of(self._space), key, row.expires > 0, ttl, keep_ttl)
+        return await self._space.get_for_update(DOCUMENTS + key), is_kept
+
+    async def _read[T](self, work: Callable[[Tx], Awaitable[T]]) -> T:
+        if isinstance(self._space, AsyncTransactionSpace):
+            return await work(self._space)
+        return await self._space.run_transaction(work, strategy="optimistic", level="snapshot")
+
+    async def _put(self, key: bytes, document: V, ttl: Ttl | None, expected: object, keep_ttl: bool = False) -> None:
+        await self._write({key: self._encode(key, document)}, ttl, expected, keep_ttl)
+
+    async def _write(
+        self, documents: Mapping[bytes, bytes | None], ttl: Ttl | None, expected: object, keep_ttl: bool = False
+    ) -> bool:
+        if not isinstance(self._space, AsyncTransactionSpace):
+            return await self._space.run_transaction(self._replace, documents, ttl, expected, keep_ttl)
+
+        attempt = attempt_of(self._space)
+        async with _lock_of(self._space):
+            try:
+                return await self._replace(self._space, documents, ttl, expected, keep_ttl)
+            except PreconditionFailed:  # nothing is written yet
+                raise
+            except BaseException:  # the application may catch this, but must not commit a part of the write
+                if attempt.is_open:
+                    attempt.fail(TransactionError("the write of a document failed, and with it the transaction"))
+                raise
+
+    async def _replace(
+        self, tx: Tx, documents: Mapping[bytes, bytes | None], ttl: Ttl | None, expected: object, keep_ttl: bool
+    ) -> bool:
+        """Write documents, or delete those whose data is None, with their index entries. Return whether any existed.
+
+        Raises PreconditionFailed unless the stored data is `expected`, which may be None or `_ANY`.
+        """
+        catalog = await read_catalog(tx, for_write=True)
+        before = await read_for_update(tx, documents, DOCUMENTS)
+        for key in documents if expected is not _ANY else ():
+            if (before[key].value if key in before else None) != expected:
+                current = (await tx.read(DOCUMENTS + key)).decoded(partial(self._decode, key), key)
+                raise PreconditionFailed(f"the document {key!r} exists; nothing was written", key=key, current=current)
+
+        if ttl is None:  # the entries follow the default that this client knows, so the document must do so, too
+            ttl = (await keyspace_of(tx)).ttl_ms / 1000 or None
+
+        after = {}
+        for key, data in documents.items():
+            if data is None:
+                await tx.delete(DOCUMENTS + key)
+            else:
+                if (old := before.get(key)) is not None:
+                    data = form.replacement(old.value, self._decode(key, old.value), data, self._codec)
+                after[key] = await _put_document(tx, key, data, ttl, keep_ttl)
+
+        await update_entries(tx, catalog.values(), before, after)
+        return bool(before)
+
+    def _space_for_indexes(self) -> PlainSpace:
+        if isinstance(self._space, AsyncTransactionSpace):
+            raise InvalidRequest("indexes cannot be created or dropped in a transaction: do it outside")
+        return self._space
+
+
+def _lock_of(tx: Tx) -> Lock:
+    attempt = attempt_of(tx)
+    attempt.documents_lock = attempt.documents_lock or Lock()
+    return attempt.documents_lock
+
+
+async def _put_document(tx: Tx, key: bytes, data: bytes, ttl: Ttl | None, keep_ttl: bool) -> StoredValue:
+    """Write a document, and return it with the time at which it will expire."""
+    if keep_ttl:
+        await tx.update(DOCUMENTS + key, lambda _: data, ttl=ttl, keep_ttl=True)
+    else:
+        await tx.put(DOCUMENTS + key, data, ttl=ttl)
+
+    row = await tx.read_stored(DOCUMENTS + key)
+    assert row is not None, "the transaction has just written it"
+    return row

@@ -1,0 +1,192 @@
+"""Reads the catalog of indexes, and keeps their entries in step with documents, inside a transaction."""
+
+from asyncio import gather
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.client.aio.transaction import attempt_of
+from kvstore.client.aio.view import view_of
+from kvstore.client.values import codecs
+from kvstore.client.values.records import KeyspaceInfo
+from kvstore.core.errors import DuplicateValue, TransactionTooLarge, WrongMode
+from kvstore.data_model.commands import Command, Kind, StoredValue
+from kvstore.layers.documents.document_format import DOCUMENTS
+from kvstore.layers.documents.index_format import CATALOG, Index, parsed
+from kvstore.layers.documents.paths import shared_parents
+from kvstore.layers.documents.search import Tx
+
+EXPIRY_MARGIN_MS: Final = 120_000
+"""Entries outlive their document by this time: its ttl starts at the commit, and clocks differ."""
+ENTRIES_MAX: Final = 4_000
+"""The entries of one document in all indexes. Deleting one may take a read and a write, and all fit a transaction."""
+IndexCatalog = dict[str, Index]
+_CATALOG_CODEC: Final = codecs.typed_json(IndexCatalog)
+
+
+@dataclass(slots=True)
+class _Entry:
+    """What an entry stands for."""
+
+    key: bytes
+    index: Index
+    is_unique: bool
+    expires: int = 0
+
+
+async def keyspace_of(tx: Tx) -> KeyspaceInfo:
+    view = view_of(tx)
+    route = await view.route(view.deadline(None))
+    return route.info
+
+
+async def read_catalog(tx: Tx, for_write: bool = False) -> IndexCatalog:
+    """Read the indexes. A write must conflict with their change, also at level `snapshot`."""
+    info = await keyspace_of(tx)
+    if info.is_leaderless:
+        raise WrongMode(f"keyspace {info.name!r} is {info.mode}, and documents need a keyspace with a leader")
+
+    read = tx.get_for_update if for_write and not attempt_of(tx).is_serializable else tx.get
+    return _CATALOG_CODEC.decode(await read(CATALOG, b"{}"))
+
+
+async def read_for_update(tx: Tx, keys: Iterable[bytes], prefix: bytes = b"") -> dict[bytes, StoredValue]:
+    """Read keys below a prefix together, and return the rows of those that exist."""
+    listed = list(keys)
+    reads = (tx.read_stored(prefix + key, for_update=True) for key in listed)
+    results = await gather(*reads, return_exceptions=True)  # no read outlives the error of another
+
+    rows = {}
+    for key, result in zip(listed, results, strict=True):
+        if isinstance(result, BaseException):
+            raise result
+        if result is not None:
+            rows[key] = result
+    return rows
+
+
+async def update_entries(
+    tx: Tx,
+    indexes: Iterable[Index],
+    before: Mapping[bytes, StoredValue],
+    after: Mapping[bytes, StoredValue],
+    beside: Sequence[Index] = (),
+) -> None:
+    """Change the entries of some documents from one state to the next.
+
+    The transaction has read or written the documents for an update, and sees them as they are in `after`. The entries
+    of the indexes `beside` only count towards the limit. Raises DuplicateValue, InvalidRequest or TransactionTooLarge.
+    """
+    indexes = list(indexes)
+    old = {}
+    for key, row in before.items():
+        document = parsed(row.value)
+        for index in indexes:
+            for name, is_unique in index.entries(key, index.combinations(document)).items():
+                old[name] = _Entry(key, index, is_unique)
+
+    old_counts = Counter(entry.key for entry in old.values())
+    new = _new_entries(indexes, beside, after, old_counts)
+    try:
+        await _write_entries(tx, old, new, before)
+    except TransactionTooLarge as error:
+        for key, count in old_counts.items():
+            if count > ENTRIES_MAX // 2:  # such a document can fill a transaction by itself, which nobody can split
+                advice = "delete it before you replace it" if count <= ENTRIES_MAX else "drop an index of its lists"
+                raise TransactionTooLarge(
+                    f"the {count:,} index entries of {key!r} do not fit this transaction; nothing was written: change "
+                    f"that document in a transaction of its own, or {advice}",
+                    key=key,
+                ) from error
+        raise
+
+
+async def _write_entries(
+    tx: Tx, old: dict[bytes, _Entry], new: dict[bytes, _Entry], before: Mapping[bytes, StoredValue]
+) -> None:
+    # An entry that stays is read, too, because a plain write of the document has made none. If a write would wait for
+    # its lock, all are read, which takes the locks together.
+    takes_locks = not attempt_of(tx).reads_snapshot
+    needed = (
+        name for name, each in (old | new).items() if each.is_unique or takes_locks or (name in old and name in new)
+    )
+    stored = await read_for_update(tx, needed)
+    await _check_unique(tx, new, stored)
+
+    for name, entry in old.items():
+        # The one entry of a unique value may name another document.
+        is_own = not entry.is_unique or (name in stored and stored[name].value in before)
+        if is_own and name not in new:
+            await tx.delete(name)
+    for name, entry in new.items():
+        if name not in stored or (stored[name].value, stored[name].expires) != (entry.key, entry.expires):
+            await put_until(tx, name, entry.key, entry.expires)
+
+
+def _new_entries(
+    indexes: list[Index], beside: Sequence[Index], rows: Mapping[bytes, StoredValue], old_counts: Counter[bytes]
+) -> dict[bytes, _Entry]:
+    entries: dict[bytes, _Entry] = {}
+    for key, row in rows.items():
+        document = parsed(row.value)
+        expires = row.expires + EXPIRY_MARGIN_MS if row.expires else 0
+
+        # Counting comes first, because it takes long to build many entries of long values.
+        combinations = {index.id: index.combinations(document) for index in (*indexes, *beside)}
+        _check_count(key, [(index, len(combinations[index.id])) for index in (*indexes, *beside)], old_counts[key])
+
+        for index in indexes:
+            index.check(key, document)
+            for name, is_unique in index.entries(key, combinations[index.id]).items():
+                if name in entries:
+                    raise _duplicate(key, index, entries[name].key)
+                entries[name] = _Entry(key, index, is_unique, expires)
+    return entries
+
+
+def _check_count(key: bytes, counts: list[tuple[Index, int]], old_count: int) -> None:
+    """Refuse a document that could not be deleted any more. One that is stored with more entries may keep as many."""
+    if sum(count for _, count in counts) > max(ENTRIES_MAX, old_count):
+        largest, count = max(counts, key=lambda pair: pair[1])
+        raise TransactionTooLarge(
+            f"{key!r} would have more than {ENTRIES_MAX:,} index entries, at least {count:,} of them for "
+            f"{largest.field!r}; nothing was written: shorten its lists, or store their elements as documents"
+            f"{_advice_to_pair(largest)}",
+            key=key,
+        )
+
+
+def _advice_to_pair(index: Index) -> str:
+    if index.is_paired or not shared_parents(column.path for column in index.columns):
+        return ""
+    options = "unique=True, rebuild=True" if index.unique else "rebuild=True"
+    return f". If that index mixes the elements of a list, because 1.0 has built it, call create_index with {options}"
+
+
+async def _check_unique(tx: Tx, new: Mapping[bytes, _Entry], stored: Mapping[bytes, StoredValue]) -> None:
+    # An entry outlives its document, so only the document that it names shows whether the value is taken.
+    holders = {name: row.value for name, row in stored.items() if name in new and row.value != new[name].key}
+    documents = await read_for_update(tx, dict.fromkeys(holders.values()), DOCUMENTS)
+
+    for name, holder in holders.items():
+        key, index = new[name].key, new[name].index
+        document = parsed(documents[holder].value) if holder in documents else None
+        if name in index.entries(holder, index.combinations(document)):
+            raise _duplicate(key, index, holder)
+
+
+def _duplicate(key: bytes, index: Index, holder: bytes) -> DuplicateValue:
+    message = f"{key!r} has the {index.field!r} of {holder!r}, which must be unique{_advice_to_pair(index)}"
+    return DuplicateValue(message, key=holder)
+
+
+async def put_until(tx: Tx, key: bytes, value: bytes, expires: int) -> None:
+    """Write a value that expires at this time (0: never), also if the keyspace has just got a default ttl."""
+    view = view_of(tx)
+    deadline = view.deadline(None)
+    route = await view.route(deadline)
+
+    stored = view.stored_key(key)
+    data = view.encode_checked(value, stored, route)
+    await attempt_of(tx).write(route, Command(0, Kind.PUT_UNTIL, stored, data, ttl_ms=expires), deadline)

@@ -1,0 +1,155 @@
+"""Creates, rebuilds and drops the indexes of documents while writers continue.
+
+An index first enters the catalog. A write that has not seen it either commits before that, so that the *backfill* finds
+its document, or conflicts and runs again. A hashed index answers queries until its successor is ready.
+"""
+
+from collections.abc import Callable, Sequence, Set
+from functools import partial
+from typing import Final
+
+from kvstore.client.aio.view import view_of
+from kvstore.client.values import codecs
+from kvstore.core.errors import InvalidRequest, TransactionTooLarge
+from kvstore.layers.documents.batches import PlainSpace, run_in_batches
+from kvstore.layers.documents.document_format import DOCUMENTS
+from kvstore.layers.documents.entries import IndexCatalog, put_until, read_catalog, read_for_update, update_entries
+from kvstore.layers.documents.index_format import CATALOG, DROPPED, Index, prefix_of
+from kvstore.layers.documents.search import Tx
+
+_IDS_CODEC: Final = codecs.typed_json(set[str])
+
+
+async def create_index(space: PlainSpace, new: Index, rebuild: bool) -> None:
+    """Add an index unless the catalog has one with its columns, and finish it."""
+    index = await _change_catalog(space, partial(_begin, new, rebuild))
+
+    while not index.ready:  # it repeats only if another client has begun a rebuild meanwhile
+        keyspace = await space.info()
+        documents = space.space(DOCUMENTS, codec=codecs.raw)
+        keys = [key async for key in documents.scan(keys_only=True, consistency="linearizable")]
+        if failed := await run_in_batches(space, partial(_backfill, index), keys, stops_early=True):
+            error = next(iter(failed.values()))
+            if isinstance(error, TransactionTooLarge):
+                await _change_catalog(space, partial(_withdraw, index))
+            raise error
+
+        index = await _change_catalog(space, partial(_finish, index), backfilled_id=keyspace.id)
+
+
+async def drop_index(space: PlainSpace, field: str) -> None:
+    """Remove all indexes with this name."""
+    await _change_catalog(space, lambda catalog: _remove(catalog, lambda index: index.field == field))
+
+
+def _begin(new: Index, rebuild: bool, catalog: IndexCatalog) -> Index:
+    """Return the index to finish."""
+    namesakes = [index for index in catalog.values() if index.field == new.field]
+    for index in namesakes:
+        if index.unique != new.unique:
+            raise InvalidRequest(f"{new.field!r} has an index with unique={index.unique}: drop it first")
+        if index.is_hashed and new.columns[0].default == []:  # other types may rely on the default that it has
+            new.columns[0].default = index.default
+
+    same = [index for index in namesakes if index.has_columns(new.columns)]
+    if rebuild:  # the caller knows of documents without entries, so no query may rely on these indexes any more
+        for index in (*same, *(each for each in namesakes if each.is_hashed)):
+            index.was_ready |= index.ready
+            index.ready = False
+            index.rebuilds += 1
+    if not same:
+        return catalog.setdefault(new.id, new)
+
+    # Clients of 1.0 refuse a paired index, so only a rebuild replaces one that they can maintain.
+    newest = max(same, key=lambda index: index.is_paired)
+    if rebuild and new.replaces(newest):
+        new.stored_columns = newest.stored_columns  # other types may rely on their defaults
+        return catalog.setdefault(new.id, new)
+    return newest
+
+
+async def _backfill(index: Index, tx: Tx, keys: Sequence[bytes]) -> None:
+    catalog = await read_catalog(tx)
+    _current(catalog, index)
+
+    beside = [other for other in catalog.values() if other.id != index.id and not index.replaces(other)]
+    await update_entries(tx, [index], {}, await read_for_update(tx, keys, DOCUMENTS), beside)
+
+
+def _withdraw(index: Index, catalog: IndexCatalog) -> None:
+    """Remove a new index that a document is too large for. While it is listed, a delete has to cover its entries."""
+    _remove(catalog, lambda other: other.id == index.id and not other.ready and not other.was_ready)
+
+
+def _finish(index: Index, catalog: IndexCatalog) -> Index:
+    """Let an index answer queries in place of its older forms, and return it."""
+    current = _current(catalog, index)
+    if current.rebuilds != index.rebuilds:  # a later rebuild may know of documents that this backfill has not seen
+        return current
+
+    current.ready, current.was_ready = True, False
+    _remove(catalog, current.replaces)
+    return current
+
+
+def _current(catalog: IndexCatalog, index: Index) -> Index:
+    if index.id not in catalog:
+        raise InvalidRequest(f"the index of {index.field!r} was dropped while it was built: create it again")
+    return catalog[index.id]
+
+
+def _remove(catalog: IndexCatalog, is_unwanted: Callable[[Index], bool]) -> None:
+    for name in [name for name, index in catalog.items() if is_unwanted(index)]:
+        del catalog[name]
+
+
+async def _check_not_replaced(tx: Tx, keyspace_id: int) -> None:
+    """A restore can bring back the unfinished index, without the entries that were written since its backup."""
+    view = view_of(tx)
+    route = await view.route(view.deadline(None))
+    if not route.has_had_id(keyspace_id):
+        raise InvalidRequest(f"keyspace {route.info.name!r} was replaced while an index was built: create it again")
+
+
+async def _change_catalog[T](
+    space: PlainSpace, change: Callable[[IndexCatalog], T], backfilled_id: int | None = None
+) -> T:
+    """Change the catalog. Then delete the entries of the indexes that this call or an interrupted one has removed.
+
+    `backfilled_id` is the id of the keyspace whose backfill the change relies on.
+    """
+
+    async def work(tx: Tx) -> tuple[T, set[str]]:
+        catalog = await read_catalog(tx)
+        if backfilled_id is not None:
+            await _check_not_replaced(tx, backfilled_id)
+
+        before, ids = codecs.json.encode(catalog), _ids_in(catalog)
+        result = change(catalog)
+
+        if (after := codecs.json.encode(catalog)) != before:
+            await put_until(tx, CATALOG, after, 0)
+        return result, await _change_dropped(tx, added=ids - _ids_in(catalog))
+
+    result, dropped = await space.run_transaction(work)
+
+    for index_id in sorted(dropped):
+        await space.delete_range(prefix_of(index_id))
+        await space.run_transaction(partial(_change_dropped, removed={index_id}))
+    return result
+
+
+def _ids_in(catalog: IndexCatalog) -> set[str]:
+    return {index.id for index in catalog.values()}
+
+
+async def _change_dropped(tx: Tx, added: Set[str] = frozenset(), removed: Set[str] = frozenset()) -> set[str]:
+    """Change and return the ids whose entries are still to be deleted."""
+    before = _IDS_CODEC.decode(await tx.get(DROPPED, b"[]"))
+    after = before.union(added).difference(removed)
+
+    if after and after != before:
+        await put_until(tx, DROPPED, codecs.json.encode(sorted(after)), 0)
+    elif after != before:
+        await tx.delete(DROPPED)
+    return after

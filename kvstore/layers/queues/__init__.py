@@ -1,0 +1,9 @@
+"""Job queues. A job is one key, which a worker renames in a transaction.
+
+`queue`                       adds and takes jobs
+`job_store`                   the transactions on the keys of a queue
+`job`, `held_job`             a job in the hands of a worker; its key and its renewal
+`job_search`                  finds the next job
+`due_watch`, `idle_line`      wakes idle workers; parks those of a busy queue
+`dead_letters`, `dead_notes`  the jobs that have failed too often; their errors
+"""

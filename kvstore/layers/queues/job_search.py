@@ -1,0 +1,192 @@
+"""JobSearch: finds and takes the next job for the workers of one queue object.
+
+A worker scans the first keys, and takes the due ones in order. If another worker was faster, it continues at a random
+one, so that the workers spread out instead of all competing for the first job. A scan costs the leader as much as a
+dozen reads, so the worker scans again only after several jobs in a row were gone.
+"""
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+from kvstore.client.basics.deadlines import block_deadline
+from kvstore.client.foundation.retries import Retries
+from kvstore.core.errors import KvError, TransactionConflict
+from kvstore.layers.queues.due_watch import DueWatch
+from kvstore.layers.queues.held_job import HeldJob
+from kvstore.layers.queues.job_store import Claim, JobEntry, JobStore
+
+SCAN_KEYS: Final = 128
+SHORT_SCAN_KEYS: Final = 8
+"""For a worker that takes jobs so seldom that it uses only the first of each scan."""
+SCAN_VALID_S: Final = 1.0
+"""After this time a worker returns to the first job, which it may have left to a worker that has stopped."""
+JUMPS_MAX: Final = 3
+JUMP_KEYS_MIN: Final = 16
+"""With fewer candidates, a jump would probably find another job that is gone."""
+
+
+class Delivery:
+    """Takes a job for one caller of `take`. If that caller is interrupted, `close` returns the job to the queue."""
+
+    def __init__(self, store: JobStore) -> None:
+        self._store = store
+        self._claiming: asyncio.Task[Claim | None] | None = None
+        self._is_closed = False
+
+    async def claim(self, entry: JobEntry) -> Claim | None:
+        """Like `JobStore.claim`. It runs in a task, because a commit may take effect after a cancellation."""
+        if self._is_closed:  # a blocking caller was interrupted before its call began on the event loop
+            raise asyncio.CancelledError
+
+        self._claiming = asyncio.create_task(self._store.claim(entry))
+        await asyncio.wait([self._claiming])
+        return self._claiming.result()
+
+    def close(self) -> None:
+        """Return the job in the background, if one was or is being taken."""
+        if self._claiming is not None and not self._is_closed:
+            self._store.runtime.tasks.start_last_call(self._give_back)
+        self._is_closed = True
+
+    async def _give_back(self) -> None:
+        assert self._claiming is not None, "`close` has checked it"
+        with suppress(KvError):  # the job is due again after its visibility timeout
+            if claim := await self._claiming:
+                await HeldJob(self._store, claim).release(keeps_place=True)
+
+
+class JobSearch:
+    """Shared by the tasks that take jobs from one queue object."""
+
+    def __init__(self, store: JobStore, retries: Retries) -> None:
+        self._store = store
+        self._runtime = store.runtime
+        self._clock = store.base.clock
+        self._retries = retries
+        self._due_watch = DueWatch(store)
+        self._candidates: deque[JobEntry] = deque()
+        """The due jobs of the last scan that were not tried yet."""
+        self._scanned_at = -inf
+        self._taken_at = -inf
+        self._searches: set[asyncio.Timeout] = set()
+        """A timeout for each running call of `take`, by which `stop` ends it."""
+        self.is_stopped = False
+
+    def stop(self) -> None:
+        """End all searches. It takes no lock, so that any thread and any signal handler may call it."""
+        self.is_stopped = True
+        if self._searches:
+            with suppress(RuntimeError):  # the event loop was closed
+                self._loop.call_soon_threadsafe(self._interrupt_searches)
+
+    def _interrupt_searches(self) -> None:
+        while self._searches:
+            self._searches.pop().reschedule(self._loop.time())
+
+    async def take(self, delivery: Delivery, wait_s: float) -> Claim | None:
+        """Return the next job; None after `wait_s` or a stop."""
+        if self._due_watch.cluster_map is not self._runtime.cluster_map:
+            # The waiting workers belong to the parent of this forked process, or to an earlier simulation.
+            self._candidates = deque()
+            self._due_watch = DueWatch(self._store)
+            self._searches = set()
+
+        self._runtime.check_loop()
+        self._loop = asyncio.get_running_loop()
+        search = asyncio.timeout(None)
+        try:
+            async with search:
+                # `stop` sets the flag and then reads the set. This does the reverse, so no stop is missed.
+                self._searches.add(search)
+                return None if self.is_stopped else await self._take_with_retries(delivery, wait_s)
+        except TimeoutError:
+            if not search.expired():
+                raise
+            delivery.close()
+            return None
+        finally:
+            self._searches.discard(search)
+
+    async def _take_with_retries(self, delivery: Delivery, wait_s: float) -> Claim | None:
+        if not wait_s:
+            # A caller that does not wait concludes from None that the queue is empty, so it gets each error.
+            return await self._take_due(delivery)
+
+        deadline = self._clock() + wait_s
+        while True:
+            try:
+                return await self._take_until(delivery, deadline)
+            except KvError as error:
+                await self._retries.pause_after(error, deadline)
+            if self._clock() >= deadline:
+                return None
+
+    async def _take_until(self, delivery: Delivery, deadline: float) -> Claim | None:
+        claim = await self._take_due(delivery)
+        while claim is None and self._clock() < deadline:
+            is_due = await self._due_watch.wait(min(deadline, block_deadline.get()))
+            if not is_due and self._clock() >= deadline:
+                return None
+
+            # If a surrounding `kvstore.timeout` has ended the wait, this raises DeadlineExceeded.
+            claim = await self._take_due(delivery)
+            if claim is None:
+                self._due_watch.on_race_lost()
+            else:
+                self._due_watch.on_race_won()
+        return claim
+
+    async def _take_due(self, delivery: Delivery) -> Claim | None:
+        """Take a job; None if none is due. Each is tried once, because a dead worker's transaction may lock it."""
+        tried: set[JobEntry] = set()
+        if not self._candidates or self._clock() > self._scanned_at + SCAN_VALID_S:
+            is_slow = self._clock() > self._taken_at + SCAN_VALID_S
+            await self._scan(tried, SHORT_SCAN_KEYS if is_slow else SCAN_KEYS, is_contended=False)
+
+        claim = None
+        jumps = 0
+        has_met_lock = False
+        while self._candidates:
+            entry = self._candidates.popleft()
+            with suppress(TransactionConflict):
+                claim = await delivery.claim(entry)
+            if claim is not None:
+                self._taken_at = self._clock()
+                break
+
+            tried.add(entry)
+            if has_met_lock and self._candidates:
+                continue  # one transaction may have locked many jobs, and a scan after each would find the same ones
+
+            # A job without attempts left has become a dead letter, which is no sign of another worker.
+            is_contended = entry.attempts < self._store.attempts
+            if is_contended and jumps < JUMPS_MAX and len(self._candidates) >= JUMP_KEYS_MIN:
+                jumps += 1
+                self._jump()
+            else:
+                jumps = 0
+                has_met_lock = await self._scan(tried, SCAN_KEYS, is_contended)
+
+        self._retries.on_success()
+        return claim
+
+    async def _scan(self, tried: set[JobEntry], limit: int, is_contended: bool) -> bool:
+        """Find the candidates. Return whether a job that was tried is still there, as it is if it is locked."""
+        first_entries = await self._store.first_entries(limit + len(tried))
+        entries = [entry for entry in first_entries if entry not in tried]
+        due = await self._store.due_among(entries)
+        self._due_watch.on_scan(len(due))
+
+        self._candidates = deque(due)
+        self._scanned_at = self._clock()
+        if due and is_contended:
+            self._jump()
+        return len(entries) < len(first_entries)
+
+    def _jump(self) -> None:
+        """Continue at a random candidate."""
+        for _ in range(self._runtime.rng.randrange(len(self._candidates))):
+            self._candidates.popleft()

@@ -1,0 +1,80 @@
+"""The packages of `kvstore/client` have an order, and the layers know only the client's interface for them.
+
+The docstring of `kvstore.client` gives the order. Lazy imports and those for type checkers count, too.
+"""
+
+import ast
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.support.repository import imports_of
+
+SOURCE = Path(__file__).parents[2] / "kvstore"
+CLIENT = SOURCE / "client"
+
+LISTED = re.findall(r"^    (\w+)/ ", ast.get_docstring(ast.parse((CLIENT / "__init__.py").read_text("utf-8"))), re.M)
+ORDER = [f"client.{name}" for name in LISTED]
+ORDER.insert(ORDER.index("client.foundation") + 1, "layers")
+
+UPWARD_IMPORTS = {  # this set may only shrink
+    # Methods that lead to a higher package. Their imports are lazy.
+    ("client.aio.transaction", "layers.documents.documents.AsyncDocuments"),
+    ("client.sync.space_handle", "client.arrow.source.ArrowSource"),
+    ("client.sync.space_handle", "client.arrow.source.open_source"),
+    ("client.sync.space_handle", "client.arrow.writing.write_table"),
+}
+
+FOR_LAYERS = (
+    "client.foundation",
+    "client.basics",
+    "client.values",
+    "client.arguments",
+    # The classes that an application has, too. A layer calls only their public methods, which ruff checks.
+    "client.aio.data_space.AsyncDataSpace",
+    "client.aio.transaction.AsyncTransaction",
+    "client.aio.transaction.AsyncTransactionSpace",
+    "client.aio.watch.AsyncWatch",
+    # Packages without I/O
+    "core",
+    "clocks",
+    "data_model",
+    "partitioning",
+)
+
+
+def is_in(name, packages):
+    return any(name == package or name.startswith(f"{package}.") for package in packages)
+
+
+def imports_in(package):
+    """Return the pairs of a module in this package and a name that it imports, both without `kvstore`."""
+    return {
+        (".".join(path.relative_to(SOURCE).with_suffix("").parts), imported.removeprefix("kvstore."))
+        for path in SOURCE.joinpath(*package.split(".")).rglob("*.py")
+        for imported in imports_of(path)
+        if imported.startswith("kvstore.")
+    }
+
+
+def upward_imports(package):
+    higher = ORDER[ORDER.index(package) + 1 :]
+    return {(here, there) for here, there in imports_in(package) if is_in(there, higher)}
+
+
+def test_every_module_has_its_place_in_the_order():
+    assert sorted(LISTED) == sorted(path.parent.name for path in CLIENT.glob("*/__init__.py"))
+    assert [path.name for path in CLIENT.glob("*.py")] == ["__init__.py"]
+
+
+def test_a_package_imports_only_lower_ones():
+    assert {pair for package in ORDER for pair in upward_imports(package)} == UPWARD_IMPORTS
+
+
+@pytest.mark.parametrize("layer", sorted(path.parent.name for path in SOURCE.glob("layers/*/__init__.py")))
+def test_a_layer_knows_neither_the_internals_of_the_client_nor_another_layer(layer):
+    imported = imports_in(f"layers.{layer}")
+
+    assert imported
+    assert {(here, there) for here, there in imported if not is_in(there, (*FOR_LAYERS, f"layers.{layer}"))} == set()
