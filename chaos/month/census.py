@@ -31,6 +31,7 @@ OWNER_PREFIX_BYTES: Final = 5
 FIXED_SIZES: Final = {
     "AdminAnswers._answers",  # ANSWERS_MAX
     "Batchers._snapshot_reads",  # SNAPSHOT_BATCHERS_MAX
+    "ClientTable._rows_read",  # ROWS_READ_MAX
     "Forwards._recent",  # RECENT_MAX
     "Forwards.named_leaders",  # NAMED_LEADERS_MAX
     "KeyspaceTable._by_name",  # NAME_BUCKETS, of which empty ones stay
