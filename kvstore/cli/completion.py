@@ -31,7 +31,7 @@ from kvstore.core.errors import KvError
 FILES_MAX = 200
 COMPLETED_KEYS_MAX = 100
 _JOB_KEY = re.compile(rb"(.+)/(?:due/[0-9a-f]{16}/[0-9a-f]+/\d+/[a-z]+|dead(?:-notes)?/[0-9a-f]+)", re.DOTALL)
-"""Matches the keys of a queue (`layers/queues/job_store.py`), with its name."""
+"""Matches the keys of a queue (`layers/queues/layout.py`), with its name."""
 
 
 def _none() -> Iterable[str]:

@@ -4,7 +4,7 @@ The node cannot tell whether such a jump is right. A clock that was behind is co
 monotonic clock of a virtual machine does not count a pause. So its time goes on with the monotonic clock, and the
 clocks of its callers decide (`node/peers/jump_evidence.py`):
 
-1. A write of a caller who has the earlier time disputes the jump, which is then held without a limit.
+1. A write of a caller that has the earlier time disputes the jump, which is then held without a limit.
 2. A read or write of a caller with a later time ends the hold before it is handled, and so does a write or transaction
    without a clock. Otherwise the read would find expired values, and the write would lose the time of the jump later.
 3. A jump that nobody has disputed is followed after `HOLD_MS`, so that readers do not find expired values for long.

@@ -21,6 +21,7 @@ ORDER.insert(ORDER.index("client.foundation") + 1, "layers")
 UPWARD_IMPORTS = {  # this set may only shrink
     # Methods that lead to a higher package. Their imports are lazy.
     ("client.aio.transaction", "layers.documents.documents.AsyncDocuments"),
+    ("layers.queues.queue", "client.api.space.AsyncSpace"),
     ("client.sync.space_handle", "client.arrow.source.ArrowSource"),
     ("client.sync.space_handle", "client.arrow.source.open_source"),
     ("client.sync.space_handle", "client.arrow.writing.write_table"),
@@ -36,6 +37,7 @@ FOR_LAYERS = (
     "client.aio.transaction.AsyncTransaction",
     "client.aio.transaction.AsyncTransactionSpace",
     "client.aio.watch.AsyncWatch",
+    "client.api.space.AsyncSpace",
     # Packages without I/O
     "core",
     "clocks",

@@ -1,8 +1,8 @@
 """The import rules: a package imports only itself and lower layers, and only a few packages may do I/O.
 
 LAYERS is the drawing in kvstore/__init__.py. A module belongs to the innermost package listed there; the package
-`kvstore` itself contains only `__init__` and `__main__`. `test_node_order.py` and `test_client_order.py` have the orders
-inside the node and the client.
+`kvstore` itself contains only `__init__` and `__main__`. `test_node_order.py` and `test_client_order.py` have the
+orders inside the node and the client.
 """
 
 import os

@@ -10,9 +10,10 @@ from kvstore.client.transactions.requests import TransactionEnd
 from kvstore.layers.coordination.election import AsyncElection
 from kvstore.layers.mirrors.mirror_state import MirrorState
 from kvstore.layers.queues import dead_letters, queue
-from kvstore.layers.queues.dead_notes import DEAD, DeadNotes, _encode_note
+from kvstore.layers.queues.dead_notes import DeadNotes, _encode_note
 from kvstore.layers.queues.held_job import HeldJob
-from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobEntry, JobStore
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobStore
+from kvstore.layers.queues.layout import DEAD, JobEntry
 
 Method = Callable[..., Any]
 

@@ -5,7 +5,7 @@ from math import inf
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.layers.coordination import lock_turn
+from kvstore.client.foundation import turn
 from kvstore.node.leader.group.apply_budget import ApplyBudget, may_take_long
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.transactions.transaction_coordinator import TransactionCoordinators
@@ -81,7 +81,7 @@ RULES = (
     Rule(
         "lock-holders-take-turns",
         "A client that asks for a distributed lock again waits behind the others.",
-        replace_with(lock_turn, "RESERVE_S", inf),
+        replace_with(turn, "RESERVE_S", inf),
         mode="transactions",
     ),
     Rule(

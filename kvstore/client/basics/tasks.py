@@ -8,7 +8,7 @@
 
 import logging
 from asyncio import AbstractEventLoop, Future, Task, TimerHandle, wait
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextvars import copy_context
 from math import inf
 from typing import Any, Final
@@ -25,6 +25,13 @@ type LastCall = Callable[[], Work]
 type Release = Callable[[], None]
 
 log = logging.getLogger("kvstore.client")
+
+
+def cancel_all(futures: Iterable[Future[Any]]) -> None:
+    """Cancel the futures; their results are not needed any more."""
+    for future in futures:
+        if not future.cancel() and not future.cancelled():
+            future.exception()  # retrieved, so that the event loop does not log it
 
 
 class TaskScope:

@@ -1,6 +1,5 @@
 """Foundation: what a layer gets of the client."""
 
-from collections.abc import Callable
 from contextlib import AbstractContextManager
 from math import inf
 from random import Random
@@ -8,17 +7,21 @@ from typing import Any
 
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.arguments.keys import Key
 from kvstore.client.basics.deadlines import Duration
+from kvstore.client.basics.tasks import TaskScope
 from kvstore.client.transactions.scopes import check_plain_call
 from kvstore.client.values import codecs
 from kvstore.client.values.codecs import Codec
 from kvstore.client.values.records import KeyspaceInfo
+from kvstore.clocks.versions import Version
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import ClientId
 from kvstore.core.staged_names import final_name
+lazy from kvstore.client.foundation.lock_table import LockTable
+lazy from kvstore.client.foundation.turn import Turn
 
 
 class Foundation[V]:
@@ -35,7 +38,6 @@ class Foundation[V]:
         """Converts the values of the application. A layer applies it itself, since its own rows have other forms."""
         self.keys = AsyncDataSpace(self._view)
         """The keys below the prefix, with values as bytes."""
-        self.tasks = view.runtime.tasks
         self.has_found_keyspace = False
         """Whether `info` has ever succeeded. If so, a missing keyspace is not a misspelled name."""
 
@@ -82,9 +84,24 @@ class Foundation[V]:
         is_being_filled = self.keyspace in map(final_name, cluster_map.staged_names)
         return is_being_filled or cluster_map.id_of(self.keyspace) is not None
 
-    def watch(self, key: Key | None = None, *, prefix: str | bytes = "", snapshot: bool = False) -> AsyncWatch[bytes]:
-        """Watch some of `keys`, as `watch` of a space does."""
-        return AsyncWatch(self._view, key, prefix, snapshot=snapshot)
+    def is_of_present_keyspace(self, key: bytes, version: Version) -> bool:
+        """Return whether a version names the key's present partition. A restored keyspace has new partition ids."""
+        route = self._runtime.cluster_map.used_routes.get(self.keyspace)
+        return route is not None and route.version_id_of(self.prefix + key) == version.group
+
+    # --- waiting ------------------------------------------------------------------------------------------------------
+
+    def watch(self, key: Key | None = None, *, prefix: str | bytes = "", **options: Any) -> AsyncWatch[bytes]:
+        """Watch some of `keys`, with the options of a space's `watch`, but without a group."""
+        return AsyncWatch(self._view, key, prefix, **options)
+
+    async def turn(self, key: Key, ttl_s: float, deadline: float) -> Turn:
+        """Return a place in the queue of those that wait for a key, without taking it yet. It needs a leader."""
+        return Turn(self._runtime, await self._view.route(deadline), self.stored_key(key), ttl_s)
+
+    async def lock_table(self) -> LockTable:
+        """Return the leader's locks, with which waiting clients can form a line."""
+        return LockTable(self._runtime, await self._view.route(self.deadline(None)))
 
     def renewing(self) -> AbstractContextManager[None]:
         """Let the calls of this block overtake those that wait, because they renew or release what others wait for."""
@@ -137,12 +154,20 @@ class Foundation[V]:
         """The client's random numbers, which a simulation seeds."""
         return self._runtime.rng
 
-    @property
-    def describe_process(self) -> Callable[[], str]:
-        """Returns the text by which others recognize this process, for example as the holder of a lock."""
-        return self._runtime.describe_process
+    def describe_process(self) -> str:
+        """Return the text by which others recognize this process, for example as the holder of a lock."""
+        return self._runtime.describe_process()
 
     # --- the client ---------------------------------------------------------------------------------------------------
+
+    @property
+    def tasks(self) -> TaskScope:
+        return self._runtime.tasks
+
+    @property
+    def generation(self) -> object:
+        """Another object when the client begins anew on another event loop: after a fork, or in the next test."""
+        return self._runtime.cluster_map
 
     @property
     def is_closed(self) -> bool:
@@ -151,3 +176,8 @@ class Foundation[V]:
     def check_loop(self) -> None:
         """Raise RuntimeError outside the client's event loop. Calls of `keys` check that themselves."""
         self._runtime.check_loop()
+
+
+def foundation_of[V](space: AsyncDataSpace[V]) -> Foundation[V]:
+    """Return the foundation for a layer whose keys are those of a space."""
+    return Foundation(view_of(space))

@@ -7,6 +7,6 @@ failover      `silence`, `spare_sessions`, `admin_attempts`, `session_admin_call
 direct calls  `direct_calls`, `direct_channel`, `direct_protocols`: the thread of a synchronous caller does the I/O
 decisions     `routing`, `proximity`, `retry_policy`, `request_timeouts`, `write_attempts`, `slow_coordinator`
 transports    `transport` (the interface), `grpc_transport`, `framed_transport`, `transfers`
-other calls   `bulk`, `scan`, `page_merger`, `long_polls`, `replica_reads`, `status_reports`, `chosen_node`
+other calls   `bulk`, `scan`, `page_merger`, `long_polls`, `replica_reads`, `chosen_node`
 sessions      `session_state`; `seen_positions` for clients without one
 """

@@ -8,8 +8,8 @@ from asyncio import Future, TimerHandle
 from functools import partial
 from typing import Final
 
+from kvstore.client.basics.tasks import cancel_all
 from kvstore.client.routes.routing import Route
-from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt, Precedence
 from kvstore.client.transactions.requests import LockedRows
 from kvstore.core.ids import PartitionId

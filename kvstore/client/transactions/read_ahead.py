@@ -12,8 +12,8 @@ from functools import cached_property
 from itertools import islice
 from typing import Final, NamedTuple
 
+from kvstore.client.basics.tasks import cancel_all
 from kvstore.client.routes.routing import Route
-from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.rpc.read_requests import FullRow
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.transactions.leases import LeasedAttempt

@@ -8,18 +8,12 @@ import random
 from contextlib import closing, suppress
 from typing import Final
 
-from kvstore.client.aio.view import view_of
 from kvstore.client.api.space import AsyncSpace
 from kvstore.client.basics.deadlines import MACHINE
+from kvstore.client.foundation.foundation import foundation_of
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.gateway.grpc_services.call import Call
-from kvstore.layers.coordination.lock import (
-    POLL_DELAY_S_FIRST,
-    POLL_DELAY_S_MAX,
-    check_mode,
-    create_turn,
-    held_error,
-)
+from kvstore.layers.coordination.lock import POLL_DELAY_S_FIRST, POLL_DELAY_S_MAX, check_mode, held_error
 from kvstore.layers.coordination.owned_key import lost_error
 from kvstore.v1 import coordination_pb2 as pb
 
@@ -34,7 +28,7 @@ async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockR
     ttl = _ttl_s(request)
     bound_s = POLL_DELAY_S_FIRST
 
-    with closing(await create_turn(view_of(keys), request.name, ttl, began + call.timeout_s)) as turn:
+    with closing(await foundation_of(keys).turn(request.name, ttl, began + call.timeout_s)) as turn:
         if request.wait_ms and (await keys.read(request.name)).value != request.owner:
             await turn.wait(gives_up_at)
 

@@ -5,8 +5,8 @@ from threading import Thread
 
 from kvstore.client.basics.callers import Caller, current_caller
 from kvstore.client.foundation.renewal import Renewal
+from kvstore.client.foundation.turn import Turn
 from kvstore.clocks.versions import Version
-from kvstore.layers.coordination.lock_turn import LockTurn
 from kvstore.layers.coordination.owned_key import OwnedKey
 
 
@@ -27,7 +27,7 @@ class Acquisition:
         self.renewal: Renewal | None = None
         self.has_reported_loss = False
         """Whether a call of `renew` has raised LockLost."""
-        self.turn: LockTurn | None = None
+        self.turn: Turn | None = None
         self.ended = Event()
         """Set when it has failed, or its release has begun."""
         self.is_release_unconfirmed = False

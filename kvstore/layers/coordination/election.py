@@ -96,8 +96,7 @@ class Observer:
 
     async def _begin_watch(self) -> AsyncWatch[bytes]:
         check_mode(await self._base.info())
-        view = self._base._view
-        events = AsyncWatch(view, self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX)
+        events = self._base.watch(self._name, snapshot=True, expirations=True, progress=PROGRESS_S, outage=SECONDS_MAX)
         await events.with_short_polls().begin()
 
         self._events = events

@@ -54,7 +54,6 @@ class AsyncLease[V]:
 
     def __init__(self, base: Foundation[V], ttl: Ttl, reregister: bool) -> None:
         self._base = base
-        self._runtime = base._view.runtime
         self._reregisters = reregister
         self._ttl_s = ttl_ms_of(ttl) / 1000
         if not self._ttl_s:
@@ -115,13 +114,13 @@ class AsyncLease[V]:
         self._base.check_plain_call()
         if self._renewal.is_inherited:
             return
-        self._runtime.check_loop()
+        self._base.check_loop()
         self._is_revoked = True
         self._renewal.fail(LockLost("it was revoked"))
 
         # A cancel scope of anyio cancels its task again at each await, so another task deletes the keys.
         removing = asyncio.create_task(complete_all(self._remove(name, timeout) for name in list(self._owned)))
-        self._runtime.tasks.await_on_close(removing)
+        self._base.tasks.await_on_close(removing)
         await asyncio.shield(removing)
 
     async def _revoke_at_close(self) -> None:
@@ -129,7 +128,7 @@ class AsyncLease[V]:
             await self.revoke()
 
     def _on_lost(self) -> None:
-        self._runtime.tasks.remove_last_call(self._revoke_at_close)
+        self._base.tasks.remove_last_call(self._revoke_at_close)
 
     async def _start(self, timeout: Duration | None) -> None:
         self._check_alive()
@@ -139,8 +138,8 @@ class AsyncLease[V]:
 
         if not self._is_started and not self.lost:
             self._is_started = True
-            self._runtime.tasks.add_last_call(self._revoke_at_close)  # closing the client then deletes the keys
-            self._renewal.start(self._runtime.clock())
+            self._base.tasks.add_last_call(self._revoke_at_close)  # closing the client then deletes the keys
+            self._renewal.start(self._base.clock())
 
     def _check_alive(self) -> None:
         if (error := self._renewal.error) is not None:
@@ -152,13 +151,13 @@ class AsyncLease[V]:
         deadline = self._base.deadline(timeout)
         mutex = self._mutexes.setdefault(name, asyncio.Lock())
         try:
-            async with asyncio.timeout(deadline - self._runtime.clock()):
+            async with asyncio.timeout(deadline - self._base.clock()):
                 await mutex.acquire()
         except TimeoutError:
             raise DeadlineExceeded(f"an earlier write of {name!r} has no response yet; nothing was sent") from None
 
         try:
-            yield max(deadline - self._runtime.clock(), 0.001)
+            yield max(deadline - self._base.clock(), 0.001)
         finally:
             mutex.release()
 
@@ -183,7 +182,7 @@ class AsyncLease[V]:
         except BaseException:
             if self._owned[name] is owned:
                 del self._owned[name]
-            self._runtime.tasks.start_cleanup(owned.clean_up())
+            self._base.tasks.start_cleanup(owned.clean_up())
             raise
 
         if self._reregisters:

@@ -5,10 +5,10 @@ the lock after the ttl. It may not notice and continue. Therefore the protected 
 each request, and reject any that is lower than the highest it has seen (Kleppmann, "How to do distributed locking",
 2016).
 
-Waiting clients get the lock in the order of their arrival (`layers/coordination/lock_turn.py`).
+Waiting clients get the lock in the order of their arrival (`client/foundation/turn.py`).
 
 `_attempt` has the steps of acquiring. Threads or tasks may share one lock object, so each call of `acquire` has its own
-state, an `Acquisition` named `own`. A client id that differs from the runtime's shows that the process was forked.
+state, an `Acquisition` named `own`. A client id that differs from the present one shows that the process was forked.
 """
 
 import asyncio
@@ -19,7 +19,6 @@ from math import inf
 from types import TracebackType
 from typing import Any, Final, Self
 
-from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.arguments.keys import Key, encode_key
 from kvstore.client.arguments.times import Ttl, ttl_ms_of
 from kvstore.client.basics.callers import Caller, current_caller
@@ -27,6 +26,7 @@ from kvstore.client.basics.deadlines import Duration, block_deadline, wait_secon
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.foundation.renewal import RENEWALS_PER_TTL, Renewal
 from kvstore.client.foundation.retries import RETRY_S, Retries
+from kvstore.client.foundation.turn import Turn
 from kvstore.client.values.codecs import Structured
 from kvstore.client.values.records import KeyspaceInfo, Record
 from kvstore.core.errors import (
@@ -42,7 +42,6 @@ from kvstore.core.errors import (
     WrongMode,
 )
 from kvstore.layers.coordination.acquisition import Acquisition
-from kvstore.layers.coordination.lock_turn import LockTurn
 from kvstore.layers.coordination.owned_key import OwnedKey
 
 TTL_S: Final = 30.0
@@ -68,13 +67,6 @@ def check_mode(info: KeyspaceInfo) -> None:
             f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so two clients could "
             "hold the lock; use a keyspace with a leader"
         )
-
-
-async def create_turn(view: KeyspaceView[Any], name: bytes, ttl_s: float, deadline: float) -> LockTurn:
-    """Return a place in the queue of a lock, without taking it yet. Raises WrongMode."""
-    route = await view.route(deadline)
-    check_mode(route.info)
-    return LockTurn(view.runtime, route, view.stored_key(name), ttl_s)
 
 
 def held_error(holder: Record[bytes]) -> LockHeld:
@@ -113,11 +105,8 @@ class AsyncLock:
         value: Any = None,
     ) -> None:
         self._base = base
-        self._view = base._view
         self._keys = base.keys
-        self._runtime = base._view.runtime
         self._clock = base.clock
-        self._rng = self._runtime.rng
 
         self._name = encode_key(name)
         self._has_ttl = ttl is not None
@@ -167,7 +156,7 @@ class AsyncLock:
     @property
     def _is_held(self) -> bool:
         """Whether this process has acquired the lock and not released it."""
-        return self._latest.is_held and self._latest.client == self._runtime.operation_ids.client
+        return self._latest.is_held and self._latest.client == self._base.client_id
 
     async def acquire(self, blocking: bool = True, timeout: Duration | None = None) -> int:
         """Wait for the lock and return its `fence`. With `blocking=False`, return 0 if it has another holder.
@@ -194,7 +183,7 @@ class AsyncLock:
         self._abandon(self._latest)
 
     def _new_acquisition(self) -> Acquisition:
-        own = Acquisition(self._runtime.operation_ids.client, OwnedKey(self._base, self._name, b"", self._ttl_s))
+        own = Acquisition(self._base.client_id, OwnedKey(self._base, self._name, b"", self._ttl_s))
         own.renews = (not self._has_ttl or own.caller in self._entering) if self._renews is None else self._renews
         return own
 
@@ -202,7 +191,7 @@ class AsyncLock:
         """Return the key for one attempt. By default its value names the host and process, with a random number."""
         if self._value is not None:
             return OwnedKey(self._base, self._name, self._value, self._ttl_s)
-        owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}"
+        owner = f"{self._base.describe_process()} {self._base.rng.getrandbits(64):016x}"
         value = owner.encode()
         if isinstance(self._codec, Structured):
             with suppress(CodecError):  # its type admits no text
@@ -255,7 +244,7 @@ class AsyncLock:
                 else:
                     await retries.pause_after(error)
                 if wait_s < inf:
-                    attempt_s = self._view.seconds_until(deadline)
+                    attempt_s = self._base.seconds_until(deadline)
 
     def _wait_seconds(self, blocking: bool, timeout: Duration | None) -> float:
         if blocking not in (True, False) or (not blocking and timeout is not None):
@@ -263,19 +252,19 @@ class AsyncLock:
         if not blocking:
             return 0
         given = self._timeout if timeout is None else timeout
-        return self._view.options.timeout_s if given is None else wait_seconds_of(given)
+        return self._base.timeout_s if given is None else wait_seconds_of(given)
 
     async def _attempt(self, own: Acquisition, wait_s: float, value_for: Callable[[int], bytes] | None) -> None:
         """Wait for the other users of this object, then for the turn in the lock's queue, and then write the key."""
-        deadline = self._view.deadline(max(wait_s, REQUEST_S_MIN) if wait_s else None)
+        deadline = self._base.deadline(max(wait_s, REQUEST_S_MIN) if wait_s else None)
         waits_until = min(deadline, self._clock() + wait_s)
         if self._latest is not own:
             await self._wait_for_other_callers(own, waits_until)
             self._latest = own
 
-        await self._base.info(self._view.seconds_until(deadline))
+        check_mode(await self._base.info(self._base.seconds_until(deadline)))
         own.key = self._new_key()
-        own.turn = await create_turn(self._view, self._name, self._ttl_s, deadline)
+        own.turn = await self._base.turn(self._name, self._ttl_s, deadline)
         await own.turn.wait(waits_until)
 
         bound_s = POLL_DELAY_S_FIRST
@@ -306,18 +295,18 @@ class AsyncLock:
         """Try to acquire the lock. Returns None on success, else the record of the current holder."""
         key = own.key
         try:
-            fence = (await key.create(self._view.seconds_until(deadline))).stamp
+            fence = (await key.create(self._base.seconds_until(deadline))).stamp
             if value_for is not None:
                 key.value = value_for(fence)
                 await key.renew(max(deadline - self._clock(), REQUEST_S_MIN))
             await self._renew_if_late(own, deadline)
-            if self._runtime.closed:
+            if self._base.is_closed:
                 raise ClientClosed()
         except PreconditionFailed as refused:
             holder: Record[bytes] = refused.current
             return holder
         except BaseException:  # cancelled, for example
-            self._runtime.tasks.start_cleanup(key.clean_up())
+            self._base.tasks.start_cleanup(key.clean_up())
             raise
 
         if own.renews:
@@ -343,21 +332,21 @@ class AsyncLock:
 
     def _abandon(self, own: Acquisition) -> None:
         """Release the lock in the background, if this acquisition holds it."""
-        if own.is_held and own.client == self._runtime.operation_ids.client:
+        if own.is_held and own.client == self._base.client_id:
             own.end()
             own.leave_queue()
-            self._runtime.tasks.start_cleanup(own.key.clean_up())
+            self._base.tasks.start_cleanup(own.key.clean_up())
 
-    async def _wait_until_free(self, holder: Record[bytes], turn: LockTurn, deadline: float, bound_s: float) -> float:
+    async def _wait_until_free(self, holder: Record[bytes], turn: Turn, deadline: float, bound_s: float) -> float:
         """Wait until the lock is free, and return the next bound of the delay. Raises LockHeld at the deadline."""
         while holder.exists:
-            wait_s = self._rng.random() * bound_s
+            wait_s = self._base.rng.random() * bound_s
             if self._clock() + wait_s >= deadline:
                 raise held_error(holder)
             await sleep(wait_s)
             await turn.wait(deadline)
 
-            left_s = self._view.seconds_until(deadline)
+            left_s = self._base.seconds_until(deadline)
             try:
                 holder = await self._keys.read(self._name, timeout=left_s)
             except DeadlineExceeded:
@@ -388,7 +377,7 @@ class AsyncLock:
         the background; another call waits for that.
         """
         self._base.check_plain_call()
-        self._runtime.check_loop()
+        self._base.check_loop()
         own = self._latest
         if not own.is_release_unconfirmed:
             if own.fence and own.version is None:
@@ -397,7 +386,7 @@ class AsyncLock:
             own.end()
 
         giving_back = get_running_loop().create_task(self._release(own, timeout))
-        self._runtime.tasks.await_on_close(giving_back)
+        self._base.tasks.await_on_close(giving_back)
         await shield(giving_back)
 
     async def _release(self, own: Acquisition, timeout: Duration | None) -> None:
@@ -407,8 +396,8 @@ class AsyncLock:
             if not own.is_release_unconfirmed:  # otherwise an earlier attempt may have deleted the key
                 raise
         except KvError:
-            if not (own.is_release_unconfirmed or self._runtime.closed):
-                self._runtime.tasks.start_cleanup(own.key.clean_up())
+            if not (own.is_release_unconfirmed or self._base.is_closed):
+                self._base.tasks.start_cleanup(own.key.clean_up())
             own.is_release_unconfirmed = True
             raise
         finally:
@@ -420,7 +409,7 @@ class AsyncLock:
             raise LockLost(f"{self._name!r} is not held: {error}", key=self._name)
         if not own.is_held:
             raise LockLost(f"{self._name!r} is not held: acquire it first", key=self._name)
-        if own.client != self._runtime.operation_ids.client:
+        if own.client != self._base.client_id:
             raise LockLost(f"{self._name!r} is held by the process that this one was forked from", key=self._name)
 
     async def __aenter__(self) -> Self:

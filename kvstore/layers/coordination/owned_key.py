@@ -43,7 +43,6 @@ class OwnedKey:
     ) -> None:
         self._base = base
         self._keys = base.keys
-        self._runtime = base._view.runtime
         self._name = name
         self._ttl_s = ttl_s
         self._unique_value = value if is_unique else None
@@ -85,7 +84,7 @@ class OwnedKey:
 
     async def delete(self, timeout: Timeout) -> None:
         """Raises LockLost, and the errors of `delete`."""
-        with self._runtime.dispatcher.lease_priority():
+        with self._base.renewing():
             await self._change(lambda seen: self._keys.delete(self._name, if_version=seen, timeout=timeout), timeout)
         self.version = None
 
@@ -109,11 +108,11 @@ class OwnedKey:
         write = asyncio.create_task(self._write(seen, timeout, if_absent))
         self._writes.add(write)
         write.add_done_callback(self._writes.discard)
-        self._runtime.tasks.await_on_close(write)
+        self._base.tasks.await_on_close(write)
         return await asyncio.shield(write)
 
     async def _write(self, seen: Version | None, timeout: Timeout, if_absent: bool) -> Version:
-        requested_at = self._runtime.clock()
+        requested_at = self._base.clock()
         try:
             version = await self._keys.put(
                 self._name,
@@ -144,17 +143,12 @@ class OwnedKey:
             except PreconditionFailed as refused:
                 await self._recover_version(seen, refused.current, timeout)
             except InvalidRequest as error:
-                if not isinstance(error, UnknownKeyspace) and self._is_of_present_keyspace(seen):
+                if not isinstance(error, UnknownKeyspace) and self._base.is_of_present_keyspace(self._name, seen):
                     raise
                 self.version = None
                 self._was_restored = True
                 raise LockLost(f"the keyspace of {self._name!r} was dropped or restored", key=self._name) from error
         raise lost_error(self._name)
-
-    def _is_of_present_keyspace(self, version: Version) -> bool:
-        """Return whether a version names the key's present partition. A restored keyspace has new partition ids."""
-        route = self._runtime.cluster_map.used_routes.get(self._base.keyspace)
-        return route is not None and route.version_id_of(self._base.prefix + self._name) == version.group
 
     async def _recover_version(self, seen: Version | None, current: Record[bytes], timeout: Timeout) -> None:
         """Replace the outdated version `seen`, unless a concurrent write does so."""
@@ -170,7 +164,7 @@ class OwnedKey:
             return True
 
         if self._writes:
-            left_s = self._base.deadline(timeout) - self._runtime.clock()
+            left_s = self._base.deadline(timeout) - self._base.clock()
             _, pending = await asyncio.wait(self._writes, timeout=left_s)
             if pending:
                 raise DeadlineExceeded(f"an earlier renewal of {self._name!r} has no response yet")

@@ -1,7 +1,7 @@
 """Job queues. A job is one key, which a worker renames in a transaction.
 
 `queue`                       adds and takes jobs
-`job_store`                   the transactions on the keys of a queue
+`layout`, `job_store`         the keys of a queue; the transactions on them
 `job`, `held_job`             a job in the hands of a worker; its key and its renewal
 `job_search`                  finds the next job
 `due_watch`, `idle_line`      wakes idle workers; parks those of a busy queue

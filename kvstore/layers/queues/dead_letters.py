@@ -1,4 +1,4 @@
-"""Lists the dead letters of a queue, returns them to it, and discards them. `job_store.py` describes the keys."""
+"""Lists the dead letters of a queue, returns them to it, and discards them."""
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -6,15 +6,14 @@ from typing import Final
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.values.codecs import Codec
-from kvstore.core.errors import InvalidRequest, KvError, OutcomeUnknown, WrongType, reason_of
-from kvstore.core.text_format import quoted
-from kvstore.layers.queues.dead_notes import DEAD, NOTES, parse_note
-from kvstore.layers.queues.job_store import JobEntry, JobStore
+from kvstore.core.errors import InvalidRequest, KvError, OutcomeUnknown, reason_of
+from kvstore.layers.queues.dead_notes import parse_note
+from kvstore.layers.queues.job_store import JobStore
+from kvstore.layers.queues.layout import DEAD, JOB_ID, DeadEntry, JobEntry
 
 BATCH_LETTERS: Final = 100
 BATCH_BYTES: Final = 256 << 10
 """One transaction returns up to this many letters or bytes, but at least one letter."""
-_ID_DIGITS: Final = frozenset("0123456789abcdef")
 
 
 @dataclass(frozen=True)
@@ -43,48 +42,37 @@ class DeadLetter[V]:
 
 def check_id(job_id: str) -> str:
     """Raises InvalidRequest."""
-    if not isinstance(job_id, str) or not _is_id(job_id):
+    if not isinstance(job_id, str) or not JOB_ID.fullmatch(job_id):
         raise InvalidRequest(f"{job_id!r:.100} is not the id of a job, which is text of hexadecimal digits")
-    return job_id
-
-
-def _is_id(text: str) -> bool:
-    return bool(text) and _ID_DIGITS.issuperset(text)
-
-
-def _id_of(key: bytes) -> str:
-    """Return the id in the key of a letter. Raises WrongType for another key, which as a job would stop all workers."""
-    job_id = key[len(DEAD) :].decode(errors="replace")
-    if not _is_id(job_id):
-        raise WrongType(f"the key {quoted(key)} below the queue's name is not a dead letter: delete it")
     return job_id
 
 
 async def list_letters[V](store: JobStore, codec: Codec[V], after: str, limit: int) -> list[DeadLetter[V]]:
     """Return the first letters whose ids come after this one."""
     await store.check_mode()
-    records = [each async for each in store.keys.scan_records(DEAD, after=DEAD + after, limit=limit)]
-    ids = [_id_of(each.key) for each in records]
-    notes = await store.keys.get_many([NOTES + each for each in ids])
+    records = [each async for each in store.keys.scan_records(DEAD, after=DeadEntry(after).key, limit=limit)]
+    entries = [DeadEntry.parse(each.key) for each in records]
+    notes = await store.keys.get_many([each.note_key for each in entries])
 
     letters = []
-    for job_id, record in zip(ids, records, strict=True):
+    for entry, record in zip(entries, records, strict=True):
         data = record.value
         assert data is not None and record.version is not None, "a scan returns keys that exist"
-        attempts, error = parse_note(notes.get(NOTES + job_id))
+        attempts, error = parse_note(notes.get(entry.note_key))
         failed_at = datetime.fromtimestamp(record.version.wall / 1000, UTC)
-        letters.append(DeadLetter(job_id, attempts, error, failed_at, data, codec))
+        letters.append(DeadLetter(entry.id, attempts, error, failed_at, data, codec))
     return letters
 
 
 async def discard(store: JobStore, job_id: str) -> bool:
     """Delete a letter and its note in one transaction. Return whether the letter existed."""
     await store.check_mode()
+    entry = DeadEntry(job_id)
 
     async def delete(tx: AsyncTransactionSpace[bytes]) -> bool:
-        letter = await tx.get(DEAD + job_id)
-        await tx.delete(DEAD + job_id)
-        await tx.delete(NOTES + job_id)
+        letter = await tx.get(entry.key)
+        await tx.delete(entry.key)
+        await tx.delete(entry.note_key)
         return letter is not None
 
     return await store.keys.run_transaction(delete, strategy="optimistic")
@@ -98,8 +86,8 @@ async def requeue(store: JobStore, ids: list[str]) -> int:
         # The read makes the commit fail if another client returns or deletes a letter meanwhile.
         letters = await tx.space(DEAD).get_many(ids)
         for job_id, data in letters.items():
-            await tx.delete(DEAD + job_id)
-            await tx.delete(NOTES + job_id)
+            await tx.delete(DeadEntry(job_id).key)
+            await tx.delete(DeadEntry(job_id).note_key)
             await tx.put(JobEntry(due, job_id).key, data, ttl=await store.ttl())
         return len(letters)
 
@@ -127,9 +115,9 @@ async def requeue_all(store: JobStore) -> int:
 async def _next_batch(store: JobStore, after: str) -> list[str]:
     ids: list[str] = []
     size = 0
-    async for key, data in store.keys.scan(DEAD, after=DEAD + after, limit=BATCH_LETTERS):
+    async for key, data in store.keys.scan(DEAD, after=DeadEntry(after).key, limit=BATCH_LETTERS):
         size += len(data)
         if ids and size > BATCH_BYTES:
             break
-        ids.append(_id_of(key))
+        ids.append(DeadEntry.parse(key).id)
     return ids

@@ -1,8 +1,7 @@
 """DeadNotes: the attempts and the last error of each dead letter of a queue.
 
 A note has a key of its own, because the value of a dead letter is that of its job, which applications read with their
-codec. It is written in the transaction that writes its letter. Its value is JSON, so that a scan of a space with
-that codec can read it, too.
+codec. It is written in the transaction that writes its letter.
 
 A plain delete of a letter's key leaves its note. So a worker that adds a note also examines a few others, and deletes
 those that have no letter. The place at which this sweep continues is stored, because a worker may run for only one job.
@@ -16,21 +15,13 @@ from typing import Final
 import msgspec
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.transaction import attempt_of
+from kvstore.client.foundation.snapshots import never_wait
 from kvstore.core.errors import InvalidRequest, KvError, StorageFull
 from kvstore.core.text_format import shortened
+from kvstore.layers.queues.layout import DEAD, NOTES, SWEPT_TO, Note
 
-DEAD: Final = "dead/"
-NOTES: Final = "dead-notes/"
-SWEPT_TO: Final = NOTES
-"""The key that holds the last id that was examined, as JSON. Without it, a sweep begins at the first note."""
 ERROR_BYTES_MAX: Final = 1_000
 SWEPT_NOTES: Final = 8
-
-
-class _Note(msgspec.Struct):
-    attempts: int
-    error: str
 
 
 def error_text(error: BaseException | str) -> str:
@@ -49,7 +40,7 @@ def error_text(error: BaseException | str) -> str:
 def parse_note(note: bytes | None) -> tuple[int, str] | tuple[None, None]:
     """Return the attempts and the error."""
     try:
-        parsed = msgspec.json.decode(note or b"", type=_Note)
+        parsed = msgspec.json.decode(note or b"", type=Note)
     except msgspec.DecodeError:
         return None, None
     return parsed.attempts, parsed.error
@@ -57,11 +48,11 @@ def parse_note(note: bytes | None) -> tuple[int, str] | tuple[None, None]:
 
 def _encode_note(attempts: int, error: str, bytes_max: int) -> bytes | None:
     """Return a note with as much of the error as fits into a value; None if none fits."""
-    note = msgspec.json.encode(_Note(attempts, error))
+    note = msgspec.json.encode(Note(attempts, error))
     if (excess := len(note) - bytes_max) <= 0:
         return note
     room = len(error.encode()) - excess
-    return msgspec.json.encode(_Note(attempts, shortened(error, room))) if room >= len("…".encode()) else None
+    return msgspec.json.encode(Note(attempts, shortened(error, room))) if room >= len("…".encode()) else None
 
 
 class DeadNotes:
@@ -85,7 +76,7 @@ class DeadNotes:
     async def _sweep(self) -> None:
         """Delete those of the next notes whose letters are gone."""
         async with self._keys.transaction(strategy="optimistic", level="snapshot") as tx:
-            attempt_of(tx).never_waits = True
+            never_wait(tx)
             notes = tx.space(NOTES)
             swept_to = await tx.get(SWEPT_TO)
             start = (swept_to or b"").strip(b'"') + b"\0"

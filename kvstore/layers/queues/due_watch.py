@@ -19,7 +19,8 @@ from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.values.results import EventKind
 from kvstore.core.errors import FeedCompacted, KvError
 from kvstore.layers.queues.idle_line import IdleLine
-from kvstore.layers.queues.job_store import DUE, TIMESTAMPS_PER_S, JobEntry, JobStore
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, JobStore
+from kvstore.layers.queues.layout import DUE, JobEntry
 
 KNOWN_JOBS: Final = 128
 RELOAD_S: Final = 30.0
@@ -53,8 +54,8 @@ class DueWatch:
 
     def __init__(self, store: JobStore) -> None:
         self._store = store
-        self._clock = store.runtime.clock
-        self.cluster_map = store.runtime.cluster_map
+        self._clock = store.base.clock
+        self.generation = store.base.generation
         """A client that begins anew, as after a fork, has another one and needs a new object."""
         self._turn = asyncio.Lock()
         self._events: AsyncWatch[bytes] | None = None
@@ -110,7 +111,7 @@ class DueWatch:
             raise
         finally:
             if self._line is not None:
-                self._leaving = self._store.runtime.loop.call_later(LINGER_S, self._leave_line)
+                self._leaving = self._store.base.tasks.call_later(LINGER_S, self._leave_line)
             self._turn.release()
 
     async def _wait_in_turn(self, deadline: float) -> bool:
@@ -130,14 +131,13 @@ class DueWatch:
     @property
     def _belongs_in_line(self) -> bool:
         is_busy = self._clock() < self._busy_until
-        return is_busy and self._delay_s > 0 and self._store.round_trip_s() <= ROUND_TRIP_S_MAX
+        return is_busy and self._delay_s > 0 and self._store.base.round_trip_s(DUE) <= ROUND_TRIP_S_MAX
 
     async def _update_line(self) -> None:
         if self._line is None and self._belongs_in_line:
-            view = self._store.base._view
-            route = await view.route(view.deadline(None))
+            table = await self._store.base.lock_table()
             arrival = round((self._clock() + self._offset_s) * TIMESTAMPS_PER_S)
-            self._line = IdleLine(self._store, route, arrival, self._busy_until)
+            self._line = IdleLine(self._store.base, table, arrival, self._busy_until)
         self._check_line()
 
     def _check_line(self) -> None:
@@ -203,7 +203,7 @@ class DueWatch:
 
     async def _open(self) -> AsyncWatch[bytes]:
         """Begin a watch. The keys are loaded afterwards, so the watch or the scan finds each job."""
-        events = AsyncWatch(self._store.base._view, prefix=DUE).with_short_polls()
+        events = self._store.base.watch(prefix=DUE).with_short_polls()
         await events.begin()
         self._events = events
         self._reload_at = -inf
@@ -260,7 +260,7 @@ class DueWatch:
 
     def _time_to_wake(self, entry: JobEntry) -> float:
         # The delay is random, so that one of the losers is first if the last winner is busy.
-        delay_s = self._delay_s * self._store.runtime.rng.uniform(0.5, 1)
+        delay_s = self._delay_s * self._store.base.rng.uniform(0.5, 1)
         return max(self._due_at(entry), self._clock()) + delay_s
 
     def _seconds_until(self, deadline: float) -> float | None:

@@ -1,6 +1,6 @@
 """HeldJob: the key of a job that a worker has taken, and the writes that move or delete it.
 
-The key contains the time at which the job is due again (`job_store.py`), so a renewal renames it. Durations are
+The key contains the time at which the job is due again (`layout.py`), so a renewal renames it. Durations are
 differences of hybrid timestamps. Each write succeeds only if the key still exists. So a worker never changes a job that
 another one has taken from it.
 """
@@ -9,11 +9,12 @@ import asyncio
 from typing import Any, Final
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.transactions.attempt import DURATION_S_MAX
+from kvstore.client.foundation.snapshots import TRANSACTION_S_MAX
 from kvstore.core.errors import LockLost, TransactionConflict
-from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobEntry, JobStore
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobStore
+from kvstore.layers.queues.layout import JobEntry
 
-TRANSACTION_MAX: Final = round(DURATION_S_MAX * TIMESTAMPS_PER_S)
+TRANSACTION_MAX: Final = round(TRANSACTION_S_MAX * TIMESTAMPS_PER_S)
 """The longest duration of a transaction, in timestamps."""
 
 
@@ -23,7 +24,7 @@ class HeldJob:
     def __init__(self, store: JobStore, claim: Claim) -> None:
         self._store = store
         self._claim = claim
-        self._client = store.runtime.operation_ids.client
+        self._client = store.base.client_id
         self._mutex = asyncio.Lock()
         self._keys = [claim.entry.key]
         """The keys that the job may have, oldest first. There are several if the outcome of a renewal is unknown."""
@@ -35,7 +36,7 @@ class HeldJob:
         """The application's latest transaction that deletes the job."""
 
     def _exclusive(self) -> asyncio.Lock:
-        client = self._store.runtime.operation_ids.client
+        client = self._store.base.client_id
         if client != self._client:
             # This process was forked, perhaps while its parent was holding the mutex.
             self._client = client
@@ -90,7 +91,7 @@ class HeldJob:
 
     async def delete_in(self, tx: AsyncTransactionSpace[Any]) -> None:
         """Delete the job when the application's transaction commits."""
-        keys = self._store.keys_in(tx)
+        keys = self._store.base.keys_in(tx)
         async with self._exclusive():
             if not await self._remove(keys):
                 await self._remove_renewed(keys)

@@ -48,14 +48,14 @@ class AsyncJob[V]:
         self.attempt: int = claim.entry.attempts
         """The number of this attempt, from 1. Those that a shutdown has interrupted do not count."""
         self._store = store
-        self._runtime = store.runtime
+        self._base = store.base
         self._codec = codec
         self._data = claim.data
         self._held = HeldJob(store, claim)
         self._keyspace = MissingKeyspace(store.base)
 
-        self._taken_at = self._runtime.clock()
-        self._client = self._runtime.operation_ids.client
+        self._taken_at = self._base.clock()
+        self._client = self._base.client_id
         """The client id of the process that has taken the job or entered its block. A forked one has another."""
         self._heartbeat: Heartbeat | None = None
         self._is_settled = False
@@ -136,23 +136,23 @@ class AsyncJob[V]:
         self._stop_renewal()
         if self._is_inherited:
             await self._store.check_mode()  # the first call after a fork starts the client
-            self._client = self._runtime.operation_ids.client
+            self._client = self._base.client_id
 
         visibility_s = self._store.visibility / TIMESTAMPS_PER_S
         self._heartbeat = Heartbeat(self._store.base, visibility_s, self._renew, self._on_renewal_ended)
         self._heartbeat.start(self._taken_at)
-        self._runtime.tasks.add_last_call(self._release)  # closing the client then returns the job
+        self._base.tasks.add_last_call(self._release)  # closing the client then returns the job
 
     async def _end_block(self, error: BaseException | None) -> None:
         self._stop_renewal()
         # The block is not open in a forked child, or after closing the client has returned the job.
-        is_open = self._runtime.tasks.remove_last_call(self._release)
+        is_open = self._base.tasks.remove_last_call(self._release)
 
         is_shutdown = error is not None and _is_shutdown(error)
         if not is_shutdown:
-            ending = self._runtime.tasks.start_last_call(partial(self._settle, error))
+            ending = self._base.tasks.start_last_call(partial(self._settle, error))
         elif is_open:
-            ending = self._runtime.tasks.start_last_call(self._release)
+            ending = self._base.tasks.start_last_call(self._release)
         else:
             return
 
@@ -204,7 +204,7 @@ class AsyncJob[V]:
     @property
     def _is_inherited(self) -> bool:
         """Whether the job belongs to the parent of this forked process."""
-        return self._client != self._runtime.operation_ids.client
+        return self._client != self._base.client_id
 
     async def _renew(self, timeout_s: float) -> None:
         # Its requests have the client's timeout: a late renewal still counts unless another worker has taken the job.

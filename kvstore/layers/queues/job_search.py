@@ -16,7 +16,8 @@ from kvstore.client.foundation.retries import Retries
 from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.layers.queues.due_watch import DueWatch
 from kvstore.layers.queues.held_job import HeldJob
-from kvstore.layers.queues.job_store import Claim, JobEntry, JobStore
+from kvstore.layers.queues.job_store import Claim, JobStore
+from kvstore.layers.queues.layout import JobEntry
 
 SCAN_KEYS: Final = 128
 SHORT_SCAN_KEYS: Final = 8
@@ -48,7 +49,7 @@ class Delivery:
     def close(self) -> None:
         """Return the job in the background, if one was or is being taken."""
         if self._claiming is not None and not self._is_closed:
-            self._store.runtime.tasks.start_last_call(self._give_back)
+            self._store.base.tasks.start_last_call(self._give_back)
         self._is_closed = True
 
     async def _give_back(self) -> None:
@@ -63,7 +64,7 @@ class JobSearch:
 
     def __init__(self, store: JobStore, retries: Retries) -> None:
         self._store = store
-        self._runtime = store.runtime
+        self._base = store.base
         self._clock = store.base.clock
         self._retries = retries
         self._due_watch = DueWatch(store)
@@ -88,13 +89,13 @@ class JobSearch:
 
     async def take(self, delivery: Delivery, wait_s: float) -> Claim | None:
         """Return the next job; None after `wait_s` or a stop."""
-        if self._due_watch.cluster_map is not self._runtime.cluster_map:
+        if self._due_watch.generation is not self._base.generation:
             # The waiting workers belong to the parent of this forked process, or to an earlier simulation.
             self._candidates = deque()
             self._due_watch = DueWatch(self._store)
             self._searches = set()
 
-        self._runtime.check_loop()
+        self._base.check_loop()
         self._loop = asyncio.get_running_loop()
         search = asyncio.timeout(None)
         try:
@@ -188,5 +189,5 @@ class JobSearch:
 
     def _jump(self) -> None:
         """Continue at a random candidate."""
-        for _ in range(self._runtime.rng.randrange(len(self._candidates))):
+        for _ in range(self._base.rng.randrange(len(self._candidates))):
             self._candidates.popleft()

@@ -1,9 +1,4 @@
-"""The keys of a queue. Each job is one key, whose value is that of the job:
-
-    NAME/due/TIME/ID/ATTEMPTS/STATE    a job that a worker may take from TIME on
-    NAME/dead/ID                       a dead letter: a job that was rejected, or has used up its attempts
-    NAME/dead-notes/ID                 the attempts and the last error of that letter (`dead_notes.py`)
-    NAME/dead-notes/                   how far the workers have searched for the notes of deleted letters
+"""JobStore: the transactions on the keys of a queue (`layout.py`). Each job is one key.
 
 A worker takes a job by renaming its key, in a transaction, to the time at which its visibility timeout ends. So the job
 of a dead worker becomes due again without further writes, and a worker has a job for as long as that key exists.
@@ -13,51 +8,28 @@ Times are timestamps of the cluster's hybrid clock. The clocks of the clients me
 """
 
 import logging
-import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from functools import partial
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, attempt_of
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.arguments.times import Ttl
 from kvstore.client.basics.deadlines import seconds_of
 from kvstore.client.foundation.foundation import Foundation
+from kvstore.client.foundation.snapshots import never_wait, snapshot_time
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
-from kvstore.core.errors import InvalidRequest, WrongMode, WrongType
+from kvstore.core.errors import InvalidRequest, WrongMode
 from kvstore.core.limits import TTL_MS_MAX
-from kvstore.layers.queues.dead_notes import DEAD, NOTES, DeadNotes
+from kvstore.layers.queues.dead_notes import DeadNotes
+from kvstore.layers.queues.layout import ATTEMPTS_MAX, DUE, DeadEntry, JobEntry
 
-DUE: Final = "due/"
-ATTEMPTS_MAX: Final = 999_999
 TIMESTAMPS_PER_S: Final = 1000 << COUNTER_BITS
-_KEY: Final = re.compile(rb"due/([0-9a-f]{16})/([0-9a-f]+)/(\d{6})/(waiting|running)")
 WORKER_LOST: Final = "the worker reported no result: it died, lost its connection or exceeded a time limit"
 NO_ATTEMPT_LEFT: Final = "the job was waiting for another attempt, but the next worker allows fewer attempts"
 
 log = logging.getLogger("kvstore.client")
-
-
-class JobEntry(NamedTuple):
-    """What the key of a job says. All keys have the same length, and sort by `due`."""
-
-    due: int
-    id: str
-    attempts: int = 0
-    is_running: bool = False
-
-    @property
-    def key(self) -> str:
-        return f"{DUE}{self.due:016x}/{self.id}/{self.attempts:06}/{'running' if self.is_running else 'waiting'}"
-
-    @classmethod
-    def parse(cls, key: bytes) -> "JobEntry":
-        """Raises WrongType."""
-        parts = _KEY.fullmatch(key)
-        if parts is None:
-            raise WrongType(f"the key {key!r} below the queue's name is not a job: delete it, or use another name")
-        return cls(int(parts[1], 16), parts[2].decode(), int(parts[3]), parts[4] == b"running")
 
 
 class Claim(NamedTuple):
@@ -89,14 +61,9 @@ def list_of_values[V](values: Iterable[V]) -> list[V]:
     return list(values)
 
 
-def _time_of(tx: AsyncTransaction[bytes]) -> int:
-    """Return the time of the snapshot. It is later than `started` if the client has met a node with a faster clock."""
-    return attempt_of(tx).as_of
-
-
 async def _pop(tx: AsyncTransaction[bytes], entry: JobEntry) -> bytes | None:
     """Delete the key of a job, and return its value; None if it is gone."""
-    attempt_of(tx).never_waits = True  # the lock may be that of a dead worker, and other jobs are due
+    never_wait(tx)  # the lock may be that of a dead worker, and other jobs are due
     data = await tx.get(entry.key)
     if data is not None:
         await tx.delete(entry.key)
@@ -116,7 +83,6 @@ class JobStore:
             raise InvalidRequest(f"attempts must be a whole number from 1 to {ATTEMPTS_MAX}, got {attempts!r}")
 
         self.base = base
-        self.runtime = base._view.runtime
         self.keys = base.keys
         self.notes = DeadNotes(base.keys)
         self.name = base.prefix[:-1].decode(errors="replace")
@@ -142,20 +108,7 @@ class JobStore:
         await self.check_mode()
         async with self.transaction() as tx:
             await tx.get(DUE)  # any read begins the snapshot
-            return _time_of(tx)
-
-    def round_trip_s(self) -> float:
-        """Return the shortest round trip to a leader of the queue in seconds; 0 if it is not known."""
-        view = self.base._view
-        route = view.known_route()
-        leader = route and self.runtime.cluster_map.leader_of(route.partition_id_of(view.stored_key(DUE)))
-        measured = (each.round_trip_s for each in self.runtime.pool.connections if leader and each.node == leader)
-        return min((each for each in measured if each < inf), default=0.0)
-
-    def new_id(self) -> str:
-        """Return a unique id. Those of one client increase, which orders the jobs that it adds at the same time."""
-        ids = self.runtime.operation_ids
-        return f"{ids.client:016x}{ids.allocate(1):012x}"
+            return snapshot_time(tx)
 
     async def ttl(self) -> float | None:
         """Return the ttl with which a job outlasts the default of its keyspace."""
@@ -165,12 +118,6 @@ class JobStore:
         """Begin a transaction that takes no locks, because a worker that dies would leave them behind."""
         return self.keys.transaction(strategy="optimistic", level="snapshot")
 
-    def keys_in(self, tx: AsyncTransactionSpace[Any]) -> AsyncTransactionSpace[bytes]:
-        """Return the same keys in the application's transaction, which may have begun in any space."""
-        if not isinstance(tx, AsyncTransactionSpace):
-            raise InvalidRequest(f"tx must be a transaction, got {tx!r}")
-        return tx.keyspace(self.base.keyspace).space(self.base.prefix)
-
     async def first_entries(self, limit: int) -> list[JobEntry]:
         """Return the jobs that are due first, even if that is in the future. Raises WrongMode."""
         await self.check_mode()
@@ -178,7 +125,7 @@ class JobStore:
 
     async def due_among(self, entries: list[JobEntry]) -> list[JobEntry]:
         """Return those of the sorted entries that are due. In a full queue that needs no request."""
-        now = self.runtime.latest_timestamp
+        now = self.base.latest_timestamp
         if entries and entries[-1].due > now:
             now = await self.now()
         return [entry for entry in entries if entry.due <= now]
@@ -198,7 +145,7 @@ class JobStore:
             if data is None:
                 return None
 
-            now = _time_of(tx)
+            now = snapshot_time(tx)
             taken = JobEntry(now + self.visibility, entry.id, entry.attempts + 1, is_running=True)
             await tx.put(taken.key, data, ttl=await self.ttl())
             return Claim(taken, data, taken_at=now, former_due=entry.due)
@@ -215,9 +162,9 @@ class JobStore:
         self, tx: AsyncTransactionSpace[bytes], job_id: str, data: bytes, note: bytes | None
     ) -> None:
         ttl = await self.ttl()
-        await tx.put(DEAD + job_id, data, ttl=ttl)
+        await tx.put(DeadEntry(job_id).key, data, ttl=ttl)
         if note is not None:
-            await tx.put(NOTES + job_id, note, ttl=ttl)
+            await tx.put(DeadEntry(job_id).note_key, note, ttl=ttl)
 
     def log_dead_letter(self, entry: JobEntry) -> None:
         log.warning("job %s of queue %r is a dead letter after attempt %d", entry.id, self.name, entry.attempts)

@@ -1,4 +1,4 @@
-"""AsyncQueue: adds jobs, and hands them to workers. `job_store.py` describes the keys."""
+"""AsyncQueue: adds jobs, and hands them to workers. `layout.py` describes the keys."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -13,10 +13,10 @@ from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.foundation.retries import Retries
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.layers.queues.dead_letters import DeadLetter, check_id, discard, list_letters, requeue, requeue_all
-from kvstore.layers.queues.dead_notes import DEAD
 from kvstore.layers.queues.job import AsyncJob
 from kvstore.layers.queues.job_search import Delivery, JobSearch
-from kvstore.layers.queues.job_store import DUE, TIMESTAMPS_PER_S, JobEntry, JobStore, delay_of, list_of_values
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, JobStore, delay_of, list_of_values
+from kvstore.layers.queues.layout import DEAD, DUE, JobEntry
 lazy from kvstore.client.api.space import AsyncSpace
 
 
@@ -68,8 +68,8 @@ class AsyncQueue[V]:
         """
         if tx is None:
             self._store.base.check_plain_call("queue.put(…, tx=tx)")
-        entry = JobEntry(delay_of(delay) + await self._store.now(), self._store.new_id())
-        keys = self._store.keys if tx is None else self._store.keys_in(tx)
+        entry = JobEntry(delay_of(delay) + await self._store.now(), self._store.base.new_id())
+        keys = self._store.keys if tx is None else self._store.base.keys_in(tx)
         await keys.put(entry.key, self._codec.encode(value), ttl=await self._store.ttl())
         return entry.id
 
@@ -77,7 +77,7 @@ class AsyncQueue[V]:
         """Add many jobs, and return their ids. After an error, some of them may have been added."""
         self._store.base.check_plain_call("queue.put(…, tx=tx) in a loop")
         due = delay_of(delay) + await self._store.now()
-        jobs = {self._store.new_id(): self._codec.encode(value) for value in list_of_values(values)}
+        jobs = {self._store.base.new_id(): self._codec.encode(value) for value in list_of_values(values)}
 
         rows = {JobEntry(due, job_id).key: data for job_id, data in jobs.items()}
         await self._store.keys.put_many(rows, ttl=await self._store.ttl())

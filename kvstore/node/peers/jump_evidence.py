@@ -1,6 +1,6 @@
 """Decides from the events of a step whether a jump of the wall clock stays held (`clocks/held_jump.py`).
 
-It runs before the events are handled, so that a caller who has the later time never gets the earlier one.
+It runs before the events are handled, so that a caller that has the later time never gets the earlier one.
 
 The nodes of a cluster decide together. If one of them uses the later time, its timestamps would move the others anyway,
 so they follow. That includes a node that has restarted, and one of 1.0, which holds no jump. A dispute reaches the

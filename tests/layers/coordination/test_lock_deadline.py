@@ -52,7 +52,7 @@ def test_the_priority_of_leases_outlasts_an_inner_block():
     with SimCluster(1) as cluster:
         db = cluster.async_client()
         cluster.run(db.get("connected"))
-        priority = db.lock("lock")._runtime.dispatcher.lease_priority
+        priority = db._runtime.dispatcher.lease_priority
         with priority():
             with priority():
                 pass

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from kvstore.client.foundation.turn import Turn
 from kvstore.core.errors import LockHeld
-from kvstore.layers.coordination.lock_turn import LockTurn
 from kvstore.testing import SimCluster
 
 
@@ -71,7 +71,7 @@ def test_requests_that_are_repeated_at_a_new_leader_keep_one_place(cluster, afte
 
 def test_a_client_that_stops_in_the_queue_delays_others_once(cluster, monkeypatch):
     stopped, other = cluster.async_client(), cluster.async_client()
-    request = LockTurn._request
+    request = Turn._request
 
     async def stop_after_grant(self, deadline):
         await request(self, deadline)
@@ -87,7 +87,7 @@ def test_a_client_that_stops_in_the_queue_delays_others_once(cluster, monkeypatc
             waiter.cancel()
         return cluster.now - began
 
-    monkeypatch.setattr(LockTurn, "_request", stop_after_grant)
+    monkeypatch.setattr(Turn, "_request", stop_after_grant)
     assert 0.5 < cluster.run(main()) < 1.5
 
 
@@ -129,8 +129,7 @@ def test_the_queue_is_in_the_partition_of_the_lock(cluster):
     route = cluster.run(db._view.route(cluster.now + 5))
     names = [b"%d" % number for number in range(20)]
     assert all(
-        route.partition_id_of(LockTurn(db._runtime, route, name, 1)._key) == route.partition_id_of(name)
-        for name in names
+        route.partition_id_of(Turn(db._runtime, route, name, 1)._key) == route.partition_id_of(name) for name in names
     )
 
 

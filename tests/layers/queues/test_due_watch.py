@@ -107,7 +107,7 @@ def test_a_worker_wakes_for_a_job_behind_those_that_it_remembers(cluster):
 def test_a_wait_that_is_only_a_rounding_error_lets_virtual_time_pass(cluster):
     async def scenario():
         now = loop.elapsed()
-        due_watch = DueWatch(SimpleNamespace(runtime=SimpleNamespace(clock=loop.elapsed, cluster_map=None)))
+        due_watch = DueWatch(SimpleNamespace(base=SimpleNamespace(clock=loop.elapsed, generation=None)))
         await due_watch._read_event(no_events(), nextafter(now, inf))
         assert loop.elapsed() > now
 

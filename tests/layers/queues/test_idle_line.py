@@ -74,7 +74,7 @@ class Pool:
 
     @property
     def in_line(self):
-        return sorted((each for each in self.workers if each.line), key=lambda each: each.line._turn_lock.started)
+        return sorted((each for each in self.workers if each.line), key=lambda each: each.line._turn_lock._lock.started)
 
     async def wait_for_start(self, count=1, seconds=0):
         """Add jobs, and return the time until all have begun."""

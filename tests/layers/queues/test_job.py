@@ -58,7 +58,7 @@ def test_a_job_that_ends_in_a_short_outage_is_not_repeated(cluster, db, rival):
     cluster.start("n1")
     cluster.sleep(5)
     assert rival.counts() == JobCounts()
-    assert not queue._inner._store.runtime.tasks._releases, "the attempts have ended"
+    assert not queue._inner._store.base.tasks._releases, "the attempts have ended"
 
 
 @pytest.mark.parametrize("time_limit", [2, 8])

@@ -1,4 +1,4 @@
-"""The queue of the clients that wait for a distributed lock (`layers/coordination/lock.py`).
+"""Turn: a fair queue for the clients that wait for a key, such as that of a distributed lock.
 
 Without a queue, a holder that releases a lock and asks for it again is faster than every client that polls. So a client
 first takes its *turn*: the lock of a transaction on a key beside the lock's, which is never written. The leader grants
@@ -16,8 +16,8 @@ from itertools import count
 from math import inf
 from typing import Final
 
+from kvstore.client.basics.tasks import cancel_all
 from kvstore.client.routes.routing import Route
-from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -46,7 +46,7 @@ def _turn_key(name: bytes, partitions: int, hash_tags: bool) -> bytes:
     return next(key for key in keys if partition_of(key, partitions, hash_tags) == home)
 
 
-class LockTurn:
+class Turn:
     """The place of one acquisition in the queue of a lock."""
 
     def __init__(self, runtime: ClientRuntime, route: Route, stored_name: bytes, ttl_s: float) -> None:
