@@ -2,10 +2,10 @@
 
 import sys
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final, Protocol
 
-if TYPE_CHECKING:
-    from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.routes.routing import Route
+from kvstore.client.values import codecs
 
 _SPACES: Final = ("Space", "Client", "KeyspaceView", "ScanCursor")
 """The endings of classes whose methods are calls on a space. A blocking `update` or `scan` enters by the last two."""
@@ -27,7 +27,23 @@ _SUBSTITUTES: Final = {
 """By method or handle, the replacements for what a transaction lacks."""
 
 
-def call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]", tx_class: type | None) -> str:
+class Keys(Protocol):
+    """The keys on which a call is made, or on which a transaction has begun."""
+
+    keyspace: str
+    prefix: bytes
+
+    @property
+    def codec(self) -> object: ...
+
+    @property
+    def runtime(self) -> object:
+        """Tells one client from another."""
+
+    def known_route(self) -> Route | None: ...
+
+
+def call_with_tx(used: Keys, of_tx: Keys, tx_class: type | None) -> str:
     """Return the application's present call as a call on `tx`; empty if a transaction has no such method."""
     owner, method = _public_method()
     if method in ("transaction", "run_transaction"):
@@ -43,16 +59,15 @@ def call_with_tx(used: "KeyspaceView[Any]", of_tx: "KeyspaceView[Any]", tx_class
     if used.keyspace != of_tx.keyspace and route and route.is_causal and not route.info.has_intents:
         return ""  # that keyspace cannot take part
 
-    space = "tx"
-    if used.keyspace != of_tx.keyspace or not used.prefix.startswith(of_tx.prefix):
-        space = f"tx.keyspace({used.keyspace!r})"
-        of_tx = of_tx.of_keyspace(used.keyspace)
-    rest = used.prefix.removeprefix(of_tx.prefix)
+    if used.keyspace == of_tx.keyspace and used.prefix.startswith(of_tx.prefix):
+        space, rest, codec = "tx", used.prefix.removeprefix(of_tx.prefix), of_tx.codec
+    else:
+        space, rest, codec = f"tx.keyspace({used.keyspace!r})", used.prefix, codecs.raw
     prefix = repr(rest.decode() if rest.isascii() else rest)
 
     if handle == "documents":
         return f"{space}.documents({prefix}, …).{method}(…)"
-    if used.codec is not of_tx.codec:
+    if used.codec is not codec:
         return f"{space}.space({prefix}, codec=…).{call}"
     return f"{space}.space({prefix}).{call}" if rest else f"{space}.{call}"
 

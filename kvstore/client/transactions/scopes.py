@@ -12,11 +12,10 @@ from typing import TYPE_CHECKING, Any, Final
 from weakref import ref
 
 from kvstore.client.basics.callers import open_scopes
-from kvstore.client.transactions.corrected_call import call_with_tx
+from kvstore.client.transactions.corrected_call import Keys, call_with_tx
 from kvstore.core.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from kvstore.client.aio.view import KeyspaceView
     from kvstore.client.transactions.attempt import Attempt
 
 type _Generator = GeneratorType[Any, Any, Any] | AsyncGeneratorType[Any, Any]
@@ -28,8 +27,8 @@ class Scope:
 
     kind = "transactional function"
 
-    def __init__(self, view: "KeyspaceView[Any]", tx_class: type) -> None:
-        self.view = view
+    def __init__(self, keys: Keys, tx_class: type) -> None:
+        self.keys = keys
         self.tx_class = tx_class
         self.is_open = True
         self._has_failed = False
@@ -61,8 +60,8 @@ class BlockScope(Scope):
 
     kind = "transaction's block"
 
-    def __init__(self, view: "KeyspaceView[Any]", tx_class: type, attempt: "Attempt") -> None:
-        super().__init__(view, tx_class)
+    def __init__(self, keys: Keys, tx_class: type, attempt: "Attempt") -> None:
+        super().__init__(keys, tx_class)
         # Both are weak: a generator that its caller has dropped must end, and with it the block.
         self._attempt = ref(attempt)
         generator = _generator_around(sys._getframe(2))  # noqa: SLF001
@@ -130,15 +129,15 @@ def independent() -> Iterator[None]:
         open_scopes.reset(token)
 
 
-def check_plain_call(view: "KeyspaceView[Any]", corrected: str | None = None) -> None:
-    """Raise InvalidRequest if a call on this view bypasses a transaction around it.
+def check_plain_call(keys: Keys, corrected: str | None = None) -> None:
+    """Raise InvalidRequest if a call on these keys bypasses a transaction around it.
 
     `corrected` is the call with `tx`, if it is no method of a transaction; empty if there is none.
     """
     for scope in reversed(open_scopes.get()):
         if scope is None:  # an `independent` block
             return
-        if scope.view.runtime is not view.runtime or not scope.refuses_plain_calls:
+        if scope.keys.runtime is not keys.runtime or not scope.refuses_plain_calls:
             continue
         if not scope.is_open:
             raise InvalidRequest(
@@ -146,7 +145,7 @@ def check_plain_call(view: "KeyspaceView[Any]", corrected: str | None = None) ->
                 "start it after the function has returned, or in `with kvstore.independent():`"
             )
 
-        corrected = call_with_tx(view, scope.view, scope.tx_class) if corrected is None else corrected
+        corrected = call_with_tx(keys, scope.keys, scope.tx_class) if corrected is None else corrected
         step = f"write {corrected}" if corrected else "make this call before or after the transaction"
         raise InvalidRequest(
             f"a {scope.kind} reaches data only through its tx, because other calls are neither validated nor rolled "
