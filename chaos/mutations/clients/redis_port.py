@@ -3,10 +3,11 @@
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
+from unittest.mock import ANY
 
 from chaos.mutations.patching import Rule, replace_with, return_false, wrap_with
 from kvstore.client.rpc.read_requests import MultiGetCall
-from kvstore.client.transactions import read_ahead
+from kvstore.client.transactions.read_ahead import ReadAhead
 from kvstore.data_model.commands import Kind
 from kvstore.gateway.redis import connection, keys, pipelines
 from kvstore.gateway.redis.commands import cluster, multi
@@ -43,10 +44,10 @@ async def _find_no_version(*arguments: Any) -> int:
     return 0
 
 
-def _trust_any_snapshot(read: Function) -> Function:
-    async def broken(self: read_ahead.ReadAheadAttempt, *arguments: Any, **options: Any) -> Any:
-        self._requested.update({key: each._replace(as_of=self.as_of) for key, each in self._requested.items()})
-        return await read(self, *arguments, **options)
+def _trust_any_snapshot(take: Function) -> Function:
+    async def broken(self: ReadAhead, *arguments: Any) -> Any:
+        fetched = await take(self, *arguments)
+        return fetched and fetched._replace(as_of=ANY)
 
     return broken
 
@@ -75,7 +76,7 @@ RULES: Final = (
     Rule(
         "redis-reads-ahead-in-snapshot",
         "A row that was read ahead is used only if it is of the transaction's snapshot.",
-        wrap_with(read_ahead.ReadAheadAttempt, "_read", _trust_any_snapshot),
+        wrap_with(ReadAhead, "take", _trust_any_snapshot),
     ),
     Rule(
         "redis-keys-in-order",
