@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.data_model import edits
 from kvstore.layers.parameters import parameters
+from kvstore.layers.parameters.layout import ADDED, COMMITTED
 from kvstore.layers.parameters.parameters import StoredParameters
 
 
@@ -16,7 +17,7 @@ def _without_clock(add_vector: Callable[..., Any]) -> Callable[..., Any]:
     return lambda value, edit: add_vector(value, replace(edit, push=0) if edit.numbers else edit)
 
 
-def _without_wait_for(skipped: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+def _without_wait_for(skipped: bytes) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     return lambda wait: lambda self, key, count, timeout: wait(self, key, 0 if key == skipped else count, timeout)
 
 
@@ -38,11 +39,11 @@ RULES = (
     Rule(
         "delays-are-bounded",
         "A worker waits while the slowest one is more than the delay behind.",
-        wrap_with(StoredParameters, "wait_for", _without_wait_for("added")),
+        wrap_with(StoredParameters, "wait_for", _without_wait_for(ADDED)),
     ),
     Rule(
         "sequential-pushes-wait",
         "With delay 0, no push is added before all workers have committed theirs.",
-        wrap_with(StoredParameters, "wait_for", _without_wait_for("committed")),
+        wrap_with(StoredParameters, "wait_for", _without_wait_for(COMMITTED)),
     ),
 )

@@ -178,7 +178,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         Raises WrongType if the array exists with other settings, and WrongMode outside leader mode.
         """
         return await open_parameters(
-            self._view, name, shape=shape, dtype=dtype, block=block, workers=workers, delay=delay
+            Foundation(self._view), name, shape=shape, dtype=dtype, block=block, workers=workers, delay=delay
         )
 
     def watch(

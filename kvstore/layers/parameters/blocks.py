@@ -1,4 +1,4 @@
-"""Layout: how a numpy array of parameters is divided into blocks, each of which is one key with a vector.
+"""How a numpy array of parameters is divided into blocks, each of which is one key with a vector.
 
 It serves the parameter server in `parameters.py`. Position p of the flattened array is in block `p // block`.
 """
@@ -25,7 +25,7 @@ _STORED: Final = {"float32": "<f4", "float64": "<f8"}
 import_numpy: Final = partial(require, "numpy")
 
 
-class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The settings of parameters, on which all their clients agree. Stored as JSON."""
 
     shape: Annotated[tuple[Annotated[int, msgspec.Meta(ge=1)], ...], msgspec.Meta(min_length=1, max_length=8)]
