@@ -186,7 +186,8 @@ class BodyTranslator(ast.NodeTransformer):
         assert isinstance(node.value, ast.Call), f"only calls can be awaited here: {ast.unparse(node)}"
         called = ast.unparse(node.value.func)
         call: ast.expr = self.visit(node.value)
-        is_own = called.removeprefix("self.") in self._owner.methods
+        # The result of an own method is synchronous, so a call on it counts, too.
+        is_own = called.removeprefix("self.").partition("(")[0] in self._owner.methods
         if is_own or called in self._parameters or first_name(called) in self._wrapped:
             return call
         return expression(self._owner.run(called.removeprefix("self."), ast.unparse(call)))

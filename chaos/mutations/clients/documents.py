@@ -7,8 +7,7 @@ from typing import Any
 from msgspec import structs
 
 from chaos.mutations.patching import Rule, replace_with, return_true, wrap_with
-from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.view import view_of
+from kvstore.client.foundation.foundation import Foundation
 from kvstore.layers.documents import document_format, documents, index_format
 from kvstore.layers.documents import entries as document_entries
 from kvstore.layers.documents import indexes as document_indexes
@@ -34,7 +33,7 @@ async def _accept_any_text(*arguments: Any) -> None:
 
 
 async def _scan_outside(tx: Any, what: Any, limit: int) -> list[tuple[bytes, bytes]]:
-    return [row async for row in AsyncDataSpace(view_of(tx)).scan(start=what.start, end=what.end, limit=limit)]
+    return [row async for row in Foundation.of(tx).keys.scan(start=what.start, end=what.end, limit=limit)]
 
 
 def _with_whole_keys(ranges_of: Callable[..., Any]) -> Callable[..., Any]:

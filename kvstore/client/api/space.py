@@ -30,7 +30,7 @@ from kvstore.client.basics.deadlines import Duration
 from kvstore.client.basics.method_hints import takes_no_value, with_method_hints
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.routes.session_state import SessionTracker
-from kvstore.client.values.codecs import Codec, V
+from kvstore.client.values.codecs import Codec, V, raw
 from kvstore.core.errors import InvalidRequest
 lazy from kvstore.client.api.session import AsyncSession
 lazy from kvstore.layers.coordination.election import AsyncElection
@@ -356,7 +356,7 @@ class AsyncSpace(AsyncDataSpace[V]):
 
     def documents[D](self, prefix: Key, kind: type[D]) -> "AsyncDocuments[D]":
         """Return the documents below a prefix: `await db.documents("users/", User).find(name="Ada")`."""
-        return AsyncDocuments(self, self._view, prefix, kind)
+        return AsyncDocuments(self.space(prefix, codec=raw), kind)
 
     @property
     def conflicts(self) -> AsyncConflicts[V]:

@@ -6,4 +6,5 @@
 `lock_table`  the leader's locks without a transaction
 `renewal`     timers for what a client holds for a limited time
 `retries`     the rule for errors in calls that wait
+`transactions`  what a layer needs of a transaction beyond its public methods
 """

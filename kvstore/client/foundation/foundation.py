@@ -43,6 +43,11 @@ class Foundation[V]:
 
     # --- keys and transactions ----------------------------------------------------------------------------------------
 
+    @staticmethod
+    def of[W](keys: AsyncDataSpace[W] | AsyncTransactionSpace[W]) -> "Foundation[W]":
+        """Return the foundation for the keys of a space or a transaction. Its own calls are in no transaction."""
+        return Foundation(view_of(keys))
+
     def below(self, prefix: str | bytes) -> "Foundation[V]":
         """Return the keys that have a further prefix."""
         return Foundation(self._view.below(prefix, self.codec))
@@ -117,6 +122,11 @@ class Foundation[V]:
     def latest_timestamp(self) -> int:
         """The latest time of the cluster that this client has seen. `snapshot_time` returns the present one."""
         return self._runtime.latest_timestamp
+
+    @property
+    def reads_the_past(self) -> bool:
+        """Whether the application has asked for a snapshot, with `as_of`."""
+        return self._view.options.snapshot is not None
 
     @property
     def timeout_s(self) -> float:

@@ -11,7 +11,6 @@
 `leaderless.py` adds the keys of leaderless keyspaces to an attempt.
 `leases.py` renews its locks, and `read_ahead.py` fetches many of its keys together.
 `causal.py` and `causal_requests.py` have the attempts and requests of the level `causal`.
-`callers.py` identifies the task or thread that makes a call.
 `scopes.py` refuses the calls that bypass a function's or block's transaction, with the help of `corrected_call.py`.
 `joining.py` finds the transaction that such a function is given, and `savepoints.py` makes that call atomic.
 

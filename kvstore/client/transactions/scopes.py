@@ -5,8 +5,6 @@ So the client refuses both before it sends anything, unless the application has 
 """
 
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from types import AsyncGeneratorType, FrameType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final
 from weakref import ref
@@ -104,29 +102,6 @@ def _is_running(generator: _Generator | None) -> bool:
         # `ag_running` is true also while it awaits, when the tasks of its caller run.
         return generator.ag_frame is not None and generator.ag_frame.f_back is not None
     return generator is not None and generator.gi_running
-
-
-@contextmanager
-def independent() -> Iterator[None]:
-    """Allow calls without `tx` in a transaction's function or block. They take effect in each attempt, even in a failed
-    one.
-
-        @db.transactional
-        def log_in(tx, user, password):
-            if tx.get(f"password:{user}") != password:
-                with kvstore.independent():
-                    db.increment(f"failures:{user}")
-                raise PermissionError(user)
-
-    A logging handler that writes to the store needs it in its `emit`.
-
-    Do not write keys that the transaction uses: it would conflict, and then wait for its own lock until the timeout.
-    """
-    token = open_scopes.set((*open_scopes.get(), None))
-    try:
-        yield
-    finally:
-        open_scopes.reset(token)
 
 
 def check_plain_call(keys: Keys, corrected: str | None = None) -> None:

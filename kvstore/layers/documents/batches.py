@@ -1,13 +1,9 @@
 """Works through any number of documents, with many in each transaction."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any, Final, Literal, Protocol
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
 
-from kvstore.client.aio.transaction import RETRIES
-from kvstore.client.arguments.keys import Key
-from kvstore.client.arguments.options import ConsistencyLevel, TransactionLevel, TransactionStrategy
-from kvstore.client.values import codecs
-from kvstore.client.values.records import KeyspaceInfo
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KvError, TransactionError
 from kvstore.layers.documents.search import Tx
 
@@ -15,29 +11,8 @@ BATCH_KEYS: Final = 200
 """The largest number of documents in a transaction."""
 
 
-class PlainSpace(Protocol):
-    """What documents use of an `AsyncSpace`. That class is built on transactions, which create documents, too."""
-
-    def space(self, prefix: Key, *, codec: codecs.Codec[bytes]) -> "PlainSpace": ...
-
-    def scan(self, *, keys_only: Literal[True], consistency: ConsistencyLevel) -> AsyncIterator[bytes]: ...
-
-    async def info(self) -> KeyspaceInfo: ...
-
-    async def delete_range(self, prefix: bytes) -> int: ...
-
-    async def run_transaction[T](
-        self,
-        work: Callable[..., Awaitable[T]],
-        *arguments: Any,
-        retries: int = ...,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-    ) -> T: ...
-
-
 async def run_in_batches(
-    space: PlainSpace,
+    space: AsyncDataSpace[bytes],
     work: Callable[[Tx, Sequence[bytes]], Awaitable[object]],
     keys: Sequence[bytes],
     *,
@@ -54,8 +29,10 @@ async def run_in_batches(
 
     while batch := keys[done : done + size]:
         try:
-            # After a conflict, a smaller batch is more likely to succeed than the same one.
-            await space.run_transaction(work, batch, retries=RETRIES if len(batch) == 1 else 0)
+            if len(batch) > 1:  # after a conflict, a smaller batch is more likely to succeed than the same one
+                await space.run_transaction(work, batch, retries=0)
+            else:
+                await space.run_transaction(work, batch)
         except KvError as error:
             if _depends_on_documents(error) and len(batch) > 1:
                 size = len(batch) // 2

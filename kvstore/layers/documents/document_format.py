@@ -1,4 +1,4 @@
-"""Stored form of documents, and the fields of their types (pure). A document is JSON below `doc/KEY`.
+"""Stored form of documents, and the fields of their types (pure). A document is stored as JSON.
 
 `replacement` keeps the stored fields that the writer's type lacks, so that an older program does not erase them.
 """
@@ -29,7 +29,6 @@ from kvstore.client.values.pydantic_models import check_defined, dump_model, typ
 from kvstore.client.values.round_trip import change_of
 from kvstore.core.errors import CodecError, InvalidRequest
 
-DOCUMENTS = b"doc/"
 OBJECT_TYPES = StructType, DataclassType, TypedDictType, DictType, FrozenDictType
 
 

@@ -1,34 +1,33 @@
 """AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/guides/documents.md` has the rules.
 
-The client maintains documents (`document_format.py`) and their indexes (`index_format.py`) with
-transactions. The nodes know nothing of either.
+This layer maintains documents and their indexes (`layout.py`) with transactions. The nodes know nothing of either.
 """
 
-from asyncio import Lock
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, attempt_of
-from kvstore.client.aio.view import KeyspaceView, error_of_some
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.arguments.kept_expiry import keeps_expiry
 from kvstore.client.arguments.keys import Key, encode_key, list_of_keys
 from kvstore.client.arguments.times import Ttl, ttl_ms_of
 from kvstore.client.basics.argument_checks import check_limit
-from kvstore.client.transactions.scopes import independent
+from kvstore.client.basics.callers import independent
+from kvstore.client.basics.failed_keys import error_of_some
+from kvstore.client.foundation.foundation import Foundation
+from kvstore.client.foundation.transactions import all_or_nothing, keyspace_of, undivided
 from kvstore.client.values import codecs
-from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed, TransactionError
-from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed
 from kvstore.data_model.commands import StoredValue
 from kvstore.layers.documents import document_format as form
 from kvstore.layers.documents import indexes as document_indexes
-from kvstore.layers.documents.batches import PlainSpace, run_in_batches
+from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.checks import check_time_zones, check_undeclared_text
-from kvstore.layers.documents.document_format import DOCUMENTS
-from kvstore.layers.documents.entries import keyspace_of, read_catalog, read_for_update, update_entries
-from kvstore.layers.documents.index_format import ENTRY_BYTES, ID_BYTES, Index, name_of
+from kvstore.layers.documents.entries import read_catalog, read_documents, update_entries
+from kvstore.layers.documents.index_format import ID_BYTES, Index, name_of
+from kvstore.layers.documents.layout import DocumentKey, key_bytes_below, sorted_bytes_below
 from kvstore.layers.documents.pages import Page, cursor_of, position_of
 from kvstore.layers.documents.query import Query, sources_for
 from kvstore.layers.documents.schema import Schema
@@ -47,31 +46,29 @@ class AsyncDocuments[V]:
     `pessimistic` and `snapshot` write one at a time.
     """
 
-    def __init__(
-        self, space: PlainSpace | AsyncTransactionSpace[Any], view: KeyspaceView[Any], prefix: Key, kind: type[V]
-    ) -> None:
-        if view.options.snapshot is not None:
+    def __init__(self, space: AsyncDataSpace[bytes] | Tx, kind: type[V]) -> None:
+        """`space` has the keys of the collection: in the application's transaction, or outside of any."""
+        self._base = Foundation.of(space)
+        if self._base.reads_the_past:
             raise InvalidRequest("documents cannot be used with as_of: use a view without it")
 
-        self._space: PlainSpace | Tx = space.space(prefix, codec=codecs.raw)
-        self._view = view.below(prefix, codecs.raw)
+        self._space = space
         self._codec = codecs.typed_json(kind)
         self._schema = Schema(kind)
         self._kind = kind
 
     async def get(self, key: Key) -> V | None:
         """Return a document, or None if it does not exist."""
-        data = await self._read(lambda tx: tx.get(DOCUMENTS + encode_key(key)))
+        data = await self._read(lambda tx: tx.get(DocumentKey(encode_key(key)).encode()))
         return None if data is None else self._decode(encode_key(key), data)
 
     async def get_many[K: (str, bytes)](self, keys: Iterable[K]) -> dict[K, V]:
         """Return the documents that exist, in the given order, as of one instant. They are read together."""
         names = {key: encode_key(key) for key in list_of_keys(keys)}
+        stored = {name: DocumentKey(name).encode() for name in names.values()}
 
-        found = await self._read(lambda tx: tx.get_many(DOCUMENTS + name for name in names.values()))
-        return {
-            key: self._decode(name, found[DOCUMENTS + name]) for key, name in names.items() if DOCUMENTS + name in found
-        }
+        found = await self._read(lambda tx: tx.get_many(stored.values()))
+        return {key: self._decode(name, found[stored[name]]) for key, name in names.items() if stored[name] in found}
 
     async def put(self, key: Key, document: V, *, if_absent: bool = False, ttl: Ttl | None = None) -> None:
         """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue.
@@ -124,7 +121,7 @@ class AsyncDocuments[V]:
                 return await tx.documents(b"", self._kind).update(name, change, ttl=ttl, keep_ttl=keep_ttl)
 
         if not isinstance(self._space, AsyncTransactionSpace):
-            return await AsyncDataSpace(self._view).run_transaction(work)
+            return await self._plain_space().run_transaction(work)
 
         while True:  # it repeats only if another task of this transaction has written the document meanwhile
             old, is_kept = await self._read_for_update(name, ttl, keep_ttl)
@@ -180,12 +177,12 @@ class AsyncDocuments[V]:
         """
         query = self._schema.query(where, order_by, start, end)
         check_limit(limit, may_be_zero=True)
-        low = b"" if after is None else position_of(after, query, self._view.prefix) + b"\0"
+        low = b"" if after is None else position_of(after, query, self._base.prefix) + b"\0"
 
         matches, following = await self._search(query, low, limit, needs_order=True)
         page = Page({key: self._decode(key, data) for _, key, data in matches})
         if following is not None:
-            page.cursor = cursor_of(matches[-1].position, following, query, self._view.prefix)
+            page.cursor = cursor_of(matches[-1].position, following, query, self._base.prefix)
         return page
 
     async def count(
@@ -218,20 +215,20 @@ class AsyncDocuments[V]:
         error, such as DuplicateValue, call this again or drop the index. If a document would get too many entries, the
         call raises TransactionTooLarge with its key, and removes the new index.
         """
-        random_id = self._view.runtime.rng.getrandbits(4 * ID_BYTES)
+        random_id = self._base.rng.getrandbits(4 * ID_BYTES)
         columns, is_paired = self._schema.index(field)
-        new = Index.of(columns, bool(unique), is_paired, random_id, self._view.prefix)
-        await document_indexes.create_index(self._space_for_indexes(), new, rebuild)
+        new = Index.of(columns, bool(unique), is_paired, random_id, sorted_bytes_below(self._base.prefix))
+        await document_indexes.create_index(self._plain_space(), new, rebuild)
 
     async def drop_index(self, field: str | Sequence[str]) -> None:
         """Remove the index that `create_index` makes of this argument, if it exists, and then its entries.
 
         If that is interrupted, the next `create_index` or `drop_index` on this prefix deletes the other entries.
         """
-        await document_indexes.drop_index(self._space_for_indexes(), name_of(self._schema.columns(field)))
+        await document_indexes.drop_index(self._plain_space(), name_of(self._schema.columns(field)))
 
     def _encode(self, key: bytes, document: V) -> bytes:
-        if len(key) > (limit := KEY_BYTES_MAX - len(self._view.prefix) - ENTRY_BYTES):
+        if len(key) > (limit := key_bytes_below(self._base.prefix)):
             raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(key)}", key=key)
         return self._codec.encode(document)
 
@@ -251,7 +248,7 @@ class AsyncDocuments[V]:
         keeps_data: bool = True,
     ) -> tuple[list[Match], bytes | None]:
         async def work(tx: Tx) -> tuple[list[Match], bytes | None]:
-            async with _lock_of(tx):
+            async with undivided(tx):  # it must not see a document without its entries
                 sources = sources_for((await read_catalog(tx)).values(), query, needs_order)
                 if limit == 0:
                     return [], None
@@ -271,9 +268,10 @@ class AsyncDocuments[V]:
         assert isinstance(self._space, AsyncTransactionSpace), "only a transaction keeps what it has read"
         await read_catalog(self._space, for_write=True)  # all writers lock the catalog before their document
 
-        row = await self._space.read_stored(DOCUMENTS + key, for_update=True)
+        stored = DocumentKey(key).encode()
+        row = await self._space.read_stored(stored, for_update=True)
         is_kept = row is not None and keeps_expiry(await keyspace_of(self._space), key, row.expires > 0, ttl, keep_ttl)
-        return await self._space.get_for_update(DOCUMENTS + key), is_kept
+        return await self._space.get_for_update(stored), is_kept
 
     async def _read[T](self, work: Callable[[Tx], Awaitable[T]]) -> T:
         if isinstance(self._space, AsyncTransactionSpace):
@@ -289,16 +287,8 @@ class AsyncDocuments[V]:
         if not isinstance(self._space, AsyncTransactionSpace):
             return await self._space.run_transaction(self._replace, documents, ttl, expected, keep_ttl)
 
-        attempt = attempt_of(self._space)
-        async with _lock_of(self._space):
-            try:
-                return await self._replace(self._space, documents, ttl, expected, keep_ttl)
-            except PreconditionFailed:  # nothing is written yet
-                raise
-            except BaseException:  # the application may catch this, but must not commit a part of the write
-                if attempt.is_open:
-                    attempt.fail(TransactionError("the write of a document failed, and with it the transaction"))
-                raise
+        async with all_or_nothing(self._space, "the write of a document", refusal=PreconditionFailed):
+            return await self._replace(self._space, documents, ttl, expected, keep_ttl)
 
     async def _replace(
         self, tx: Tx, documents: Mapping[bytes, bytes | None], ttl: Ttl | None, expected: object, keep_ttl: bool
@@ -308,10 +298,10 @@ class AsyncDocuments[V]:
         Raises PreconditionFailed unless the stored data is `expected`, which may be None or `_ANY`.
         """
         catalog = await read_catalog(tx, for_write=True)
-        before = await read_for_update(tx, documents, DOCUMENTS)
+        before = await read_documents(tx, documents)
         for key in documents if expected is not _ANY else ():
             if (before[key].value if key in before else None) != expected:
-                current = (await tx.read(DOCUMENTS + key)).decoded(partial(self._decode, key), key)
+                current = (await tx.read(DocumentKey(key).encode())).decoded(partial(self._decode, key), key)
                 raise PreconditionFailed(f"the document {key!r} exists; nothing was written", key=key, current=current)
 
         if ttl is None:  # the entries follow the default that this client knows, so the document must do so, too
@@ -320,7 +310,7 @@ class AsyncDocuments[V]:
         after = {}
         for key, data in documents.items():
             if data is None:
-                await tx.delete(DOCUMENTS + key)
+                await tx.delete(DocumentKey(key).encode())
             else:
                 if (old := before.get(key)) is not None:
                     data = form.replacement(old.value, self._decode(key, old.value), data, self._codec)
@@ -329,25 +319,21 @@ class AsyncDocuments[V]:
         await update_entries(tx, catalog.values(), before, after)
         return bool(before)
 
-    def _space_for_indexes(self) -> PlainSpace:
+    def _plain_space(self) -> AsyncDataSpace[bytes]:
+        """Return the space for a call that runs its own transactions. Only calls on indexes have no other way."""
         if isinstance(self._space, AsyncTransactionSpace):
             raise InvalidRequest("indexes cannot be created or dropped in a transaction: do it outside")
         return self._space
 
 
-def _lock_of(tx: Tx) -> Lock:
-    attempt = attempt_of(tx)
-    attempt.documents_lock = attempt.documents_lock or Lock()
-    return attempt.documents_lock
-
-
 async def _put_document(tx: Tx, key: bytes, data: bytes, ttl: Ttl | None, keep_ttl: bool) -> StoredValue:
     """Write a document, and return it with the time at which it will expire."""
+    stored = DocumentKey(key).encode()
     if keep_ttl:
-        await tx.update(DOCUMENTS + key, lambda _: data, ttl=ttl, keep_ttl=True)
+        await tx.update(stored, lambda _: data, ttl=ttl, keep_ttl=True)
     else:
-        await tx.put(DOCUMENTS + key, data, ttl=ttl)
+        await tx.put(stored, data, ttl=ttl)
 
-    row = await tx.read_stored(DOCUMENTS + key)
+    row = await tx.read_stored(stored)
     assert row is not None, "the transaction has just written it"
     return row

@@ -6,15 +6,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.client.aio.transaction import attempt_of
-from kvstore.client.aio.view import view_of
+from kvstore.client.foundation.transactions import is_serializable, keyspace_of, put_until, takes_locks
 from kvstore.client.values import codecs
-from kvstore.client.values.records import KeyspaceInfo
 from kvstore.core.errors import DuplicateValue, TransactionTooLarge, WrongMode
-from kvstore.data_model.commands import Command, Kind, StoredValue
-from kvstore.layers.documents.document_format import DOCUMENTS
-from kvstore.layers.documents.index_format import CATALOG, Index, parsed
-from kvstore.layers.documents.paths import shared_parents
+from kvstore.data_model.commands import StoredValue
+from kvstore.layers.documents.index_format import Index, parsed
+from kvstore.layers.documents.layout import CATALOG, DocumentKey, IndexEntry
+from kvstore.layers.documents.paths import Terms, shared_parents
 from kvstore.layers.documents.search import Tx
 
 EXPIRY_MARGIN_MS: Final = 120_000
@@ -35,30 +33,28 @@ class _Entry:
     expires: int = 0
 
 
-async def keyspace_of(tx: Tx) -> KeyspaceInfo:
-    view = view_of(tx)
-    route = await view.route(view.deadline(None))
-    return route.info
-
-
 async def read_catalog(tx: Tx, for_write: bool = False) -> IndexCatalog:
     """Read the indexes. A write must conflict with their change, also at level `snapshot`."""
     info = await keyspace_of(tx)
     if info.is_leaderless:
         raise WrongMode(f"keyspace {info.name!r} is {info.mode}, and documents need a keyspace with a leader")
 
-    read = tx.get_for_update if for_write and not attempt_of(tx).is_serializable else tx.get
+    read = tx.get_for_update if for_write and not is_serializable(tx) else tx.get
     return _CATALOG_CODEC.decode(await read(CATALOG, b"{}"))
 
 
-async def read_for_update(tx: Tx, keys: Iterable[bytes], prefix: bytes = b"") -> dict[bytes, StoredValue]:
-    """Read keys below a prefix together, and return the rows of those that exist."""
-    listed = list(keys)
-    reads = (tx.read_stored(prefix + key, for_update=True) for key in listed)
+async def read_documents(tx: Tx, keys: Iterable[bytes]) -> dict[bytes, StoredValue]:
+    """Read documents together for an update, and return the rows of those that exist."""
+    return await _read_for_update(tx, {key: DocumentKey(key).encode() for key in keys})
+
+
+async def _read_for_update(tx: Tx, stored_keys: Mapping[bytes, bytes]) -> dict[bytes, StoredValue]:
+    """`stored_keys` maps each key of the result to the key that is read for it."""
+    reads = (tx.read_stored(stored, for_update=True) for stored in stored_keys.values())
     results = await gather(*reads, return_exceptions=True)  # no read outlives the error of another
 
     rows = {}
-    for key, result in zip(listed, results, strict=True):
+    for key, result in zip(stored_keys, results, strict=True):
         if isinstance(result, BaseException):
             raise result
         if result is not None:
@@ -83,7 +79,7 @@ async def update_entries(
     for key, row in before.items():
         document = parsed(row.value)
         for index in indexes:
-            for name, is_unique in index.entries(key, index.combinations(document)).items():
+            for name, is_unique in _entries_of(index, key, index.combinations(document)).items():
                 old[name] = _Entry(key, index, is_unique)
 
     old_counts = Counter(entry.key for entry in old.values())
@@ -107,11 +103,11 @@ async def _write_entries(
 ) -> None:
     # An entry that stays is read, too, because a plain write of the document has made none. If a write would wait for
     # its lock, all are read, which takes the locks together.
-    takes_locks = not attempt_of(tx).reads_snapshot
+    reads_all = takes_locks(tx)
     needed = (
-        name for name, each in (old | new).items() if each.is_unique or takes_locks or (name in old and name in new)
+        name for name, each in (old | new).items() if each.is_unique or reads_all or (name in old and name in new)
     )
-    stored = await read_for_update(tx, needed)
+    stored = await _read_for_update(tx, {name: name for name in needed})
     await _check_unique(tx, new, stored)
 
     for name, entry in old.items():
@@ -122,6 +118,15 @@ async def _write_entries(
     for name, entry in new.items():
         if name not in stored or (stored[name].value, stored[name].expires) != (entry.key, entry.expires):
             await put_until(tx, name, entry.key, entry.expires)
+
+
+def _entries_of(index: Index, key: bytes, combinations: list[Terms]) -> dict[bytes, bool]:
+    """Return the stored keys of a document's entries with these combinations, and whether each is unique."""
+    entries = {}
+    for terms in combinations:
+        is_unique = index.is_unique(terms)
+        entries[IndexEntry(index, terms, b"" if is_unique else key).encode()] = is_unique
+    return entries
 
 
 def _new_entries(
@@ -138,7 +143,7 @@ def _new_entries(
 
         for index in indexes:
             index.check(key, document)
-            for name, is_unique in index.entries(key, combinations[index.id]).items():
+            for name, is_unique in _entries_of(index, key, combinations[index.id]).items():
                 if name in entries:
                     raise _duplicate(key, index, entries[name].key)
                 entries[name] = _Entry(key, index, is_unique, expires)
@@ -167,26 +172,15 @@ def _advice_to_pair(index: Index) -> str:
 async def _check_unique(tx: Tx, new: Mapping[bytes, _Entry], stored: Mapping[bytes, StoredValue]) -> None:
     # An entry outlives its document, so only the document that it names shows whether the value is taken.
     holders = {name: row.value for name, row in stored.items() if name in new and row.value != new[name].key}
-    documents = await read_for_update(tx, dict.fromkeys(holders.values()), DOCUMENTS)
+    documents = await read_documents(tx, holders.values())
 
     for name, holder in holders.items():
         key, index = new[name].key, new[name].index
         document = parsed(documents[holder].value) if holder in documents else None
-        if name in index.entries(holder, index.combinations(document)):
+        if name in _entries_of(index, holder, index.combinations(document)):
             raise _duplicate(key, index, holder)
 
 
 def _duplicate(key: bytes, index: Index, holder: bytes) -> DuplicateValue:
     message = f"{key!r} has the {index.field!r} of {holder!r}, which must be unique{_advice_to_pair(index)}"
     return DuplicateValue(message, key=holder)
-
-
-async def put_until(tx: Tx, key: bytes, value: bytes, expires: int) -> None:
-    """Write a value that expires at this time (0: never), also if the keyspace has just got a default ttl."""
-    view = view_of(tx)
-    deadline = view.deadline(None)
-    route = await view.route(deadline)
-
-    stored = view.stored_key(key)
-    data = view.encode_checked(value, stored, route)
-    await attempt_of(tx).write(route, Command(0, Kind.PUT_UNTIL, stored, data, ttl_ms=expires), deadline)

@@ -1,11 +1,7 @@
-"""Stored form of the indexes of documents (pure). `docs/internals/formats.md` describes it.
+"""An index as the catalog stores it, and the terms that it has for a document (pure).
 
-    indexes                   the catalog: a JSON object whose values are the indexes (`Index`)
-    index/ ID TERMS [KEY]     an entry, with the document's key as its value. A unique entry has no KEY
-    dropped                   a JSON list of the ids that have left the catalog, while their entries are deleted
-
-TERMS has one term (`index_terms.py`) for each column of the index. Entries are computed from the stored JSON and the
-catalog alone, so a writer maintains them also if its type lacks the field.
+Terms are computed from the stored JSON and the catalog alone, so a writer maintains the entries (`layout.py`) also if
+its type lacks the field.
 """
 
 from hashlib import blake2b
@@ -21,13 +17,8 @@ from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.layers.documents.index_terms import MISSING, Reading, inverted, term_of
 from kvstore.layers.documents.paths import COMBINATIONS_MAX, Reader, Terms, paired_terms, single_values, values_at
 
-CATALOG: Final = b"indexes"
-ENTRIES: Final = b"index/"
-DROPPED: Final = b"dropped"
 ID_BYTES: Final = 16
 HASH_BYTES: Final = 16
-ENTRY_BYTES: Final = len(ENTRIES) + ID_BYTES + 2 * HASH_BYTES
-"""What an entry of a hashed index adds to the key of its document."""
 Document = dict[str, Any]
 
 
@@ -89,8 +80,8 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
     """
 
     @classmethod
-    def of(cls, columns: tuple[Column, ...], unique: bool, is_paired: bool, random_id: int, prefix: bytes) -> "Index":
-        room = KEY_BYTES_MAX - len(prefix) - len(ENTRIES) - ID_BYTES - HASH_BYTES
+    def of(cls, columns: tuple[Column, ...], unique: bool, is_paired: bool, random_id: int, room: int) -> "Index":
+        """`room` becomes its `sorted_bytes`."""
         index_id = f"{random_id:0{ID_BYTES}x}"
         return cls(
             name_of(columns), [], unique, index_id, stored_columns=columns, sorted_bytes=room, is_paired=is_paired
@@ -109,10 +100,6 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
         """Whether every document has its entries. Before ids began with "p", a path was taken as one name."""
         may_lack_nested_values = self.is_hashed and "." in self.field and not self.id.startswith("p")
         return self.ready and not may_lack_nested_values
-
-    @property
-    def prefix(self) -> bytes:
-        return prefix_of(self.id)
 
     def has_columns(self, columns: tuple[Column, ...]) -> bool:
         """Return whether it is the index that `create_index` makes of these columns, whatever their defaults."""
@@ -137,12 +124,6 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
             for column, term in zip(self.columns, terms, strict=True)
         )
 
-    def entry(self, name: bytes) -> bytes:
-        """Return the stored key for terms, and any key of a document behind them."""
-        if len(name) > self.sorted_bytes:
-            name = name[: self.sorted_bytes] + blake2b(name, digest_size=HASH_BYTES).digest()
-        return self.prefix + name
-
     def combinations(self, document: Document | None) -> list[Terms]:
         """Return the terms of each entry of a document."""
         if document is None:
@@ -153,14 +134,6 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
         if self.is_paired:
             return paired_terms(document, [Reader(each.path, each.default, each.terms_of) for each in self.columns])
         return [*islice(product(*(sorted(column.terms(document)) for column in self.columns)), COMBINATIONS_MAX)]
-
-    def entries(self, key: bytes, combinations: list[Terms]) -> dict[bytes, bool]:
-        """Return the entries of a document with these combinations, and whether each is unique."""
-        entries = {}
-        for terms in combinations:
-            is_unique = self.is_unique(terms)
-            entries[self.entry(b"".join(terms) + (b"" if is_unique else key))] = is_unique
-        return entries
 
     def check(self, key: bytes, document: Document | None) -> None:
         """Raise InvalidRequest if the index cannot take a document."""
@@ -173,10 +146,6 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
                     f"compare; nothing was written: drop that index, and index a path such as {column.path}.NAME",
                     key=key,
                 )
-
-
-def prefix_of(index_id: str) -> bytes:
-    return ENTRIES + index_id.encode()
 
 
 def name_of(columns: tuple[Column, ...]) -> str:

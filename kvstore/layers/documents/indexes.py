@@ -8,26 +8,27 @@ from collections.abc import Callable, Sequence, Set
 from functools import partial
 from typing import Final
 
-from kvstore.client.aio.view import view_of
+from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.foundation.transactions import is_in_keyspace, keyspace_of, put_until
 from kvstore.client.values import codecs
 from kvstore.core.errors import InvalidRequest, TransactionTooLarge
-from kvstore.layers.documents.batches import PlainSpace, run_in_batches
-from kvstore.layers.documents.document_format import DOCUMENTS
-from kvstore.layers.documents.entries import IndexCatalog, put_until, read_catalog, read_for_update, update_entries
-from kvstore.layers.documents.index_format import CATALOG, DROPPED, Index, prefix_of
+from kvstore.layers.documents.batches import run_in_batches
+from kvstore.layers.documents.entries import IndexCatalog, read_catalog, read_documents, update_entries
+from kvstore.layers.documents.index_format import Index
+from kvstore.layers.documents.layout import CATALOG, DROPPED, DocumentKey, IndexEntry
 from kvstore.layers.documents.search import Tx
 
 _IDS_CODEC: Final = codecs.typed_json(set[str])
 
 
-async def create_index(space: PlainSpace, new: Index, rebuild: bool) -> None:
+async def create_index(space: AsyncDataSpace[bytes], new: Index, rebuild: bool) -> None:
     """Add an index unless the catalog has one with its columns, and finish it."""
     index = await _change_catalog(space, partial(_begin, new, rebuild))
 
     while not index.ready:  # it repeats only if another client has begun a rebuild meanwhile
         keyspace = await space.info()
-        documents = space.space(DOCUMENTS, codec=codecs.raw)
-        keys = [key async for key in documents.scan(keys_only=True, consistency="linearizable")]
+        scan = space.scan(DocumentKey.PREFIX, keys_only=True, consistency="linearizable")
+        keys = [DocumentKey.decode(stored).key async for stored in scan]
         if failed := await run_in_batches(space, partial(_backfill, index), keys, stops_early=True):
             error = next(iter(failed.values()))
             if isinstance(error, TransactionTooLarge):
@@ -37,7 +38,7 @@ async def create_index(space: PlainSpace, new: Index, rebuild: bool) -> None:
         index = await _change_catalog(space, partial(_finish, index), backfilled_id=keyspace.id)
 
 
-async def drop_index(space: PlainSpace, field: str) -> None:
+async def drop_index(space: AsyncDataSpace[bytes], field: str) -> None:
     """Remove all indexes with this name."""
     await _change_catalog(space, lambda catalog: _remove(catalog, lambda index: index.field == field))
 
@@ -73,7 +74,7 @@ async def _backfill(index: Index, tx: Tx, keys: Sequence[bytes]) -> None:
     _current(catalog, index)
 
     beside = [other for other in catalog.values() if other.id != index.id and not index.replaces(other)]
-    await update_entries(tx, [index], {}, await read_for_update(tx, keys, DOCUMENTS), beside)
+    await update_entries(tx, [index], {}, await read_documents(tx, keys), beside)
 
 
 def _withdraw(index: Index, catalog: IndexCatalog) -> None:
@@ -105,14 +106,13 @@ def _remove(catalog: IndexCatalog, is_unwanted: Callable[[Index], bool]) -> None
 
 async def _check_not_replaced(tx: Tx, keyspace_id: int) -> None:
     """A restore can bring back the unfinished index, without the entries that were written since its backup."""
-    view = view_of(tx)
-    route = await view.route(view.deadline(None))
-    if not route.has_had_id(keyspace_id):
-        raise InvalidRequest(f"keyspace {route.info.name!r} was replaced while an index was built: create it again")
+    if not await is_in_keyspace(tx, keyspace_id):
+        keyspace = await keyspace_of(tx)
+        raise InvalidRequest(f"keyspace {keyspace.name!r} was replaced while an index was built: create it again")
 
 
 async def _change_catalog[T](
-    space: PlainSpace, change: Callable[[IndexCatalog], T], backfilled_id: int | None = None
+    space: AsyncDataSpace[bytes], change: Callable[[IndexCatalog], T], backfilled_id: int | None = None
 ) -> T:
     """Change the catalog. Then delete the entries of the indexes that this call or an interrupted one has removed.
 
@@ -134,7 +134,7 @@ async def _change_catalog[T](
     result, dropped = await space.run_transaction(work)
 
     for index_id in sorted(dropped):
-        await space.delete_range(prefix_of(index_id))
+        await space.delete_range(IndexEntry.prefix_of(index_id))
         await space.run_transaction(partial(_change_dropped, removed={index_id}))
     return result
 

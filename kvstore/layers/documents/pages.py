@@ -1,6 +1,6 @@
 """A page of documents, and the text of its cursor (pure).
 
-A cursor is the position (`document_query.py`) of a page's last document, with a checksum that also covers the order. It
+A cursor is the position (`query.py`) of a page's last document, with a checksum that also covers the order. It
 names no index and no version, so it stays valid whatever happens to these.
 
 A *seal* behind the position has a checksum of the collection and the conditions. It leaves out the range, whose bounds

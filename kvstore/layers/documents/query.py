@@ -4,7 +4,7 @@ The *position* of a document is the terms of the fields by which the query order
 come in the order of their positions. An index *fits* if its first columns are wanted fields and the others are the
 order: behind the terms of the wanted values, its entries then are positions.
 
-Fields below one list are paired (`document_paths.py`): one element must meet all their conditions, and gives the order.
+Fields below one list are paired (`paths.py`): one element must meet all their conditions, and gives the order.
 """
 
 from collections.abc import Iterable, Sequence

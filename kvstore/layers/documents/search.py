@@ -1,6 +1,6 @@
 """Finds the documents of `find`, `page` and `count` in a transaction, in the order of their positions.
 
-A search goes through the positions (`layers/documents/query.py`) in rounds. Each round lists entries of the index that
+A search goes through the positions (`query.py`) in rounds. Each round lists entries of the index that
 has the fewest in that part of the range, and reads their documents. An entry may be stale, so only the document decides
 on a match and on its position.
 
@@ -14,11 +14,11 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.aio.view import view_of
+from kvstore.client.foundation.foundation import Foundation
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.ranges import range_after
-from kvstore.layers.documents.document_format import DOCUMENTS
 from kvstore.layers.documents.index_format import parsed
+from kvstore.layers.documents.layout import DocumentKey, IndexEntry
 from kvstore.layers.documents.query import Query, Source
 
 Tx = AsyncTransactionSpace[bytes]
@@ -73,8 +73,8 @@ async def search(
 
 def _ranges_of(tx: Tx, source: Source, low: bytes, high: bytes) -> list[_Range]:
     """Return the ranges that have all positions from `low` to before `high`, and maybe some more."""
-    base = source.index.prefix if source.index else DOCUMENTS
-    room = KEY_BYTES_MAX - len(view_of(tx).prefix + base)
+    base = IndexEntry.prefix_of(source.index.id) if source.index else DocumentKey.PREFIX
+    room = KEY_BYTES_MAX - len(Foundation.of(tx).prefix + base)
     cut = min(room, source.index.sorted_bytes) if source.index else room
 
     ranges = []
@@ -91,16 +91,16 @@ async def _read_round(
     """Return the next documents of a source as the transaction sees them, and the horizon; None at the end."""
     horizon = None
     if source.index is not None and source.is_lookup:
-        holders = await tx.get_many(source.index.entry(b"".join(terms)) for terms in source.values)
+        holders = await tx.get_many(IndexEntry(source.index, terms).encode() for terms in source.values)
         keys = list(holders.values())
     else:
         listed, horizon = await _list_entries(tx, _ranges_of(tx, source, low, high), round_keys)
         if source.index is None:
-            return {key.removeprefix(DOCUMENTS): data for key, data in listed}, horizon
+            return {DocumentKey.decode(stored).key: data for stored, data in listed}, horizon
         keys = [key for _, key in listed]
 
-    documents = await tx.get_many(dict.fromkeys(DOCUMENTS + key for key in keys))
-    return {key.removeprefix(DOCUMENTS): data for key, data in documents.items()}, horizon
+    documents = await tx.get_many(dict.fromkeys(DocumentKey(key).encode() for key in keys))
+    return {DocumentKey.decode(stored).key: data for stored, data in documents.items()}, horizon
 
 
 async def _list_entries(
@@ -122,17 +122,12 @@ async def _most_selective(tx: Tx, sources: Sequence[Source], low: bytes, high: b
         return sources[0]
 
     # Any choice gives the right result. So these scans are no part of the transaction, where they would conflict.
-    view = view_of(tx)
+    keys = Foundation.of(tx).keys
 
     async def reach_of(source: Source) -> tuple[int, bytes]:
         positions = []
         for start, end, position in _ranges_of(tx, source, low, high):
-            scan = view.open_scan(view.range_of("", start, end, limit, keys_only=True), view.options)
-            try:
-                while rows := await scan.chunk():
-                    positions += [view.key_of(row)[position] for row in rows]
-            finally:
-                scan.close()
+            positions += [key[position] async for key in keys.scan(start=start, end=end, limit=limit, keys_only=True)]
         positions = sorted(positions)[:limit]
         return -len(positions), max(positions, default=b"")
 

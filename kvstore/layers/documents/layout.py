@@ -1,0 +1,65 @@
+"""The keys of a collection of documents, below its prefix (pure). `docs/internals/formats.md` describes them.
+
+    DocumentKey  doc/ KEY                a document, as JSON (`document_format.py`)
+    IndexEntry   index/ ID TERMS [KEY]   an entry of an index, with the document's key as its value
+    CATALOG      indexes                 a JSON object whose values are the indexes (`index_format.py`)
+    DROPPED      dropped                 a JSON list of the ids that have left the catalog, while they have entries
+
+TERMS has one term (`index_terms.py`) for each column of the index.
+"""
+
+from hashlib import blake2b
+from typing import ClassVar, Final
+
+from msgspec import Struct
+
+from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.layers.documents.index_format import HASH_BYTES, ID_BYTES, Index
+from kvstore.layers.documents.paths import Terms
+
+CATALOG: Final = b"indexes"
+DROPPED: Final = b"dropped"
+
+
+class DocumentKey(Struct, frozen=True):
+    PREFIX: ClassVar[bytes] = b"doc/"
+
+    key: bytes
+    """The key by which the application knows the document."""
+
+    def encode(self) -> bytes:
+        return self.PREFIX + self.key
+
+    @classmethod
+    def decode(cls, stored: bytes) -> "DocumentKey":
+        return cls(stored.removeprefix(cls.PREFIX))
+
+
+class IndexEntry(Struct, frozen=True):
+    PREFIX: ClassVar[bytes] = b"index/"
+
+    index: Index
+    terms: Terms
+    key: bytes = b""
+    """The key of the document. A unique entry has none, so that all documents with these terms meet in it."""
+
+    def encode(self) -> bytes:
+        name = b"".join(self.terms) + self.key
+        if len(name) > self.index.sorted_bytes:
+            name = name[: self.index.sorted_bytes] + blake2b(name, digest_size=HASH_BYTES).digest()
+        return self.prefix_of(self.index.id) + name
+
+    @classmethod
+    def prefix_of(cls, index_id: str) -> bytes:
+        """Return what all entries of one index begin with."""
+        return cls.PREFIX + index_id.encode()
+
+
+def sorted_bytes_below(prefix: bytes) -> int:
+    """Return the `sorted_bytes` of a new index in a collection: with them, an entry that is cut just fits a key."""
+    return KEY_BYTES_MAX - len(prefix) - len(IndexEntry.PREFIX) - ID_BYTES - HASH_BYTES
+
+
+def key_bytes_below(prefix: bytes) -> int:
+    """Return the size of the longest key of a document in a collection: its entries in a hashed index are never cut."""
+    return KEY_BYTES_MAX - len(prefix) - len(IndexEntry.PREFIX) - ID_BYTES - 2 * HASH_BYTES
