@@ -186,8 +186,3 @@ class Foundation[V]:
     def check_loop(self) -> None:
         """Raise RuntimeError outside the client's event loop. Calls of `keys` check that themselves."""
         self._runtime.check_loop()
-
-
-def foundation_of[V](space: AsyncDataSpace[V]) -> Foundation[V]:
-    """Return the foundation for a layer whose keys are those of a space."""
-    return Foundation(view_of(space))

@@ -6,6 +6,7 @@ from typing import Any
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace, attempt_of
 from kvstore.client.aio.view import view_of
+from kvstore.client.transactions.attempt import DURATION_S_MAX as DURATION_S_MAX
 from kvstore.client.values.records import KeyspaceInfo
 from kvstore.core.errors import TransactionError
 from kvstore.data_model.commands import Command, Kind
@@ -38,7 +39,17 @@ async def is_in_keyspace(tx: AsyncTransactionSpace[Any], keyspace_id: int) -> bo
     return route.has_had_id(keyspace_id)
 
 
+def snapshot_time(tx: AsyncTransactionSpace[Any]) -> int:
+    """Return the cluster's time at the snapshot that the first read has begun, as a timestamp of its hybrid clock."""
+    return attempt_of(tx).as_of
+
+
 # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def never_wait(tx: AsyncTransactionSpace[Any]) -> None:
+    """Let the commit raise TransactionConflict if another transaction has locked one of its keys."""
+    attempt_of(tx).never_waits = True
 
 
 async def put_until[V](tx: AsyncTransactionSpace[V], key: bytes, value: V, expires: int) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvstore.client.api.space import AsyncSpace
 from kvstore.client.basics.deadlines import MACHINE
-from kvstore.client.foundation.foundation import foundation_of
+from kvstore.client.foundation.foundation import Foundation
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.layers.coordination.lock import POLL_DELAY_S_FIRST, POLL_DELAY_S_MAX, check_mode, held_error
@@ -28,7 +28,7 @@ async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockR
     ttl = _ttl_s(request)
     bound_s = POLL_DELAY_S_FIRST
 
-    with closing(await foundation_of(keys).turn(request.name, ttl, began + call.timeout_s)) as turn:
+    with closing(await Foundation.of(keys).turn(request.name, ttl, began + call.timeout_s)) as turn:
         if request.wait_ms and (await keys.read(request.name)).value != request.owner:
             await turn.wait(gives_up_at)
 

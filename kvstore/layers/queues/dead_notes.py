@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.foundation.snapshots import never_wait
+from kvstore.client.foundation.transactions import never_wait
 from kvstore.core.errors import InvalidRequest, KvError, StorageFull
 from kvstore.core.text_format import shortened
 from kvstore.layers.queues.layout import DEAD, NOTES, SWEPT_TO, Note

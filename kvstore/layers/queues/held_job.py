@@ -9,12 +9,12 @@ import asyncio
 from typing import Any, Final
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.foundation.snapshots import TRANSACTION_S_MAX
+from kvstore.client.foundation.transactions import DURATION_S_MAX
 from kvstore.core.errors import LockLost, TransactionConflict
 from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobStore
 from kvstore.layers.queues.layout import JobEntry
 
-TRANSACTION_MAX: Final = round(TRANSACTION_S_MAX * TIMESTAMPS_PER_S)
+TRANSACTION_MAX: Final = round(DURATION_S_MAX * TIMESTAMPS_PER_S)
 """The longest duration of a transaction, in timestamps."""
 
 

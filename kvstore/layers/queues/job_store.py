@@ -18,7 +18,7 @@ from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpa
 from kvstore.client.arguments.times import Ttl
 from kvstore.client.basics.deadlines import seconds_of
 from kvstore.client.foundation.foundation import Foundation
-from kvstore.client.foundation.snapshots import never_wait, snapshot_time
+from kvstore.client.foundation.transactions import never_wait, snapshot_time
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import InvalidRequest, WrongMode
 from kvstore.core.limits import TTL_MS_MAX
