@@ -30,6 +30,7 @@ FIRST_LINE = MARK + '{} by tools/regenerate.py: do not edit."""\n'
 INTERNAL = {
     "begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "is_cut_off",
     "wait_for_event", "with_short_polls", "delete_newer", "may_commit", "acquire_with_value", "abandon_latest",
+    "cluster_ms", "on_gap", "on_split",
 }  # fmt: skip
 """Methods that only the client itself calls."""
 COPIED = {"watch", "mirror", "renew", "take"}
@@ -79,9 +80,10 @@ WITHOUT_OPTIONS = {
 BASES = {
     "AsyncSpace": ["SpaceHandle[V]"],
     "AsyncTransactionSpace": ["TransactionItems[V]"],
+    "AsyncGroupWatch": ["Watch[V]"],
     "AsyncMirror": ["Handle", "Mapping[bytes, V]"],
 }
-"""Base classes that are written by hand."""
+"""Base classes that do not follow from those of the asynchronous class."""
 BLOCKS = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__anext__": "__next__"}
 PROTOCOLS = BLOCKS | {name: name for name in ("__getitem__", "__contains__", "__len__", "__iter__")}
 IMPORTS = """
@@ -92,6 +94,7 @@ from kvstore.client.sync.exclusive_runner import exclusive, inner_of, runner_of
 from kvstore.client.sync.plain_calls import NOT_BEGUN, plain_get, plain_put
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction_items import TransactionItems
+from kvstore.client.sync.watch import Watch
 from kvstore.core.errors import ClientClosed, KvError
 """
 """What generated code may need besides the imports of its source; ruff removes the rest."""
@@ -380,7 +383,7 @@ def properties(constructor: Function) -> Iterator[ast.stmt]:
 
 def module_source(name: str, module: ast.Module) -> str:
     """A module of the synchronous client, with more imports than it needs."""
-    head = [IMPORTS]
+    head = [line for line in IMPORTS.splitlines() if f".sync.{name} " not in line]
     source = ".".join(PATHS[name].relative_to(ROOT).with_suffix("").parts)
 
     for node in module.body:

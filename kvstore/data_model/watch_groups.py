@@ -1,4 +1,15 @@
-"""The keyspace in which consumer groups keep their state (`kvstore/layers/groups`), and the forms of its rows."""
+"""The keyspace in which consumer groups keep their state (`kvstore/layers/groups`), with all its keys and rows.
+
+Nodes read these rows too. Each key begins with a `StateKey`, `KEYSPACE_ID/GROUP/`, and continues with one of:
+
+    member/CONSUMER  MemberKey         empty; exists while the consumer runs, and for a lease after that
+    partition/ID     LeaseKey          PartitionLease: the owner of the partition and its position
+    start/ID         StartKey          PartitionLease: where the partition was when its keyspace replaced another one
+    subscription     SUBSCRIPTION_KEY  Subscription: what the group watches
+    tag              TAG_KEY           from earlier releases: the hash tag that the group watches; empty: all
+
+A split gives a keyspace a new id. The last two rows are under its first id, so they outlast splits.
+"""
 
 import re
 from collections.abc import Iterable
@@ -12,6 +23,10 @@ from kvstore.core.text_format import quoted
 WATCH_GROUPS: Final = "watch-groups"
 WATCH_GROUPS_BYTES: Final = 64 << 20
 """Its quota unless one is set: the right to watch in a group includes writing to it."""
+SUBSCRIPTION_KEY: Final = b"subscription"
+TAG_KEY: Final = b"tag"
+_MEMBER: Final = b"member/"
+_START: Final = b"start/"
 _STATE_KEY: Final = re.compile(rb"(\d{1,10})/([^/]+)/")
 
 
@@ -20,6 +35,30 @@ class StateKey(NamedTuple):
 
     keyspace: KeyspaceId
     group: bytes
+
+    def encode(self) -> bytes:
+        return b"%s%s/" % (keyspace_prefix(self.keyspace), self.group)
+
+
+class MemberKey(NamedTuple):
+    consumer: str
+
+    def encode(self) -> bytes:
+        return _MEMBER + self.consumer.encode()
+
+
+class LeaseKey(NamedTuple):
+    partition_id: PartitionId
+
+    def encode(self) -> bytes:
+        return b"partition/%d" % self.partition_id
+
+
+class StartKey(NamedTuple):
+    partition_id: PartitionId
+
+    def encode(self) -> bytes:
+        return _START + b"%d" % self.partition_id
 
 
 class PartitionLease(msgspec.Struct, array_like=True, frozen=True):
@@ -59,21 +98,44 @@ ALL_KEYS: Final = Subscription(b"", is_key=False, expirations=False)
 class GroupRows(dict[bytes, bytes]):
     """The state of one group under all ids of its keyspace, by the part of each key after the group's name."""
 
+    def add(self, stored_key: bytes, value: bytes) -> None:
+        _, _, key = stored_key.split(b"/", 2)
+        self[key] = value
+
     @property
     def members(self) -> list[str]:
-        return [row.removeprefix(b"member/").decode(errors="replace") for row in self if row.startswith(b"member/")]
+        return members_in(self)
 
     @property
     def subscription(self) -> Subscription:
         """Raises DecodeError."""
-        row = self.get(b"subscription")
+        row = self.get(SUBSCRIPTION_KEY)
         return ALL_KEYS if row is None else msgspec.msgpack.decode(row, type=Subscription)
 
     def lease_of(self, lineage: Iterable[PartitionId]) -> PartitionLease | None:
         """Return where the group continues in a partition, given after its ancestors. Raises DecodeError."""
-        keys = [b"%s/%d" % (kind, each) for each in lineage for kind in (b"start", b"partition")]
+        keys = [key for each in lineage for key in position_keys(each)]
         row = next((self[key] for key in reversed(keys) if key in self), None)
         return None if row is None else msgspec.msgpack.decode(row, type=PartitionLease)
+
+
+def members_in(keys: Iterable[bytes]) -> list[str]:
+    """Return the consumers that have a `MemberKey` among the keys of a group."""
+    return [key.removeprefix(_MEMBER).decode(errors="replace") for key in keys if key.startswith(_MEMBER)]
+
+
+def position_keys(partition_id: PartitionId) -> tuple[bytes, bytes]:
+    """Return the keys that may have the position of a partition. If both exist, the second one counts."""
+    return StartKey(partition_id).encode(), LeaseKey(partition_id).encode()
+
+
+def is_start_key(key: bytes) -> bool:
+    return key.startswith(_START)
+
+
+def keyspace_prefix(keyspace: KeyspaceId) -> bytes:
+    """Return the prefix of all groups under one id of a keyspace."""
+    return b"%d/" % keyspace
 
 
 def parse_state_key(key: bytes) -> StateKey | None:

@@ -4,7 +4,9 @@ The docstring of `kvstore.client` gives the order. Lazy imports and those for ty
 """
 
 import ast
+import inspect
 import re
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -80,3 +82,28 @@ def test_a_layer_knows_neither_the_internals_of_the_client_nor_another_layer(lay
 
     assert imported
     assert {(here, there) for here, there in imported if not is_in(there, (*FOR_LAYERS, f"layers.{layer}"))} == set()
+
+
+def private_members(node):
+    """Return the private names of the methods in this code, and of the attributes that it uses on `self`."""
+    methods = {each.name for each in ast.walk(node) if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)}
+    attributes = set(re.findall(r"\b(?:self|super\(\))\.(\w+)", ast.unparse(node)))
+    return {name for name in methods | attributes if re.match(r"_[a-z]", name)}
+
+
+def test_a_layer_uses_no_private_member_that_it_inherits_from_the_client():
+    def members_of(cls):
+        return private_members(ast.parse(inspect.getsource(cls)))
+
+    paths = (path.relative_to(SOURCE.parent).with_suffix("") for path in SOURCE.glob("layers/*/[a-z]*.py"))
+    modules = [import_module(".".join(path.parts)) for path in paths]
+    heirs = {
+        (cls, base)
+        for module in modules
+        for _, cls in inspect.getmembers(module, inspect.isclass)
+        for base in cls.__mro__
+        if cls.__module__ == module.__name__ and base.__module__.startswith("kvstore.client.")
+    }
+
+    assert heirs
+    assert {(cls, name) for cls, base in heirs for name in members_of(cls) & members_of(base)} == set()

@@ -5,9 +5,10 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.backup import predecessor
+from kvstore.client.foundation.feed_progress import FeedProgress
+from kvstore.client.foundation.feeds import Feed
+from kvstore.client.foundation.partition_watch import PartitionWatch
 from kvstore.data_model.change_feed import Source
-from kvstore.layers.groups import group_watch
-from kvstore.layers.groups.group_progress import GroupProgress
 from kvstore.layers.groups.group_watch import AsyncGroupWatch
 from kvstore.node.feeds import group_holds
 from kvstore.node.leader.group.shared_group import SharedGroup
@@ -18,7 +19,7 @@ async def _hold_nothing(*_: object) -> None:
 
 
 def _count_as_handled(on_response: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: GroupProgress, source: Source, now_ms: int, *, is_at_end: bool) -> None:
+    def broken(self: FeedProgress, source: Source, now_ms: int, *, is_at_end: bool) -> None:
         for _ in range(2):
             on_response(self, source, now_ms + 60_000, is_at_end=is_at_end)
         self.on_all_handled(lambda _: [source])
@@ -31,9 +32,9 @@ def _mark_no_restore(store: Callable[..., Awaitable[None]]) -> Callable[..., Awa
 
 
 def _confirm_at_once(next_batch: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-    async def broken(self: AsyncGroupWatch[Any], size: int) -> Any:
+    async def broken(self: PartitionWatch[Any], size: int) -> Any:
         batch = await next_batch(self, size)
-        self._mark_handled()
+        self.mark_handled()
         return batch
 
     return broken
@@ -41,7 +42,7 @@ def _confirm_at_once(next_batch: Callable[..., Awaitable[Any]]) -> Callable[...,
 
 def _confirm_first(leave: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
     async def broken(self: AsyncGroupWatch[Any], kind: object, error: object, traceback: object) -> None:
-        self._mark_handled()
+        self.mark_handled()
         await leave(self, kind, error, traceback)
 
     return broken
@@ -61,12 +62,12 @@ RULES = (
     Rule(
         "new-groups-hold-at-once",
         "A new group has the feed held before it stores a position.",
-        replace_with(group_watch, "hold_feed", _hold_nothing),
+        replace_with(Feed, "hold", _hold_nothing),
     ),
     Rule(
         "holds-follow-handled-events",
         "A consumer releases only the part of the feed whose events it has handled.",
-        wrap_with(GroupProgress, "on_response", _count_as_handled),
+        wrap_with(FeedProgress, "on_response", _count_as_handled),
     ),
     Rule(
         "groups-stop-at-gaps",
@@ -81,7 +82,7 @@ RULES = (
     Rule(
         "batches-are-confirmed-whole",
         "A batch of events counts as handled only when the next one is requested.",
-        wrap_with(AsyncGroupWatch, "_next_batch", _confirm_at_once),
+        wrap_with(PartitionWatch, "_next_batch", _confirm_at_once),
     ),
     Rule(
         "leaving-confirms-nothing",

@@ -10,14 +10,16 @@ import msgspec
 from kvstore.client.api.keyspace_sizes import fetch_sizes
 from kvstore.client.basics.argument_checks import build_message, check_count
 from kvstore.client.basics.deadlines import Duration, seconds_of
+from kvstore.client.foundation.foundation import keyspace_foundation
 from kvstore.client.rpc.chosen_node import call_chosen_node
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.values.results import MAINTENANCE_TIMEOUT_S, CompactionResult, ConsumerGroup
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError
 from kvstore.data_model.size_reports import KeyspaceBytes
+from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.layers.groups.group_lag import list_groups
-from kvstore.layers.groups.group_leases import delete_group
+from kvstore.layers.groups.group_state import delete_group
 from kvstore.planning.cluster_plan import ClusterPlan
 from kvstore.planning.recovery_plan import RecoveryPlan
 from kvstore.v1 import admin_pb2 as pb
@@ -162,16 +164,15 @@ class AsyncClusterAdmin:
 
         It needs the right to read `watch-groups` and the watched keyspaces. The default timeout is one minute.
         """
-        return await list_groups(self._runtime, self._deadline(MAINTENANCE_TIMEOUT_S if timeout is None else timeout))
+        deadline = self._deadline(MAINTENANCE_TIMEOUT_S if timeout is None else timeout)
+        return await list_groups(keyspace_foundation(self._runtime, WATCH_GROUPS), deadline)
 
     async def delete_consumer_group(self, keyspace: str, name: str, *, timeout: Duration | None = None) -> bool:
         """Delete a consumer group, so that the keyspace no longer keeps events for it. Return whether it existed.
 
         Raises InvalidRequest while it has consumers. A later watch with this name begins a new group.
         """
-        deadline = self._deadline(timeout)
-        await self._runtime.ready(deadline)
-        return await delete_group(self._runtime, keyspace, name, deadline)
+        return await delete_group(keyspace_foundation(self._runtime, keyspace), name, self._deadline(timeout))
 
     async def compact(self, node: str, *, timeout: Duration | None = None) -> CompactionResult:
         """Let a running node return the unused space of its data file to the file system.

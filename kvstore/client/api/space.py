@@ -244,7 +244,7 @@ class AsyncSpace(AsyncDataSpace[V]):
                 timeout=timeout,
             )
         return AsyncGroupWatch(
-            self._view.unguarded(),
+            Foundation(self._view),
             key,
             prefix,
             since=since,

@@ -13,10 +13,11 @@ from google.protobuf.message import Message
 
 from kvstore.client.basics.argument_checks import build_message, check_count
 from kvstore.client.basics.deadlines import Duration, block_deadline, seconds_of
+from kvstore.client.foundation.foundation import keyspace_foundation
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ChangeIncomplete, KvError, SplitCancelled, reason_of
-from kvstore.layers.groups.group_leases import consumer_groups
+from kvstore.layers.groups.group_state import consumer_groups
 from kvstore.partitioning.split import EndedSplit, SplitPlan, SplitProgress, SplitView
 from kvstore.v1 import admin_pb2 as pb
 
@@ -61,7 +62,7 @@ class AsyncSplitAdmin:
         view = await self._request(request, BEGIN_TIMEOUT_S if timeout is None else timeout)
         assert view.plan is not None, "the answer to a dry run"
         try:
-            groups = await consumer_groups(self._runtime, name, self._deadline(timeout))
+            groups = await consumer_groups(keyspace_foundation(self._runtime, name), self._deadline(timeout))
         except KvError:  # the administrator of one keyspace may not read them
             return view.plan
         return msgspec.structs.replace(view.plan, consumer_groups=tuple(groups))

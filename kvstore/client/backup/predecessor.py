@@ -8,21 +8,17 @@ tokens (`server/admin/timestamp_floor.py`), except after a drop.
 from collections.abc import Collection
 from typing import Final
 
-from kvstore.client.arguments.options import Options
 from kvstore.client.backup.calls import Calls, run_all
 from kvstore.client.backup.results import FailedStep
+from kvstore.client.foundation.feeds import Feed, Keyspaces
+from kvstore.client.foundation.foundation import keyspace_foundation
 from kvstore.client.routes.routing import Route
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import ClockTooFarAhead, KvError, UnknownKeyspace
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.core.staged_names import final_name
-from kvstore.layers.groups.group_leases import (
-    consumer_groups,
-    create_state_keyspace,
-    group_rows,
-    keyspace_ids,
-    store_group_starts,
-)
+from kvstore.data_model.watch_groups import SUBSCRIPTION_KEY, WATCH_GROUPS
+from kvstore.layers.groups.group_state import consumer_groups, group_rows, store_group_starts
 from kvstore.v1 import admin_pb2 as pb
 
 MARKS_AT_ONCE: Final = 32
@@ -36,6 +32,7 @@ class Predecessor:
     def __init__(self, calls: Calls, name: str, warnings: list[str]) -> None:
         self._calls = calls
         self._runtime = calls.runtime
+        self._base = keyspace_foundation(calls.runtime, name)
         self._name = name
         self._warnings = warnings
         self._groups: dict[str, bytes | None] = {}
@@ -62,8 +59,9 @@ class Predecessor:
     async def pass_on(self, heir: Route, *, is_restore: bool) -> None:
         """Prepare a keyspace that has all its keys, and is about to take the name. Raises KvError."""
         await self._read_groups()
+        feed = Feed(self._runtime, heir)
         try:
-            await store_group_starts(self._runtime, heir, self._groups, self._calls.patience_s, is_restore=is_restore)
+            await store_group_starts(self._base, feed, self._groups, self._calls.patience_s, is_restore=is_restore)
         except KvError as error:  # the keys matter more
             self._warnings.append(_start_first(self._name, error))
 
@@ -80,12 +78,12 @@ class Predecessor:
         if self._runtime.cluster_map.id_of(self._name) is None:
             return
         try:
-            names = await consumer_groups(self._runtime, self._name, self._deadline)
+            names = await consumer_groups(self._base, self._deadline)
             self._groups = dict.fromkeys(names) | self._groups
-            first_id = keyspace_ids(self._runtime.cluster_map.route(self._name))[0]
+            first_id = Keyspaces(self._base).known_feed(self._name).keyspace_ids[0]
             for name in names:
-                rows = group_rows(self._runtime, first_id, name, Options(timeout_s=TIMEOUT_S_MAX))
-                self._groups[name] = await rows.get("subscription")
+                rows = group_rows(self._base, name, first_id, TIMEOUT_S_MAX)
+                self._groups[name] = await rows.get(SUBSCRIPTION_KEY)
         except UnknownKeyspace:
             pass  # another client has dropped it
         except KvError as error:
@@ -107,13 +105,13 @@ async def begin_salvaged_groups(calls: Calls, route: Route, groups: Collection[s
     """Give a start to those groups of a salvaged keyspace whose positions the cluster has lost."""
     if not groups:
         return
-    runtime = calls.runtime
-    deadline = runtime.clock() + calls.patience_s
+    base = keyspace_foundation(calls.runtime, route.info.name)
+    deadline = base.clock() + calls.patience_s
     try:
-        await create_state_keyspace(runtime, deadline)
-        known = await consumer_groups(runtime, route.info.name, deadline)
+        await Keyspaces(base).create_if_absent(WATCH_GROUPS, deadline)
+        known = await consumer_groups(base, deadline)
         lost = dict.fromkeys(sorted(set(groups).difference(known)))
-        await store_group_starts(runtime, route, lost, calls.patience_s, is_restore=True)
+        await store_group_starts(base, Feed(calls.runtime, route), lost, calls.patience_s, is_restore=True)
     except KvError as error:
         warnings.append(_start_first(final_name(route.info.name), error))
 

@@ -6,4 +6,11 @@
 `retries`       the rule for errors in calls that wait
 `turn`          a fair queue at a key
 `lock_table`    the leader's locks without a transaction
+
+For layers that follow changes:
+
+`feeds`            the partitions of a keyspace and their ancestors, positions, holds and backlogs
+`partition_watch`  a watch whose partitions are added and removed, with a checkpoint for each
+`feed_progress`    the time up to which such a watch has handled each partition
+`visible_records`  records and events with the siblings that `get` considers
 """

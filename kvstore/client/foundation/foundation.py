@@ -10,8 +10,10 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.arguments.keys import Key
+from kvstore.client.arguments.options import TIMEOUT_DEFAULT_S, Options
 from kvstore.client.basics.deadlines import Duration
 from kvstore.client.basics.tasks import TaskScope
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.scopes import check_plain_call
 from kvstore.client.values import codecs
 from kvstore.client.values.codecs import Codec
@@ -54,6 +56,10 @@ class Foundation[V]:
 
     def with_codec[W](self, codec: Codec[W]) -> "Foundation[W]":
         return Foundation(self._view.with_codec(codec))
+
+    def of_keyspace(self, name: str, timeout_s: float = TIMEOUT_DEFAULT_S) -> "Foundation[bytes]":
+        """Return all keys of a keyspace, without the application's codec, session and other options."""
+        return keyspace_foundation(self._runtime, name, timeout_s)
 
     def durable(self, what: str) -> "Foundation[V]":
         """Return the same keys with linearizable reads, and with writes that survive the loss of a leader.
@@ -155,6 +161,10 @@ class Foundation[V]:
         """A forked child has another one. So an object that keeps it can tell that it belongs to the parent."""
         return self._runtime.operation_ids.client
 
+    def check_not_forked(self, client_id: ClientId, what: str) -> None:
+        """Raise InvalidRequest, which names `what`, unless this is still the `client_id`."""
+        self._runtime.check_not_forked(client_id, what)
+
     def new_id(self) -> str:
         """Return an id that is unique in the cluster. Those of one client increase."""
         return f"{self.client_id:016x}{self._runtime.operation_ids.allocate(1):012x}"
@@ -186,3 +196,10 @@ class Foundation[V]:
     def check_loop(self) -> None:
         """Raise RuntimeError outside the client's event loop. Calls of `keys` check that themselves."""
         self._runtime.check_loop()
+
+
+def keyspace_foundation(
+    runtime: ClientRuntime, keyspace: str, timeout_s: float = TIMEOUT_DEFAULT_S
+) -> Foundation[bytes]:
+    """Return all keys of a keyspace with the default options, for a part of the client that has no space."""
+    return Foundation(KeyspaceView(runtime, keyspace, b"", codecs.raw, Options(timeout_s=timeout_s)))

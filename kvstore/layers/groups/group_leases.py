@@ -1,11 +1,5 @@
 """`PartitionAssignment` distributes the partitions of a keyspace among the consumers of a group, with their positions.
 
-The state is stored in the keyspace `watch-groups`, which is created on first use:
-
-    KEYSPACE_ID/GROUP/member/CONSUMER  exists while the consumer runs, and for a lease after that
-    KEYSPACE_ID/GROUP/partition/ID     PartitionLease: the owner of the partition and its position
-    KEYSPACE_ID/GROUP/start/ID         PartitionLease: where the partition was when its keyspace replaced another one
-
 The partitions are assigned in turn to the consumers in the order of their names. So all consumers compute the same
 assignment, and owners release partitions when a consumer joins. `PartitionAssignment.renew` is one round of this. An
 owner renews its rows regularly, with conditional writes. If a row does not change for the duration of a lease, measured
@@ -20,38 +14,23 @@ A `start` counts in the same way, except for a consumer that wants a snapshot: i
 A recovery or a restore is a gap in the group's events. The rows show it until a consumer has handled its event.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, NamedTuple
 
 import msgspec
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.arguments.options import Options
+from kvstore.client.foundation.feeds import Feed
+from kvstore.client.foundation.partition_watch import Checkpoint, Checkpoints
 from kvstore.client.foundation.renewal import complete_all
-from kvstore.client.routes.routing import Route
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
-from kvstore.client.rpc.long_polls import LongPolls
-from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.rpc.scan import Range, ScanCursor
-from kvstore.client.values import codecs
 from kvstore.client.values.records import Record
 from kvstore.clocks.versions import Version
-from kvstore.core.errors import InvalidRequest, PreconditionFailed
-from kvstore.core.format_levels import FEED_HOLDS
-from kvstore.core.ids import PartitionId
-from kvstore.core.ranges import range_after
-from kvstore.data_model.change_feed import ByPartition, Positions, by_partition
-from kvstore.data_model.watch_groups import WATCH_GROUPS, PartitionLease, parse_state_key
-from kvstore.v1 import admin_pb2
+from kvstore.core.errors import PreconditionFailed
+from kvstore.core.ids import KeyspaceId, PartitionId
+from kvstore.data_model.watch_groups import LeaseKey, MemberKey, PartitionLease, is_start_key, members_in, position_keys
+from kvstore.layers.groups.group_state import read_rows
 
-SCANNED: Final = "/scanned"
-"""In place of a node among the positions of a partition: the last handled key of its unfinished snapshot."""
-READ_UNTIL: Final = "/read-until"
-"""In the same place: `PartitionLease.read_until_ms` in digits, so that it is stored only with its own positions."""
-
-
+_NO_CHECKPOINT: Final = Checkpoint({})
 _LEASE_DECODER = msgspec.msgpack.Decoder(PartitionLease)
 
 
@@ -76,132 +55,34 @@ class Gap(NamedTuple):
     follows_restore: bool
 
 
-def group_rows(runtime: ClientRuntime, keyspace_id: int, group: str, options: Options) -> AsyncDataSpace[bytes]:
-    """Return the space of a group's state under one id of its keyspace."""
-    prefix = f"{keyspace_id}/{group}/".encode()
-    return AsyncDataSpace(KeyspaceView(runtime, WATCH_GROUPS, prefix, codecs.raw, options))
-
-
-def keyspace_ids(route: Route) -> list[int]:
-    """Return the ids that a keyspace has had. The rows that outlast splits are under the first."""
-    return [*(ancestor.id for ancestor in route.ancestors), route.info.id]
-
-
-def check_group_name(group: str) -> None:
-    if not group or "/" in group:
-        raise InvalidRequest(f"a group name must be non-empty and without slashes, got {group!r}")
-
-
-async def _read_rows(rows: AsyncDataSpace[bytes]) -> dict[str, Record[bytes]]:
-    return {record.key.decode(): record async for record in rows.scan_records()}
-
-
-async def consumer_groups(runtime: ClientRuntime, keyspace: str, deadline: float) -> list[str]:
-    """Return the names of the groups that have stored positions in a keyspace, whether they run or not.
-
-    Raises the errors of reads. It needs the right to read `watch-groups`.
-    """
-    route = await find_route(runtime, keyspace, deadline)
-    if WATCH_GROUPS not in runtime.cluster_map.names:
-        return []
-    names = set()
-    for number in keyspace_ids(route):
-        prefix = b"%d/" % number
-        keys = Range(prefix, range_after(prefix), keys_only=True)
-        scan = ScanCursor(runtime, partial(find_route, runtime, WATCH_GROUPS), keys, Options(), lambda: deadline)
-        while rows := await scan.chunk():
-            names |= {state.group for key, _ in rows if (state := parse_state_key(key))}
-    return sorted(name.decode(errors="replace") for name in names)
-
-
-async def create_state_keyspace(runtime: ClientRuntime, deadline: float) -> None:
-    request = admin_pb2.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
-    if WATCH_GROUPS not in runtime.cluster_map.names:
-        runtime.cluster_map.add_keyspace(await call_admin(runtime, request, deadline, repeatable=True))
-
-
-async def hold_feed(runtime: ClientRuntime, route: Route, group: str, deadline: float) -> None:
-    """Have the feed kept for a group that is about to store its first positions (`node/feeds/group_holds.py`)."""
-    if FEED_HOLDS.is_at(runtime.cluster_map.level):
-        request = admin_pb2.HoldFeedRequest(keyspace_id=route.info.id, consumer_group=group)
-        await call_admin(runtime, request, deadline, repeatable=True)
-
-
-async def store_group_starts(
-    runtime: ClientRuntime, route: Route, groups: Mapping[str, bytes | None], timeout_s: float, *, is_restore: bool
-) -> None:
-    """Let groups that have no positions in a keyspace begin at its present ones. Raises KvError.
-
-    `groups` has the stored subscription of each, if it is known.
-    """
-    if not groups:
-        return
-    await hold_feed(runtime, route, min(groups), runtime.clock() + timeout_s)
-
-    polls = LongPolls(runtime, route, route.partition_ids, b"", is_key=False, outage_s=timeout_s)
-    starts = {}
-    for partition_id, positions in by_partition(await polls.current_positions()).items():
-        in_logs = [(node, at) for (_, node), at in positions.items()]
-        lease = PartitionLease("", in_logs, timeline=route.timeline, follows_restore=is_restore)
-        starts[f"start/{partition_id}"] = msgspec.msgpack.encode(lease)
-
-    options = Options(timeout_s=timeout_s)
-    for group, subscription in groups.items():
-        if subscription is not None:
-            await group_rows(runtime, keyspace_ids(route)[0], group, options).put("subscription", subscription)
-        rows = group_rows(runtime, route.info.id, group, options)
-        await complete_all(rows.put(key, start) for key, start in starts.items())
-
-
-async def delete_group(runtime: ClientRuntime, keyspace: str, group: str, deadline: float) -> bool:
-    """Delete the state of a group. Return whether it had any. Raises InvalidRequest while it has consumers."""
-    check_group_name(group)
-    await fetch_ring(runtime, deadline, latest=True)
-    route = await find_route(runtime, keyspace, deadline)
-    if WATCH_GROUPS not in runtime.cluster_map.names:
-        return False
-
-    options = Options(timeout_s=deadline - runtime.clock())
-    spaces = [group_rows(runtime, number, group, options) for number in keyspace_ids(route)]
-    found = [(rows, key) for rows in spaces for key in await _read_rows(rows)]
-    if any(key.startswith("member/") for _, key in found):
-        raise InvalidRequest(
-            f"the group {group} has running consumers, so it was not deleted: stop them first (a killed one counts "
-            "for ten more seconds)"
-        )
-    await complete_all(rows.delete(key) for rows, key in found)
-    return bool(found)
-
-
 class PartitionAssignment:
     """The partitions that one consumer, named `me`, owns.
 
-    `handled` returns the positions of the owned partitions. `here` returns where to begin a partition without a stored
-    position, and `after_gap` one whose position is no longer valid. `rows_of` returns the group's rows under an id
-    of the keyspace.
+    `handled` returns the checkpoints of the owned partitions. `here` returns where to begin a partition without a
+    stored position, and `after_gap` one whose position is no longer valid. `rows_of` returns the group's rows under
+    an id of the keyspace.
     """
 
     def __init__(
         self,
-        rows_of: Callable[[int], AsyncDataSpace[bytes]],
-        route: Route,
+        rows_of: Callable[[KeyspaceId], AsyncDataSpace[bytes]],
+        feed: Feed,
         clock: Callable[[], float],
         partition_ids: list[PartitionId],
         me: str,
         lease_s: float,
-        handled: Callable[[], ByPartition],
-        here: Callable[[PartitionId], Awaitable[Positions]],
-        after_gap: Callable[[PartitionId], Awaitable[Positions]],
+        handled: Callable[[], Checkpoints],
+        here: Callable[[PartitionId], Awaitable[Checkpoint]],
+        after_gap: Callable[[PartitionId], Awaitable[Checkpoint]],
         *,
         wants_snapshot: bool,
     ) -> None:
         self._wants_snapshot = wants_snapshot
         self._rows_of = rows_of
-        self._rows = rows_of(route.info.id)
-        self._route = route
-        self._timeline: int = route.timeline
-        self._position_after_gap = after_gap
-        self.restarted: set[PartitionId] = set()
+        self._rows = rows_of(feed.keyspace_ids[-1])
+        self.feed = feed
+        self._checkpoint_after_gap = after_gap
+        self._restarted: set[PartitionId] = set()
         """Partitions that were begun anew, because of a recovery or a restore."""
         self.unreported: dict[PartitionId, Gap] = {}
         """Their gaps. The rows keep these until the gap's event is handled, or a successor would miss it."""
@@ -211,52 +92,52 @@ class PartitionAssignment:
         self._partition_ids = partition_ids
         self._consumer = me
         self._lease_s = lease_s
-        self._handled_positions = handled
-        self._start_position = here
+        self._handled_checkpoints = handled
+        self._start_checkpoint = here
         self.owned: dict[PartitionId, Renewal] = {}
         self._observed: dict[PartitionId, ObservedLease] = {}
-        self._releasing: dict[PartitionId, tuple[Positions, Version]] = {}
+        self._releasing: dict[PartitionId, tuple[Checkpoint, Version]] = {}
         """Partitions that were given up, with their positions and the version of the row, until the row is written."""
 
-    async def renew(self, take: Callable[[ByPartition], None], leave: Callable[[set[PartitionId]], None]) -> None:
+    async def renew(self, take: Callable[[Checkpoints], None], leave: Callable[[set[PartitionId]], None]) -> None:
         """Renew the owned partitions, release those assigned to others, and take those assigned to this consumer.
 
         All rows are written at the same time: thousands, one after the other, would take longer than a lease. `take` is
         called with the partitions that were gained, and `leave` with those that were lost. Raises KvError.
         """
-        membership = await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
+        membership = await self._rows.put(MemberKey(self._consumer).encode(), b"", ttl=self._lease_s)
         self.cluster_ms = membership.wall
-        found = await _read_rows(self._rows)
-        records = {partition_id: found.get(f"partition/{partition_id}") for partition_id in self._partition_ids}
+        found = await read_rows(self._rows)
+        records = {partition_id: found.get(LeaseKey(partition_id).encode()) for partition_id in self._partition_ids}
         leases = records | await self._inherited_rows(
             [partition_id for partition_id in self._partition_ids if records[partition_id] is None], found
         )
 
         # Each consumer deals the partitions out among the sorted members, so all that see the same members agree.
-        members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
+        members = sorted({*members_in(found), self._consumer})
         ours = self._partition_ids[members.index(self._consumer) :: len(members)]
 
-        handled = self._handled_positions()
+        handled = self._handled_checkpoints()
         kept = {partition_id: self.owned[partition_id] for partition_id in ours if partition_id in self.owned}
-        taken: dict[PartitionId, tuple[Positions, Renewal]] = {}
+        taken: dict[PartitionId, tuple[Checkpoint, Renewal]] = {}
 
         async def claim(partition_id: PartitionId, record: Record[bytes] | None) -> None:
-            positions = await self._first_positions(partition_id, leases[partition_id])
+            checkpoint = await self._first_checkpoint(partition_id, leases[partition_id])
             before = None if record is None else record.version
-            if renewal := await self._write(partition_id, self._consumer, positions, before):
-                taken[partition_id] = positions, renewal
+            if renewal := await self._write(partition_id, self._consumer, checkpoint, before):
+                taken[partition_id] = checkpoint, renewal
 
         async def rewrite(partition_id: PartitionId) -> None:
             before = self._own_version(records[partition_id]) or kept[partition_id].version
-            renewal = await self._write(partition_id, self._consumer, handled.get(partition_id, {}), before)
+            renewal = await self._write(partition_id, self._consumer, handled.get(partition_id, _NO_CHECKPOINT), before)
             if renewal is None:
                 self.owned.pop(partition_id, None)
             elif partition_id in self.owned:  # else it became overdue meanwhile
                 self.owned[partition_id] = renewal
 
-        given_up = {partition_id: positions for partition_id, (positions, _) in self._releasing.items()}
+        given_up = {partition_id: checkpoint for partition_id, (checkpoint, _) in self._releasing.items()}
         if released := self.owned.keys() - kept:  # first: a successor may claim a row while other writes are open
-            given_up |= {partition_id: handled.get(partition_id, {}) for partition_id in released}
+            given_up |= {partition_id: handled.get(partition_id, _NO_CHECKPOINT) for partition_id in released}
             self.owned = dict(kept)
             leave(released)
 
@@ -268,8 +149,8 @@ class PartitionAssignment:
         }
         claimed = free.intersection(ours)
         self._releasing = {
-            partition_id: (positions, version)
-            for partition_id, positions in given_up.items()
+            partition_id: (checkpoint, version)
+            for partition_id, checkpoint in given_up.items()
             if partition_id not in claimed and (version := self._own_version(records[partition_id]))
         }
 
@@ -284,46 +165,57 @@ class PartitionAssignment:
                 leave(lost)
             if taken:  # they count as owned only together with their positions, which `release` writes
                 self.owned.update({partition_id: renewal for partition_id, (_, renewal) in taken.items()})
-                take({partition_id: positions for partition_id, (positions, _) in taken.items()})
+                take({partition_id: checkpoint for partition_id, (checkpoint, _) in taken.items()})
 
-    async def _first_positions(self, partition_id: PartitionId, record: Record[bytes] | None) -> Positions:
+    async def _first_checkpoint(self, partition_id: PartitionId, record: Record[bytes] | None) -> Checkpoint:
         """Return where this consumer begins a partition whose row is `record`, and note a gap before that."""
         self.unreported.pop(partition_id, None)
         if record is None or record.value is None:
-            return await self._start_position(partition_id)
+            return await self._start_checkpoint(partition_id)
 
         lease = _LEASE_DECODER.decode(record.value)
-        was_recovered = lease.timeline not in (0, self._timeline)
-        was_replaced = lease.follows_restore or (self._wants_snapshot and record.key.startswith(b"start/"))
+        was_recovered = lease.timeline not in (0, self.feed.timeline)
+        was_replaced = lease.follows_restore or (self._wants_snapshot and is_start_key(record.key))
         if was_recovered or (was_replaced and self._wants_snapshot):
-            positions = await self._position_after_gap(partition_id)
+            checkpoint = await self._checkpoint_after_gap(partition_id)
+        elif lease.positions or lease.scanned is not None:
+            checkpoint = Checkpoint(dict(lease.positions), lease.scanned, lease.read_until_ms)
         else:
-            positions = _positions_in(partition_id, lease) or await self._start_position(partition_id)
+            checkpoint = await self._start_checkpoint(partition_id)
 
         if was_recovered or was_replaced:
-            self.restarted.add(partition_id)
+            self._restarted.add(partition_id)
             self.unreported[partition_id] = Gap(lease.timeline, was_replaced)
-        return positions
+        return checkpoint
 
     async def _write_start(self, partition_id: PartitionId) -> None:
         """Store where a new group begins in the partition of another consumer, which may claim it only later."""
-        await self._write(partition_id, "", await self._start_position(partition_id), None)
+        await self._write(partition_id, "", await self._start_checkpoint(partition_id), None)
 
     async def _inherited_rows(
-        self, partition_ids: list[PartitionId], own_rows: dict[str, Record[bytes]]
+        self, partition_ids: list[PartitionId], own_rows: dict[bytes, Record[bytes]]
     ) -> dict[PartitionId, Record[bytes]]:
         """Return for each of these partitions its start, or the row of its latest ancestor that has one."""
-        ancestors = self._route.ancestors if partition_ids else ()
-        generations = [*[await _read_rows(self._rows_of(each.id)) for each in ancestors], own_rows]
+        former_ids = self.feed.keyspace_ids[:-1] if partition_ids else ()
+        generations = [*[await read_rows(self._rows_of(each)) for each in former_ids], own_rows]
 
         inherited = {}
         for partition_id in partition_ids:
-            lineage = [*self._route.former_partition_ids(partition_id), partition_id]
-            for found, number in zip(generations, lineage, strict=True):
-                for kind in ("start", "partition"):
-                    if (record := found.get(f"{kind}/{number}")) is not None:
+            for found, number in zip(generations, self.feed.lineage(partition_id), strict=True):
+                for key in position_keys(number):
+                    if (record := found.get(key)) is not None:
                         inherited[partition_id] = record
         return inherited
+
+    def pop_restarted(self) -> set[PartitionId]:
+        """Return the partitions that were begun anew since the last call, because of a recovery or a restore."""
+        restarted, self._restarted = self._restarted, set()
+        return restarted
+
+    def forget_gaps(self, partition_ids: Iterable[PartitionId]) -> None:
+        """Handle that the application is done with the event about the gaps of these partitions."""
+        for partition_id in partition_ids:
+            self.unreported.pop(partition_id, None)
 
     def pop_overdue(self) -> set[PartitionId]:
         """Give up the partitions that could not be renewed for a lease: another consumer may own them by now."""
@@ -340,9 +232,10 @@ class PartitionAssignment:
 
     def give_up(self) -> None:
         """Stop owning the partitions, and keep their present positions for `release`."""
-        handled = self._handled_positions()
+        handled = self._handled_checkpoints()
         self._releasing |= {
-            partition_id: (handled.get(partition_id, {}), each.version) for partition_id, each in self.owned.items()
+            partition_id: (handled.get(partition_id, _NO_CHECKPOINT), each.version)
+            for partition_id, each in self.owned.items()
         }
         self.owned.clear()
 
@@ -350,7 +243,7 @@ class PartitionAssignment:
         """Release all partitions, so that others need not wait for the lease to expire. Raises KvError."""
         self.give_up()
         await complete_all(map(self._write_release, self._releasing))
-        await self._rows.delete(f"member/{self._consumer}")
+        await self._rows.delete(MemberKey(self._consumer).encode())
 
     async def _write_release(self, partition_id: PartitionId) -> None:
         await self._write(partition_id, "", *self._releasing[partition_id])
@@ -375,34 +268,25 @@ class PartitionAssignment:
         return _LEASE_DECODER.decode(record.value).owner if record.value is not None else ""
 
     async def _write(
-        self, partition_id: PartitionId, owner: str, positions: Positions, before: Version | None
+        self, partition_id: PartitionId, owner: str, checkpoint: Checkpoint, before: Version | None
     ) -> Renewal | None:
         """Write a partition's row. Returns None if another consumer has changed it."""
         began = self._clock()
-        gap = self.unreported.get(partition_id, Gap(self._timeline, follows_restore=False))
+        gap = self.unreported.get(partition_id, Gap(self.feed.timeline, follows_restore=False))
         claim = PartitionLease(
             owner,
-            [(node, position) for (_, node), position in positions.items() if node not in (SCANNED, READ_UNTIL)],
+            list(checkpoint.positions.items()),
             beat=int(began * 1_000),
             timeline=gap.timeline,
-            scanned=positions.get((partition_id, SCANNED)),
-            read_until_ms=int(positions.get((partition_id, READ_UNTIL), 0)),
+            scanned=checkpoint.scanned,
+            read_until_ms=checkpoint.read_until_ms,
             follows_restore=gap.follows_restore,
         )
         data = msgspec.msgpack.encode(claim)
         try:
             version = await self._rows.put(
-                f"partition/{partition_id}", data, if_version=before, if_absent=before is None
+                LeaseKey(partition_id).encode(), data, if_version=before, if_absent=before is None
             )
         except PreconditionFailed:
             return None
         return Renewal(version, began)
-
-
-def _positions_in(partition_id: PartitionId, lease: PartitionLease) -> Positions:
-    positions = {(partition_id, node): position for node, position in lease.positions}
-    if lease.scanned is not None:
-        positions[partition_id, SCANNED] = lease.scanned
-    if positions:
-        positions[partition_id, READ_UNTIL] = b"%d" % lease.read_until_ms
-    return positions

@@ -2,11 +2,6 @@
 
 A group has one position in each partition. A consumer moves it past the changes of all keys, also of those that it does
 not watch. So a consumer with another subscription would skip the events of the first one, even if that has stopped.
-
-The rows are in the keyspace `watch-groups`. NUMBER is the first id of the watched keyspace, so they outlast splits:
-
-    NUMBER/GROUP/subscription   the Subscription of the group
-    NUMBER/GROUP/tag            from earlier releases, with hash tags: the one that the group watches; empty: all
 """
 
 from contextlib import suppress
@@ -15,16 +10,16 @@ import msgspec
 
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
-from kvstore.data_model.watch_groups import Subscription
+from kvstore.data_model.watch_groups import SUBSCRIPTION_KEY, TAG_KEY, Subscription
 from kvstore.partitioning.hashing import hash_tag, hashed_part
 
 
 async def subscribe(rows: AsyncDataSpace[bytes], group: str, wanted: Subscription) -> None:
     """Record the subscription of a new group. Raises InvalidRequest if the group has another one."""
-    while (stored := await rows.get("subscription")) is None:
+    while (stored := await rows.get(SUBSCRIPTION_KEY)) is None:
         await _check_tag(rows, group, wanted)
         with suppress(PreconditionFailed):
-            await rows.put("subscription", msgspec.msgpack.encode(wanted), if_absent=True)
+            await rows.put(SUBSCRIPTION_KEY, msgspec.msgpack.encode(wanted), if_absent=True)
 
     if (present := msgspec.msgpack.decode(stored, type=Subscription)) != wanted:
         raise _refusal(group, str(present), wanted)
@@ -33,7 +28,7 @@ async def subscribe(rows: AsyncDataSpace[bytes], group: str, wanted: Subscriptio
 async def _check_tag(rows: AsyncDataSpace[bytes], group: str, wanted: Subscription) -> None:
     """A group that was stored without a subscription has positions only in the partition of its tag."""
     own_tag = hashed_part(wanted.key_or_prefix) if wanted.is_key else hash_tag(wanted.key_or_prefix)
-    if (tag := await rows.get("tag")) not in (None, own_tag):
+    if (tag := await rows.get(TAG_KEY)) not in (None, own_tag):
         raise _refusal(group, f"the hash tag {tag!r}" if tag else "a prefix without a hash tag", wanted)
 
 

@@ -10,31 +10,21 @@ without that choice a read of the key raises.
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, Mapping, ValuesView
-from dataclasses import replace
 from functools import partial
 from math import inf
 from types import TracebackType
 from typing import Any, Final, Self
 
-from msgspec import structs
-
-from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.arguments.keys import Key, encode_key_part
-from kvstore.client.arguments.siblings import visible
 from kvstore.client.basics.deadlines import Duration, clocks, seconds_of
 from kvstore.client.foundation.foundation import Foundation
-from kvstore.client.routes.routing import Route
-from kvstore.client.rpc.read_requests import Row
-from kvstore.client.values import codecs
-from kvstore.client.values.records import Receipt, Record, expiry_time
+from kvstore.client.foundation.visible_records import VisibleRecords
+from kvstore.client.values.records import Record
 from kvstore.client.values.results import Event, EventKind, record_of_event
-from kvstore.clocks.causality import PartlyExpiring, Versions
-from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.versions import CausalVersion
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, Unavailable, UnknownKeyspace
-from kvstore.layers.mirrors.mirror_state import Change, MirrorState, PartlyExpiringSibling, Unreadable
+from kvstore.layers.mirrors.mirror_state import Change, MirrorState, Unreadable
 
 CHECK_INTERVAL_S: Final = 0.25
 RETRY_S: Final = 1.0
@@ -47,28 +37,6 @@ LEASE_S_MAX: Final = 60.0
 DUE_KEYS_MAX: Final = 10_000
 
 log = logging.getLogger("kvstore.client")
-
-
-class _VisibleSiblings(KeyspaceView[bytes]):
-    """A view whose records and events have only the siblings that `get` considers with its resolver."""
-
-    __slots__ = ()
-
-    def record(self, route: Route, stored: bytes, row: Row | None, receipt: Receipt | None = None) -> Record[bytes]:
-        if isinstance(row, Versions):
-            row = visible(row, self.options.resolver)
-        record = super().record(route, stored, row, receipt)
-        if isinstance(row, Versions) and record.version is not None:
-            # The version of a read leaves out hidden values, so it would look older than the event of their put.
-            whole = structs.replace(record.version, context=encode_context(row.context))
-            record = replace(record, version=whole)
-        if not isinstance(row, PartlyExpiring):
-            return record
-
-        first = expiry_time(row.first_expiry)
-        last = expiry_time(row.last_expiry)
-        siblings = tuple(PartlyExpiringSibling(each.value, each.version, last, first) for each in record.siblings)
-        return replace(record, concurrent=siblings)
 
 
 def _readable[V](value: V | Unreadable) -> V:
@@ -105,17 +73,14 @@ class AsyncMirror[V](Mapping[bytes, V]):
     """
 
     def __init__(self, base: Foundation[V], prefix: str | bytes, local_expiry: bool | None) -> None:
-        self._runtime = base._view.runtime
-        self._client = self._runtime.operation_ids.client
-        view = base._view
-        codec = codecs.stored if isinstance(base.codec, codecs.AsStored) else codecs.raw
-        self._view = _VisibleSiblings(view.runtime, view.keyspace, view.prefix, codec, view.options)
-        self._space = AsyncDataSpace(self._view)
+        self._base = base
+        self._client = base.client_id
+        self._records = VisibleRecords(base)
         self._prefix = prefix
-        self._stored_prefix = view.prefix + encode_key_part(prefix)
+        self._stored_prefix = base.prefix + encode_key_part(prefix)
         self._local_expiry = local_expiry
 
-        self._new_state: Callable[[], MirrorState[V]] = partial(MirrorState, base.codec, view.options.resolver)
+        self._new_state: Callable[[], MirrorState[V]] = partial(MirrorState, base.codec, self._records.resolver)
         self._state = self._new_state()
         self._watch = self._new_watch()
         self._tasks: list[asyncio.Task[None]] = []
@@ -141,7 +106,7 @@ class AsyncMirror[V](Mapping[bytes, V]):
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def _values(self) -> dict[bytes, V | Unreadable]:
-        self._runtime.check_not_forked(self._client, "mirror")
+        self._base.check_not_forked(self._client, "mirror")
         if not self._has_begun:
             raise InvalidRequest("a mirror must be used as a context manager: `async with db.mirror(…) as mirror`")
         return self._state.values
@@ -214,11 +179,11 @@ class AsyncMirror[V](Mapping[bytes, V]):
     # --- following ----------------------------------------------------------------------------------------------------
 
     def _new_watch(self) -> AsyncWatch[bytes]:
-        return AsyncWatch(self._view, prefix=self._prefix, snapshot=True).with_short_polls()
+        return self._records.watch(self._prefix).with_short_polls()
 
     async def _load(self) -> None:
         """Begin another watch, and read it to the end of its snapshot."""
-        self._state.has_ordered_versions = (await self._space.info()).mode != "multileader"
+        self._state.has_ordered_versions = (await self._records.keys.info()).mode != "multileader"
         self._watch = self._new_watch()
         self._begin_snapshot()
 
@@ -270,7 +235,7 @@ class AsyncMirror[V](Mapping[bytes, V]):
     def _update_cut_off(self) -> None:
         has_no_events = self.error is not None or self._watch.is_cut_off()
         if has_no_events:
-            self._keeps_expired_until = self._runtime.clock() + GRACE_S
+            self._keeps_expired_until = self._base.clock() + GRACE_S
 
         # Unconfirmed keys are those that the mirror still has, although its latest snapshot lacked them.
         has_missing_keys = self.is_complete and self._state.has_unconfirmed_keys
@@ -288,7 +253,7 @@ class AsyncMirror[V](Mapping[bytes, V]):
         due = self._state.pop_due(wall, DUE_KEYS_MAX)
         answers = await self._read_due(due)
 
-        is_in_grace = self._local_expiry is False and self._runtime.clock() < self._keeps_expired_until
+        is_in_grace = self._local_expiry is False and self._base.clock() < self._keeps_expired_until
         has_overdue_keys = False
         for record in due:
             answer = answers.get(record.key)
@@ -309,13 +274,13 @@ class AsyncMirror[V](Mapping[bytes, V]):
         """Return what the cluster has for these keys; nothing if it does not answer."""
         keys = [record.key for record in due]
         try:
-            answers = await self._space.read_many(keys, timeout=EXPIRY_READ_S) if keys else {}
+            answers = await self._records.keys.read_many(keys, timeout=EXPIRY_READ_S) if keys else {}
         except KvError:
             self._is_unanswered = True
             return {}
 
         if self._is_unanswered:
-            self._keeps_expired_until = self._runtime.clock() + GRACE_S
+            self._keeps_expired_until = self._base.clock() + GRACE_S
         self._is_unanswered = False
         return answers
 
@@ -329,8 +294,8 @@ class AsyncMirror[V](Mapping[bytes, V]):
             await self._load()
             self._state.unread.clear()
             self._has_begun = True
-            self._tasks = [self._runtime.tasks.start(each) for each in (self._follow(), self._check_regularly())]
-            self._runtime.tasks.add_release(self.close)
+            self._tasks = [self._base.tasks.start(each) for each in (self._follow(), self._check_regularly())]
+            self._base.tasks.add_release(self.close)
         self._is_closed = False
         return self
 
@@ -346,14 +311,14 @@ class AsyncMirror[V](Mapping[bytes, V]):
     def close(self) -> None:
         """Stop following the keys. Reads raise InvalidRequest from now on, so call `copy` first to keep them."""
         self._refuse_reads()
-        if self._client != self._runtime.operation_ids.client:
+        if self._client != self._base.client_id:
             return  # the tasks belong to the parent of this process
 
-        self._runtime.tasks.remove_release(self.close)
+        self._base.tasks.remove_release(self.close)
         while self._tasks:
             task = self._tasks.pop()
             task.cancel()
-            self._runtime.tasks.await_on_close(task)
+            self._base.tasks.await_on_close(task)
 
         self._watch.close()
         self.is_cut_off = True

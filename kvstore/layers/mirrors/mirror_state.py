@@ -6,11 +6,11 @@ snapshot. `wall` is the local time in seconds since 1970.
 
 from collections import deque
 from dataclasses import dataclass, field
-from datetime import datetime
 from heapq import heapify, heappop, heappush
 from typing import Final, NamedTuple, NoReturn
 
 from kvstore.client.arguments.siblings import Way
+from kvstore.client.foundation.visible_records import PartlyExpiringSibling
 from kvstore.client.values.codecs import Codec, unreadable_value
 from kvstore.client.values.records import Record, Sibling, conflict_error
 from kvstore.client.values.results import EventKind
@@ -32,13 +32,6 @@ class Change[V]:
     """The new value; None if the key is gone."""
     previous: V | None
     """The last value that could be read before; None if the key is new."""
-
-
-@dataclass(frozen=True, slots=True)
-class PartlyExpiringSibling(Sibling[bytes]):
-    """A CRDT or merged value that loses a part before it `expires`. Only a read can show what is left then."""
-
-    first_expiry: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 from pytest import approx
 
+from kvstore.client.foundation import feeds
 from kvstore.data_model.watch_groups import WATCH_GROUPS
-from kvstore.layers.groups import group_lag
 from kvstore.testing import SimCluster
 
 MODES = ["leader", "leaderless", "multileader"]
@@ -129,7 +129,7 @@ def test_a_lag_of_months_is_measured(mode, monkeypatch):
             cluster.shift_clock("n1", 60 * 86_400)
             cluster.sleep(5)
         wall = cluster.utcnow().timestamp() + 180 * 86_400  # the clock of the client was not shifted
-        monkeypatch.setattr(group_lag, "clocks", SimpleNamespace(get=lambda: SimpleNamespace(wall=lambda: wall)))
+        monkeypatch.setattr(feeds, "clocks", SimpleNamespace(get=lambda: SimpleNamespace(wall=lambda: wall)))
         group = only_group(db)
         assert (group.lag_s / 86_400, group.reach_s / 86_400) == approx((120, 180), abs=0.01)
 

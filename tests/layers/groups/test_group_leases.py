@@ -4,10 +4,11 @@ import asyncio
 
 import pytest
 
+from kvstore.client.foundation.foundation import keyspace_foundation
 from kvstore.client.values.results import EventKind
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.data_model.watch_groups import WATCH_GROUPS
-from kvstore.layers.groups.group_leases import consumer_groups
+from kvstore.layers.groups.group_state import consumer_groups
 from kvstore.testing import SimCluster
 from tests.support.client.split_watches import Reader, Writer, both_modes, drain, keys_of, overflow_the_log, pairs
 
@@ -92,7 +93,7 @@ def test_the_groups_of_a_keyspace_are_listed_also_from_before_a_split():
         runtime = db._inner._runtime
 
         def listed():
-            return cluster.run(consumer_groups(runtime, "default", runtime.clock() + 5))
+            return cluster.run(consumer_groups(keyspace_foundation(runtime, "default"), runtime.clock() + 5))
 
         db.create_keyspace("other")
         assert listed() == []

@@ -1,7 +1,7 @@
-"""The time up to which a consumer has handled each of its partitions. The cluster keeps the feed from then on.
+"""The time up to which each partition of a `PartitionWatch` is handled. A hold needs the feed only from then on.
 
 Positions cannot be compared between replicas, but times can. A response that reaches the end of a feed has everything
-that was logged before its request was sent. So a consumer that never reaches the end holds more than it needs.
+that was logged before its request was sent. So a watch that never reaches the end holds more than it needs.
 """
 
 from collections.abc import Callable, Collection
@@ -20,7 +20,7 @@ class _Partition:
     received_ms: dict[Source, int] = field(default_factory=dict)
 
 
-class GroupProgress:
+class FeedProgress:
     """All times are by the clock of the cluster. `now_ms` may be outdated, but never ahead."""
 
     def __init__(self) -> None:
