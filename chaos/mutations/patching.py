@@ -9,7 +9,7 @@ from typing import Any, Final
 from chaos.mutations.usage import Usage
 
 Owner = ModuleType | type
-NOT_IN_NODES: Final = ("chaos.", "kvstore.client.", "kvstore.sim.", "kvstore.storage.memory_engine")
+NOT_IN_NODES: Final = ("chaos.", "kvstore.client.", "kvstore.layers.", "kvstore.sim.", "kvstore.storage.memory_engine")
 """Prefixes of modules that real nodes do not run."""
 CAUSAL_CODE: Final = ("node.causal.", "node.split.", "replication.attempts", "replication.write_rules")
 COMMIT_CODE: Final = (

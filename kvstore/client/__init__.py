@@ -9,7 +9,7 @@ The path of a request from a call to the wire (down) and of its response back to
       │ rpc/batching.py           waits while too many operations are in flight, then adds this │
       │                           one to the request batch of its partition                     │
       │ rpc/dispatcher.py         sends the batch                                               │ retries after errors
-      │ rpc/connection_pool.py    chooses the node, see routes/routing.py                          │
+      │ rpc/connection_pool.py    chooses the node, see routes/routing.py                       │
       │ rpc/connection.py         sends the batches for a node once per event-loop turn         │ finds the batch by id
       │ rpc/write_requests.py     encodes the batch as a Call (reads: rpc/read_requests.py)     │ resolves the futures
       ▼ rpc/framed_transport.py   writes a SessionRequest                                       │ reads a SessionReply

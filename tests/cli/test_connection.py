@@ -3,11 +3,11 @@
 from typing import cast
 
 import pytest
-from kvstore.client.settings import discovery
 
 from kvstore.cli import connection
 from kvstore.cli.connection import Connection, connect, describe_automatic_choice
 from kvstore.cli.global_options import GlobalOptions
+from kvstore.client.routes import discovery
 from kvstore.client.routes.discovery import RunningCluster
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import NotConnected, UnknownKeyspace

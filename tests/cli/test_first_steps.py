@@ -4,12 +4,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kvstore.client.settings import config
 
 from kvstore import __version__
 from kvstore.cli import connection
 from kvstore.cli.connection import connect, is_folder
 from kvstore.cli.global_options import GlobalOptions
+from kvstore.client.arguments import config
 from kvstore.client.arguments.config import ParsedUrl
 from kvstore.client.sync import client
 from kvstore.core.errors import ConfigError, NotConnected

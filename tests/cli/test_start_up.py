@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from importlib.metadata import version
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -71,9 +72,10 @@ def test_a_get_loads_no_other_features_of_the_client(tmp_path) -> None:
     script = NO_CLUSTER.format(words=["-c", str(tmp_path), "get", "a"], code=0)
     run = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True)
 
-    administration = {"aio.access_admin", "aio.cluster_admin", "aio.split_admin", "backup.results", "cluster_view"}
-    others = {"aio.causal_edits", "aio.causal_transaction", "key_replicas"}
-    assert {f"kvstore.client.{name}" for name in administration | others} & set(run.stdout.split()) == set()
+    administration = {"api.access_admin", "api.cluster_admin", "api.split_admin", "backup.results"}
+    others = {"aio.causal_edits", "aio.causal_transaction", "arguments.key_replicas", "status.cluster_view"}
+    unused = {f"kvstore.client.{name}" for name in administration | others}
+    assert all(map(find_spec, unused)) and unused & set(run.stdout.split()) == set()
 
 
 @pytest.mark.parametrize("line", ["get a", "-q -c demo put a b", "--cluster=demo get a", "increment a", "counter a"])

@@ -145,9 +145,9 @@ def test_a_dict_may_have_the_further_keys_that_its_type_reads():
         assert codec.decode(codec.encode(value)).name == "Ada"
 
 
-@pytest.mark.parametrize("home", ["core.errors", "data_model.edits", "client.codecs"])
+@pytest.mark.parametrize("home", ["core.errors", "data_model.edits", "client.values.codecs"])
 def test_a_public_module_has_a_file_for_type_checkers(home):
-    name = home.partition(".")[2]
+    name = home.rpartition(".")[2]
     assert (ROOT / "kvstore" / f"{name}.py").exists()
     assert importlib.import_module(f"kvstore.{name}") is getattr(kvstore, name) is sys.modules[f"kvstore.{home}"]
 

@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[2]
 ABOUT_BOTH_TRANSPORTS = ("test_config.py", "test_framed_transport.py", "test_slow_link.py", Path(__file__).name)
 FILES = [
     str(file.relative_to(ROOT))
-    for folder in ("tests/client", "tests/end_to_end/data")
+    for folder in ("tests/client", "tests/layers", "tests/end_to_end/data")
     for file in sorted((ROOT / folder).rglob("test_*.py"))
     if file.name not in ABOUT_BOTH_TRANSPORTS
     and any(word in file.read_text(encoding="utf-8") for word in ("mark.cluster", "running_cluster"))

@@ -94,7 +94,7 @@ class Lock[V](Handle):
 def test_how_methods_are_translated() -> None:
     (planted,) = ast.parse(PLANTED).body
     assert isinstance(planted, ast.ClassDef)
-    assert sync_client.ClassTranslator(planted, {}).source() == TRANSLATED.strip()
+    assert sync_client.ClassTranslator(planted).source() == TRANSLATED.strip()
 
 
 def test_exceptions_of_the_translation_name_what_exists() -> None:

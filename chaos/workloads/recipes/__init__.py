@@ -1,1 +1,1 @@
-"""Workloads for the recipes of the client: elections, mirrors and queues."""
+"""Workloads for the layers of the client: elections, mirrors and queues."""

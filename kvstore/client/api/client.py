@@ -1,6 +1,7 @@
 """AsyncClient: the asyncio client of a cluster. `Client` runs it on a thread.
 
-This module has connecting and administration. The methods for keys are inherited from `space.py` and `data_space.py`.
+This module has connecting and administration. It inherits the methods for keys from `space.py` and
+`aio/data_space.py`.
 """
 
 from collections.abc import Callable, Collection, Sequence

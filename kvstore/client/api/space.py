@@ -1,8 +1,8 @@
 """AsyncSpace: access to the keys of a keyspace, or to those with a common prefix, for asyncio.
 
-Its reads and writes are in the base class, in `data_space.py`. The methods here create the objects that build on them:
-handles of CRDTs, locks, queues, watches, and other views of the keys. Most programs use few of these, so a method
-imports the larger ones itself.
+Its reads and writes are in the base class, in `aio/data_space.py`. The methods here create the objects that build on
+them: handles of CRDTs, locks, queues, watches, and other views of the keys. Most programs use few of these, so the
+larger ones are imported lazily.
 """
 
 from dataclasses import replace

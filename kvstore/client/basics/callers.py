@@ -11,7 +11,7 @@ Caller = Task[Any] | Thread
 open_scopes: ContextVar[tuple[Any, ...]] = ContextVar("kvstore_transactions", default=())
 """The `scopes.Scope` of each transaction around a call, the innermost last. None stands for an `independent` block.
 
-It is not in `scopes.py`, because the runtime, which that module builds on, clears it for background work.
+It is not in `transactions/scopes.py`, because lower packages clear it for background work.
 """
 
 

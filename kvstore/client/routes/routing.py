@@ -300,7 +300,7 @@ class ClusterMap:
         self.zone = ""
         """The client's zone; empty if none was configured."""
         self.ranks: dict[str, int] = {}
-        """The nodes by measured distance, 0 for the nearest (`proximity.py`). Empty unless one was found distant."""
+        """The nodes by measured distance, 0 for the nearest (`rpc/proximity.py`). Empty unless one is distant."""
         self.slow_nodes: frozenset[str] = frozenset()
         """The nodes that come last wherever there is a choice of replicas."""
         self._too_distant: dict[str, frozenset[str]] = {}

@@ -2,7 +2,7 @@
 
 The time of an answer includes disks and quorums, so slow answers only start a *survey*. It pings the nodes that gave
 them, and the other replicas only if one of those is distant. In one data centre a client thus opens no more connections
-than it uses. `routing.py` then chooses among the nodes that the survey has ranked best.
+than it uses. `routes/routing.py` then chooses among the nodes that the survey has ranked best.
 
 The distance of a node is the shortest round trip since its connection was opened. Load cannot raise that minimum, so
 clients do not move back and forth between busy nodes. But a busy node would seem distant to a client that has
