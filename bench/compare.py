@@ -33,6 +33,10 @@ from bench.load import (
     store_folder,
     warmup_option,
 )
+lazy from bench.stores.etcd_peer import EtcdCluster
+lazy from bench.stores.kvstore_cluster import KvstoreCluster
+lazy from bench.stores.pouchdb_peer import PouchdbPair, pouchdb
+lazy from bench.stores.valkey_peer import ValkeyServers
 
 OURS = "kvstore"
 Starter = Callable[[], MeasuredStore]
@@ -83,23 +87,17 @@ def compare(
 @contextmanager
 def etcd_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]:
     """Compare with etcd: three nodes each, and a majority of disks for every write. Raises BenchError."""
-    from bench.stores.etcd_peer import EtcdCluster
-
     yield _beside_three_nodes(lambda: EtcdCluster(nodes=NODES_DEFAULT, folder=folder), folder)
 
 
 @contextmanager
 def valkey_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]:
     """Compare with Valkey: three nodes each, and two disks for every write. Raises BenchError."""
-    from bench.stores.valkey_peer import ValkeyServers
-
     yield _beside_three_nodes(lambda: ValkeyServers(folder), folder)
 
 
 def _beside_three_nodes(peer: Starter, folder: Path | None) -> tuple[list[Starter], str]:
     """Return the starters and the peer's version. Raises StoreAbsent before any store is started."""
-    from bench.stores.kvstore_cluster import KvstoreCluster
-
     return [lambda: KvstoreCluster(nodes=NODES_DEFAULT, folder=folder), peer], peer().version
 
 
@@ -108,9 +106,6 @@ def pouchdb_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]
     """Compare with PouchDB: two nodes each that both accept writes and replicate them asynchronously. Raises
     BenchError.
     """
-    from bench.stores.kvstore_cluster import KvstoreCluster
-    from bench.stores.pouchdb_peer import PouchdbPair, pouchdb
-
     settings: dict[str, str | int] = {"mode": "multileader", "replicas": 2}
     with pouchdb(folder) as program:
         yield (

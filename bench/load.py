@@ -34,6 +34,10 @@ from bench.harness.workload import KEY_COUNT_DEFAULT, OPS, LoadFailed, LoadPlan,
 from kvstore.benchmark.pool import WorkerFailed, WorkerPool
 from kvstore.core.errors import KvError
 from kvstore.partitioning.keyspaces import CONFLICTS
+lazy from bench.compare import print_progress
+lazy from bench.mode_comparison import LEADER, Quorums, measure_with_leader_mode, ratio_lines
+lazy from bench.multileader_replication import TopologyResult, measure_catch_up, measure_topologies, topology_table
+lazy from bench.stores.kvstore_cluster import KvstoreCluster
 
 GENERATOR_S_MARGIN = 180.0
 """Time that a generator may take in addition to its windows, for loading the keys and draining."""
@@ -275,8 +279,6 @@ def command(
 
 
 def _leader(measurement: Measurement, nodes: int, folder: Path | None, output: str) -> None:
-    from bench.stores.kvstore_cluster import KvstoreCluster
-
     row = measure(KvstoreCluster(nodes=nodes, folder=folder), measurement)
     facts = machine_facts(store_folder(folder))
     if output == "json":
@@ -291,10 +293,6 @@ def _leader(measurement: Measurement, nodes: int, folder: Path | None, output: s
 def _leaderless(
     measurement: Measurement, nodes: int, quorums: dict[str, Any], rounds: int, folder: Path | None, output: str
 ) -> None:
-    from bench.compare import print_progress
-    from bench.mode_comparison import LEADER, Quorums, measure_with_leader_mode, ratio_lines
-    from bench.multileader_replication import TopologyResult, measure_catch_up, measure_topologies, topology_table
-
     wanted = Quorums(nodes=nodes, **quorums)
     rows = measure_with_leader_mode(wanted, measurement, rounds, folder, print_progress)
     facts, lines = machine_facts(store_folder(folder)), ratio_lines(wanted, rows, measurement.rate)

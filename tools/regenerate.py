@@ -16,6 +16,7 @@ ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))  # for a start as a script
 
 from tools import sync_client  # noqa: E402
+lazy from tools import reference  # noqa: E402  # it imports the generated code, so it is used after that is written
 
 PACKAGE = Path("kvstore", "v1")
 INIT = '"""Generated from proto/kvstore/v1 by tools/regenerate.py: never edited, never read by people."""\n'
@@ -64,8 +65,6 @@ def main() -> None:
         (ROOT / path).parent.mkdir(parents=True, exist_ok=True)
         (ROOT / path).write_bytes(content)
         print(path)
-
-    from tools import reference  # imports the code that was just written
 
     reference.generate(ROOT)
     print(*reference.PAGES, sep="\n")

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc
+lazy import redis
 
 from bench.harness.store import BenchError
 from bench.stores.worker_clients import CALL_TIMEOUT_S, EtcdClient, GrpcClient
@@ -55,7 +56,7 @@ class Site:
     def _channel(self, address: str) -> Any:
         return self.opened.enter_context(grpc.insecure_channel(address, [("grpc.enable_http_proxy", 0)]))
 
-    def _http(self, address: str) -> "HttpConnection":
+    def _http(self, address: str) -> HttpConnection:
         return self.opened.enter_context(closing(HttpConnection(address, timeout=CALL_TIMEOUT_S)))
 
 
@@ -73,8 +74,6 @@ class RedisConnection:
     """A connection of redis-py. It sends a pipeline in one piece, so that the number of commits repeats."""
 
     def __init__(self, address: str, after_writes: Sequence[Command] = ()) -> None:
-        import redis
-
         host, _, port = address.rpartition(":")
         connect: Any = redis.Connection
         self._connection = connect(host=host, port=int(port), protocol=2, socket_timeout=CALL_TIMEOUT_S)
@@ -114,7 +113,7 @@ class KvstoreSite(Site):
         return GrpcClient(KvStub(self._channel(self._leader_of("default").client)), "default")
 
     @cached_property
-    def http(self) -> "KvstoreHttp":
+    def http(self) -> KvstoreHttp:
         return KvstoreHttp(self._http(self._leader_of("default").http))
 
     @cached_property
@@ -155,7 +154,7 @@ class EtcdSite(Site):
         return EtcdClient(self._channel(self._leader))
 
     @cached_property
-    def http(self) -> "EtcdHttp":
+    def http(self) -> EtcdHttp:
         return EtcdHttp(self._http(self._leader))
 
 

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from itertools import permutations
 
+lazy import aiohttp  # which the other benchmarks do not need
+
 from bench.harness.store import Sampler, StoreFailed
 from bench.harness.workload import LoadResult
 from kvstore.benchmark.latencies import Latencies
@@ -43,8 +45,6 @@ def _new_prefix() -> str:
 @asynccontextmanager
 async def between_databases(urls: list[str]) -> AsyncIterator[Sampler]:
     """Sample from each PouchDB database to the next one in turn."""
-    import aiohttp  # which the other benchmarks do not need
-
     prefix = _new_prefix()
     async with aiohttp.ClientSession() as http:
 

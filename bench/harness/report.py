@@ -11,6 +11,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+lazy from rich.console import Console
+lazy from rich.table import Table
+
 from bench.harness.workload import LoadResult
 from kvstore.benchmark.latencies import Latencies
 
@@ -191,8 +194,6 @@ def print_table(head: Sequence[str], cells: Cells) -> None:
     if not sys.stdout.isatty():
         print(plain_table(head, cells))
         return
-    from rich.console import Console
-    from rich.table import Table
 
     table = Table()
     for name, *column in zip(head, *cells, strict=True):

@@ -24,7 +24,6 @@ from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -40,9 +39,7 @@ from bench.planning.plan_measurements import BATCH_SIZES, Measurements, calibrat
 from bench.scenarios.baseline import fdatasync_overwrite
 from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
 from kvstore.partitioning.keyspaces import Settings
-
-if TYPE_CHECKING:
-    from bench.planning.plan_analysis import Analysis, Comparison, Outcome
+lazy from bench.planning.plan_analysis import Analysis, Comparison, Outcome, analyse, draw  # it needs an extra
 
 HISTORY_SECONDS = 5
 """Old versions are collected from the first runs on, as in a cluster that has run for a while."""
@@ -95,7 +92,7 @@ async def measure(cluster: KvstoreCluster, mode: str, seconds: float, folder: Pa
     return measurements
 
 
-def curve_cells(each: "Comparison") -> list[str]:
+def curve_cells(each: Comparison) -> list[str]:
     rate, (p50, p99) = f"{each.rate:,.0f}", (f"{ms:,.1f}" for ms in each.predicted)
     if each.measured is None or each.errors is None:
         return [rate, p50, "–", "–", p99, "–", "–", "–"]
@@ -104,13 +101,13 @@ def curve_cells(each: "Comparison") -> list[str]:
     return [rate, p50, f"{stage.p50_ms:,.1f}", p50_error, p99, f"{stage.p99_ms:,.1f}", p99_error, busy]
 
 
-def outcome_cells(outcome: "Outcome") -> list[str]:
+def outcome_cells(outcome: Outcome) -> list[str]:
     capacity, without_client = (f"{rate:,.0f}" for rate in (outcome.capacity, outcome.capacity_without_client))
     at_knee = "–" if outcome.knee_p50_ms is None else f"{outcome.knee_p50_ms:.1f}"
     return [outcome.change, capacity, outcome.bottleneck, without_client, f"{outcome.light_p50_ms:.1f}", at_knee]
 
 
-def findings(measurements: Measurements, analysis: "Analysis") -> Iterator[str]:
+def findings(measurements: Measurements, analysis: Analysis) -> Iterator[str]:
     """Yield the error of the model, the knee, the bottleneck, and a warning if the machine was busy."""
     compared = [each.errors for each in analysis.curve if each.errors is not None]
     for name, errors in zip(("p50", "p99"), zip(*compared, strict=True), strict=False):
@@ -125,7 +122,7 @@ def findings(measurements: Measurements, analysis: "Analysis") -> Iterator[str]:
         yield f"not reliable: other processes took up to {max(shares):.0%} of the machine; the model assumes none"
 
 
-def print_analysis(measurements: Measurements, analysis: "Analysis") -> None:
+def print_analysis(measurements: Measurements, analysis: Analysis) -> None:
     system = analysis.system
     errors = fit_errors(measurements, system)
     cells = [
@@ -216,7 +213,6 @@ def command(
     text = msgspec.json.format(msgspec.json.encode(measurements), indent=1) + b"\n"
     is_saved = save is None or _try_writing(save, lambda file: file.write_bytes(text))
     click.echo("simulating the queueing network", err=True)
-    from bench.planning.plan_analysis import analyse, draw
 
     analysis = analyse(measurements)
     if output == "json":

@@ -19,6 +19,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import click
+import uvloop
+lazy import grpc
+lazy import lmdb
 
 from bench.harness.processes import cpu_seconds
 from bench.harness.report import ROOT
@@ -132,8 +135,6 @@ def fdatasync_overwrite(folder: Path, seconds: float) -> Cost:
 
 def lmdb_commit(folder: Path, seconds: float, puts: int) -> Cost:
     """Measure one synced LMDB transaction with random puts."""
-    import lmdb
-
     place = folder / f"lmdb{puts}"
     place.mkdir()
     draw = random.Random(puts)
@@ -177,8 +178,6 @@ async def tcp_round_trip(port: int, pid: int, seconds: float) -> Cost:
 
 async def grpc_round_trips(port: int, pid: int, seconds: float) -> list[Cost]:
     """Measure a unary call, and a round trip on an open stream."""
-    import grpc
-
     payload = os.urandom(PAYLOAD_BYTES)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}", options=[("grpc.enable_http_proxy", 0)]) as channel:
         unary: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(UNARY)
@@ -213,8 +212,6 @@ def echo_server(kind: str) -> Iterator[tuple[int, int]]:
 
 def measure_all(folder: Path, seconds: float) -> Iterator[Cost]:
     """Measure each building block for `seconds`."""
-    import uvloop
-
     yield fdatasync_append(folder, seconds)
     for puts in COMMIT_SIZES:
         yield lmdb_commit(folder, seconds, puts)

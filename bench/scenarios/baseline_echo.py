@@ -11,6 +11,7 @@ import sys
 from collections.abc import AsyncIterator
 
 import uvloop
+lazy import grpc
 
 _LENGTH_BYTES = 4
 
@@ -63,8 +64,6 @@ async def serve_tcp() -> None:
 
 
 async def serve_grpc() -> None:
-    import grpc
-
     async def unary(request: bytes, _context: object) -> bytes:
         return request
 

@@ -29,6 +29,7 @@ from kvstore.client.api.client import AsyncClient
 from kvstore.client.arguments.options import ReplicationMode
 from kvstore.node.config.sections import MEMBERS_MAX
 from kvstore.testing import SimCluster
+lazy from bench.simulated.scale_picture import draw  # it imports matplotlib
 
 BASE_NODES: Final = 3
 CLIENTS_PER_NODE: Final = 4
@@ -301,6 +302,4 @@ def command(
     else:
         print_results(results)
     if picture is not None:
-        from bench.simulated.scale_picture import draw  # it imports matplotlib
-
         draw(results.peaks, picture)

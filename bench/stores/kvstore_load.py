@@ -14,6 +14,8 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Protocol
 
+lazy import uvloop
+
 from bench.harness.arrivals import Timer, poisson_times
 from bench.harness.processes import ProcessGone
 from bench.harness.workload import (
@@ -28,6 +30,7 @@ from bench.harness.workload import (
 )
 from bench.stores.kvstore_transactions import transactions_of
 from kvstore.core.errors import KvError
+lazy from kvstore.client import AsyncClient
 
 KEYSPACE = "bench"
 SIBLINGS, LAST_WRITER_WINS = "siblings", "lww"
@@ -215,8 +218,6 @@ def calls_of(db: LoadTarget, workload: OperationSource, op: str, window: Measure
 
 async def run(plan: LoadPlan) -> LoadResult | None:
     """Run the whole load with the public client. Return None if there is nothing to measure."""
-    from kvstore.client import AsyncClient
-
     workload = OperationSource(plan.op, plan.key_count, plan.seed, plan.skew)
     async with AsyncClient("kv://" + ",".join(plan.endpoints)) as client:
         settings: dict[str, Any] = plan.settings
@@ -240,8 +241,6 @@ async def run(plan: LoadPlan) -> LoadResult | None:
 
 def main(store: str = "kvstore", load: Callable[[LoadPlan], Coroutine[Any, Any, LoadResult | None]] = run) -> int:
     """Run a load with the plan on the command line, and print its result. Return the exit status."""
-    import uvloop
-
     try:
         result = uvloop.run(load(LoadPlan.from_json(sys.argv[1])))
     except (LoadFailed, KvError, ProcessGone, OSError) as error:

@@ -6,6 +6,8 @@ from functools import cached_property
 from typing import Any, Final
 
 import grpc
+lazy from redis import ResponseError
+lazy from redis.asyncio import Redis
 
 from bench.stores import etcd_messages
 from bench.stores.worker_clients import CALL_TIMEOUT_S, EtcdClient
@@ -117,8 +119,6 @@ class ValkeyTasks:
     """Uses redis-py. A queue is a stream with a consumer group, and each of its changes waits for two disks."""
 
     def __init__(self, endpoints: Sequence[str]) -> None:
-        from redis.asyncio import Redis
-
         self._primary: Any = Redis.from_url(f"redis://{endpoints[0]}", protocol=2, socket_timeout=None)
         self._queue = ""
 
@@ -134,8 +134,6 @@ class ValkeyTasks:
         return replies[0]
 
     async def open_queue(self, name: str) -> None:
-        from redis import ResponseError
-
         self._queue = name
         with suppress(ResponseError):  # another client has created it
             await self._primary.xgroup_create(name, GROUP, mkstream=True)

@@ -4,10 +4,17 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
+lazy import grpc
+lazy from redis import Redis
+
 from bench.stores import etcd_messages
 from kvstore.benchmark.worker import StoreClient
 from kvstore.core.ranges import range_after
 from kvstore.v1 import kv_pb2 as pb
+lazy from bench.stores.kvstore_load import KEYSPACE
+lazy from bench.stores.valkey_load import FEW_CONNECTIONS
+lazy from kvstore.client import Client
+lazy from kvstore.v1.kv_pb2_grpc import KvStub
 
 CALL_TIMEOUT_S: Final = 30.0
 
@@ -94,21 +101,12 @@ class ValkeyClient:
 def open_kvstore(
     endpoints: Sequence[str], _workers: int, transport: str = "auto"
 ) -> AbstractContextManager[StoreClient]:
-    from bench.stores.kvstore_load import KEYSPACE
-    from kvstore.client import Client
-
     return Client(f"kv://{','.join(endpoints)}/{KEYSPACE}", timeout=CALL_TIMEOUT_S, transport=transport)
 
 
 @contextmanager
 def open_grpc(endpoints: Sequence[str], _workers: int) -> Iterator[StoreClient]:
     """Connect to the leader, as with etcd. The endpoints are those of n1, n2 and so on."""
-    import grpc
-
-    from bench.stores.kvstore_load import KEYSPACE
-    from kvstore.client import Client
-    from kvstore.v1.kv_pb2_grpc import KvStub
-
     with Client(f"kv://{','.join(endpoints)}/{KEYSPACE}", timeout=CALL_TIMEOUT_S) as db:
         leader = str(db.where("key").leader)
     addresses = {f"n{number}": address for number, address in enumerate(endpoints, 1)}
@@ -118,18 +116,12 @@ def open_grpc(endpoints: Sequence[str], _workers: int) -> Iterator[StoreClient]:
 
 @contextmanager
 def open_etcd(endpoints: Sequence[str], _workers: int) -> Iterator[StoreClient]:
-    import grpc
-
     with grpc.insecure_channel(endpoints[0], [("grpc.enable_http_proxy", 0)]) as leader:
         yield EtcdClient(leader)
 
 
 @contextmanager
 def open_valkey(endpoints: Sequence[str], workers: int) -> Iterator[StoreClient]:
-    from redis import Redis
-
-    from bench.stores.valkey_load import FEW_CONNECTIONS
-
     with Redis.from_url(f"redis://{endpoints[0]}", socket_timeout=CALL_TIMEOUT_S) as primary:
         yield ValkeyClient(primary, sends_wait=workers <= FEW_CONNECTIONS)
 

@@ -18,6 +18,7 @@ from chaos.mutations.markers import marked_files
 from chaos.mutations.results import PROCESS_DIED, Detection, Results
 from chaos.mutations.rules import RULES
 from chaos.simulation.process_pool import freeze_memory
+lazy from chaos.mutations.by_tests import MutantSession  # it imports pytest, which may be absent
 
 
 @click.command()
@@ -115,7 +116,6 @@ def _run_tests(
     if tested:
         if find_spec("pytest") is None:
             raise click.UsageError("the tests need the extra `dev`; install it, or run seeds with --search")
-        from chaos.mutations.by_tests import MutantSession
 
         session = MutantSession(tested, report, processes, only_marked=not tests)
         session.run(tests or sorted({path for name in tested for path in marked[name]}))

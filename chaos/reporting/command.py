@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import click
+lazy from rich.console import Console  # the import takes 30 ms, which the error for a wrong file can save
 
 from chaos.checkers.command import MODELS, TRANSACTION_CHECKERS, WORKLOAD_CHECKERS, check_as
 from chaos.history import Instant, Operation
@@ -46,7 +47,6 @@ def report(output: str | None, model: str | None, unit: str | None, file: str) -
         click.echo(f"{file}: {error}", err=True)
         sys.exit(2)
     write_report(recording, path)
-    from rich.console import Console  # the import takes 30 ms, which an error above need not pay
 
     console = Console()
     console.print(f"report: {path}", markup=False, highlight=False, soft_wrap=True)

@@ -9,14 +9,14 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import Self
+
+lazy from rich.console import Console  # the import takes 30 ms, which only callers without a console pay
+lazy from rich.live import Live
+lazy from rich.text import Text
 
 from chaos.history import Outcome
 from chaos.reporting.formatting import counted
-
-if TYPE_CHECKING:
-    from rich.console import Console
-    from rich.live import Live
 
 _RATE_OVER_S = 2.0
 _BAR_WIDTH = 20
@@ -26,12 +26,10 @@ class ProgressDisplay:
     """Shows the progress of a run while it is used as a context manager."""
 
     def __init__(
-        self, seconds: float, console: "Console | None" = None, clock: Callable[[], float] = time.monotonic
+        self, seconds: float, console: Console | None = None, clock: Callable[[], float] = time.monotonic
     ) -> None:
         """Create it for a run with an expected duration of `seconds`."""
         if console is None:
-            from rich.console import Console  # the import takes 30 ms, which only callers without a console pay
-
             console = Console()
         self._console = console
         self._clock = clock
@@ -46,8 +44,6 @@ class ProgressDisplay:
 
     def __enter__(self) -> Self:
         if self._console.is_terminal:
-            from rich.live import Live
-            from rich.text import Text
 
             def line() -> Text:
                 return Text(self.line(), no_wrap=True, overflow="ellipsis")

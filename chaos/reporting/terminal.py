@@ -3,7 +3,9 @@
 import heapq
 from collections.abc import Iterable, Sequence
 from statistics import median
-from typing import TYPE_CHECKING
+
+lazy from rich.console import Console
+lazy from rich.table import Column, Table
 
 from chaos.availability import FaultImpact
 from chaos.checkers.excuses import excused_text
@@ -32,9 +34,6 @@ from chaos.reporting.leaders import leaders_sentence, leaderships_of
 from chaos.reporting.statistics import Figures, statistics_of
 from chaos.reporting.violations import ViolationContext, count_of, violations_of
 
-if TYPE_CHECKING:
-    from rich.console import Console
-
 STYLES = {Answer.VALID: "green", Answer.INVALID: "bold red", Answer.UNKNOWN: "yellow"}
 _ROW_STYLES = {"blamed": "red", "fault": "yellow"}
 _FAULTS_MAX = 20
@@ -45,7 +44,7 @@ _NAMES = 2
 """Number of columns of the fault table that hold names; the others hold numbers."""
 
 
-def print_report(recording: Recording, console: "Console") -> None:
+def print_report(recording: Recording, console: Console) -> None:
     """Print the summary, in colours if the console has them. Of many faults, show those with the longest waits."""
     figures = statistics_of(recording)
     if console.is_terminal:
@@ -80,7 +79,7 @@ def print_report(recording: Recording, console: "Console") -> None:
     _print(console, verdict_line(recording, figures), STYLES[recording.answer])
 
 
-def _print(console: "Console", line: str = "", style: str | None = None) -> None:
+def _print(console: Console, line: str = "", style: str | None = None) -> None:
     """Print a line without breaking it: programs that read a pipe need whole lines, and a terminal wraps by itself."""
     console.print(line, style=style, markup=False, highlight=False, emoji=False, soft_wrap=True)
 
@@ -99,7 +98,7 @@ def _counts(figures: Figures) -> str:
     return f"{counted(total.all, 'operation')}: {outcomes}{waits}"
 
 
-def _print_timeline(console: "Console", recording: Recording, figures: Figures) -> None:
+def _print_timeline(console: Console, recording: Recording, figures: Figures) -> None:
     """Draw the acknowledged operations over time as bars, and below them the intervals with faults."""
     if not figures.total.ok:
         return
@@ -137,7 +136,7 @@ def _format_check(result: CheckResult) -> str:
     return f"{line} ({coverage_of(verdict)})" if verdict.checked and verdict.checked.count else line
 
 
-def _print_violation(console: "Console", violation: ViolationContext, nodes: Sequence[str]) -> None:
+def _print_violation(console: Console, violation: ViolationContext, nodes: Sequence[str]) -> None:
     _print(console)
     _print(console, f"{violation_title(violation.check)}, for example:", "bold")
     for sentence in (*violation.sentences, *violation.steps):
@@ -152,7 +151,7 @@ def _print_violation(console: "Console", violation: ViolationContext, nodes: Seq
         _print(console, shorten(line.rstrip(), LINE_WIDTH), _ROW_STYLES.get(row.role))
 
 
-def _print_faults(console: "Console", recoveries: Sequence[FaultImpact]) -> None:
+def _print_faults(console: Console, recoveries: Sequence[FaultImpact]) -> None:
     head = ("fault", "nodes", "at", "lasted", "answered", "longest wait", "healed, served after")
     worst = heapq.nlargest(_FAULTS_MAX, recoveries, key=lambda recovery: recovery.longest_outage)
     rows = [_fault_row(recovery) for recovery in recoveries if recovery in worst]
@@ -164,10 +163,8 @@ def _print_faults(console: "Console", recoveries: Sequence[FaultImpact]) -> None
         _print(console, f"… and {len(recoveries) - _FAULTS_MAX} more with shorter waits")
 
 
-def _print_table(console: "Console", head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+def _print_table(console: Console, head: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     """Print a table that fits the terminal: its cells wrap between words."""
-    from rich.table import Column, Table
-
     columns = (Column(name, justify="left" if place < _NAMES else "right") for place, name in enumerate(head))
     table = Table(*columns, box=None, pad_edge=False)
     for row in rows:

@@ -12,6 +12,7 @@ from random import Random
 from typing import Final
 
 import click
+lazy from rich.console import Console
 
 from chaos.checkers.verdict import Answer
 from chaos.output_path import OutputPath
@@ -22,6 +23,7 @@ from chaos.runner.output_files import OutputFiles
 from chaos.workloads.registry import NAMES
 from chaos.workloads.workload import LEADER, MODES
 from kvstore.core.errors import KvError
+lazy from chaos.reporting.terminal import print_report
 
 EXIT: Final = {Answer.VALID: 0, Answer.INVALID: 1, Answer.UNKNOWN: 3}
 NODES: Final = 5
@@ -89,10 +91,6 @@ def live(
     **chosen: float | None,
 ) -> None:
     """Inject faults into real nodes while clients are at work, and check the clients' history."""
-    from rich.console import Console
-
-    from chaos.reporting.terminal import print_report
-
     seed = Random().randrange(1 << 16) if seed is None else seed
     load = BackgroundLoad(rate, mix) if rate else None
     faults, strengths = parse_strengths(faults, chosen)

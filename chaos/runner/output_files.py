@@ -10,6 +10,7 @@ from chaos import recording_files, schedules
 from chaos.recording import Recording
 from chaos.runner.run import RunResult
 from chaos.schedules import Schedule
+lazy from chaos.reporting.html import write_report
 
 
 @dataclass(slots=True)
@@ -30,8 +31,6 @@ class OutputFiles:
 
     def save(self, recording: Recording, result: RunResult) -> None:
         """Write all files and print their paths."""
-        from chaos.reporting.html import write_report
-
         report = Path(self.report or self.history.with_suffix(".html"))
         schedule = Path(self.schedule or self.history.with_suffix(".toml"))
         injected = Schedule(result.faults, max((at for at, _ in result.faults), default=0.0))

@@ -25,6 +25,7 @@ from chaos.simulation.process_pool import map_in_processes
 from chaos.simulation.run import DRAW_FUNCTIONS, Report, config_of, run_seed
 from chaos.workloads.registry import names_for
 from kvstore.core.errors import ConfigError
+lazy from chaos.runner.sim_run import run_all  # it imports the real client
 
 HOUR = 3_600.0
 SECONDS_DEFAULT = 20
@@ -115,8 +116,6 @@ def sim(
     except ValueError as error:
         raise click.BadParameter("seeds are numbers, ranges and lists of these: 1,5,10-12") from error
     if _given(WORKLOAD_OPTIONS):
-        from chaos.runner.sim_run import run_all  # it imports the real client
-
         if unused := _given(DRAWN_OPTIONS):
             click.echo(f"warning: {', '.join(unused)}: no effect beside {_given(WORKLOAD_OPTIONS)[0]}", err=True)
         names = [workload or "register"]

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
+lazy from sklearn.datasets import load_digits  # slow to import, and worker processes do not need it
 
 Array = Any
 BATCH, PIXELS = 64, 64
@@ -67,8 +68,6 @@ Model = Regression | Factorisation
 
 
 def load() -> tuple[Regression, Factorisation]:
-    from sklearn.datasets import load_digits  # slow to import, and worker processes do not need it
-
     pixels, labels = load_digits(return_X_y=True)
     pixels = pixels / 16
     origin = np.random.default_rng(0).normal(0, 0.2, Factorisation.shape)

@@ -44,6 +44,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
+lazy import duckdb
+lazy import pyarrow as pa
+lazy import pyarrow.parquet as pq
 
 from kvstore import AsyncSpace, AsyncTransaction, Event, EventKind, codecs, errors
 
@@ -66,7 +69,7 @@ class TagEvent(NamedTuple):
         return f"{self.seconds:010}/{self.photo_id}/{self.tag}"
 
     @classmethod
-    def parse(cls, key: str | bytes) -> "TagEvent | None":
+    def parse(cls, key: str | bytes) -> TagEvent | None:
         """Return the event of a key; None for any other key."""
         text = key if isinstance(key, str) else key.decode(errors="replace")
         found = re.fullmatch(r"([0-9]{10})/(0|[1-9][0-9]{0,17})/([\w -]+)", text)
@@ -209,9 +212,6 @@ async def consume(tags: AsyncSpace[bytes], serving: AsyncSpace[bytes], code: int
 
 def archive(lake: Path, files: list[str], events: set[TagEvent]) -> list[str]:
     """Write the events that the files lack to a new file, which is named by its hash. Return all files."""
-    import pyarrow as pa
-    import pyarrow.parquet as pq
-
     for name in files:
         events = events - {TagEvent(**row) for row in pq.read_table(lake / name).to_pylist()}
     if not events:
@@ -233,8 +233,6 @@ def archive(lake: Path, files: list[str], events: set[TagEvent]) -> list[str]:
 
 def recompute(lake: Path, manifest: Manifest, code: int) -> Windows:
     """Count all windows before the horizon, from nothing but the files."""
-    import duckdb
-
     query = f"""
         SELECT seconds - seconds % {WINDOW_S}, {LABEL_SQL[code]}, count(*), list(DISTINCT parse_filename(filename))
         FROM read_parquet($files, filename = true) WHERE seconds < $horizon GROUP BY ALL ORDER BY 1, 2"""

@@ -6,7 +6,6 @@ import uuid
 from contextlib import ExitStack
 from dataclasses import dataclass
 from multiprocessing.process import BaseProcess
-from typing import TYPE_CHECKING
 
 import click
 import digit_models
@@ -14,10 +13,8 @@ import numpy as np
 from digit_models import Array, Model
 
 import kvstore
-
-if TYPE_CHECKING:
-    from kvstore.client.sync.parameters import Parameters
-    from kvstore.testing import LocalCluster
+lazy from kvstore.client.sync.parameters import Parameters
+lazy from kvstore.testing import LocalCluster  # so that worker processes start without it
 
 PATIENCE_S = 60
 """How long a call waits: for a new leader, or for a worker that starts again."""
@@ -32,7 +29,7 @@ class Job:
     iterations: int
     delay: int | None
 
-    def open(self, db: kvstore.Client) -> "Parameters":
+    def open(self, db: kvstore.Client) -> Parameters:
         shape, block = self.model.shape, self.model.block
         return db.parameters(self.name, shape, workers=self.workers, delay=self.delay, dtype="float64", block=block)
 
@@ -55,7 +52,7 @@ def start_worker(job: Job, number: int, stack: ExitStack) -> BaseProcess:
     return process
 
 
-def wait_for_iteration(parameters: "Parameters", iteration: int, processes: list[BaseProcess]) -> None:
+def wait_for_iteration(parameters: Parameters, iteration: int, processes: list[BaseProcess]) -> None:
     """Wait until worker 0 has reached an iteration."""
     while parameters.iterations()[0] < iteration:
         if any(process.exitcode for process in processes):
@@ -63,7 +60,7 @@ def wait_for_iteration(parameters: "Parameters", iteration: int, processes: list
         time.sleep(0.02)
 
 
-def train(db: kvstore.Client, job: Job, cluster: "LocalCluster | None") -> tuple[list[int], Array]:
+def train(db: kvstore.Client, job: Job, cluster: LocalCluster | None) -> tuple[list[int], Array]:
     """Run the workers. Kill a node after a third of the iterations, and a worker after two thirds."""
     parameters, node = job.open(db), None
     with ExitStack() as stack:
@@ -101,8 +98,6 @@ def check(job: Job, iterations: list[int], values: Array) -> None:
 @click.option("--iterations", type=click.IntRange(10), default=90, show_default=True, help="Of each worker.")
 @click.option("--url", help="Use this cluster and keyspace, and kill no node.")
 def main(workers: int, iterations: int, url: str | None) -> None:
-    from kvstore.testing import LocalCluster  # here, so that worker processes start without it
-
     regression, factorisation = digit_models.load()
     runs: list[tuple[Model, int | None, str]] = [
         (regression, 0, "sequential"),

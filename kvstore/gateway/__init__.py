@@ -30,8 +30,9 @@ def run_node(config: "NodeConfig") -> int:
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, NODE_SIGNALS)  # the node unblocks them when it can handle them
     gc.disable()  # imports create many objects and little garbage
     try:
-        from kvstore.gateway.gateways import Gateways
-        from kvstore.server.main import run
+        # These must be loaded here, before their own lazy imports are resolved.
+        from kvstore.gateway.gateways import Gateways  # noqa: PLC0415
+        from kvstore.server.main import run  # noqa: PLC0415
 
         resolve_lazy_imports()
         gc.freeze()  # or the first collection would visit them all

@@ -19,7 +19,7 @@ from dataclasses import astuple
 from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP, SIGTERM
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal, NamedTuple, Self
+from typing import Literal, NamedTuple, Self
 
 from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, NotReady
 from kvstore.local import cluster_files, fault_store
@@ -48,11 +48,10 @@ from kvstore.node.config.schema import split_address
 from kvstore.node.config.variables import PREFIX
 from kvstore.server import PERMIT_FILE
 from kvstore.server.monitoring.logs import BYTES_MAX
-
-if TYPE_CHECKING:
-    from kvstore.faults import Fault
-    from kvstore.faults.distances import Distance
-    from kvstore.local.injected_faults import InjectedFaults
+lazy from kvstore.faults import Fault
+lazy from kvstore.faults.distances import Distance
+lazy from kvstore.local.fault_injector import inject
+lazy from kvstore.local.injected_faults import InjectedFaults
 
 READY_S_MAX = 60.0
 """Seconds for a node to become ready. The limit is generous, so that a slow machine does not cause errors."""
@@ -381,21 +380,19 @@ class ProcessCluster:
         """Pause or resume hinted handoff and anti-entropy on all nodes. `heal` does not change it."""
         self.change_faults(lambda conditions: conditions.set_repair_paused(is_paused))
 
-    def inject(self, fault: "Fault") -> None:
+    def inject(self, fault: Fault) -> None:
         """Inject a fault as `fault_injector.py` describes. Does not wait for nodes to start or stop.
 
         Raises InvalidRequest for a fault that is not possible.
         """
-        from kvstore.local.fault_injector import inject
-
         inject(self, fault)
 
-    def add_distance(self, distance: "Distance") -> None:
+    def add_distance(self, distance: Distance) -> None:
         """Delay the messages between the nodes of different zones. Raises InvalidRequest or NotConnected."""
         zone_of = {node.id: node.zone for node in self.record.nodes}
         self.change_faults(lambda faults: faults.add_distance(distance, zone_of))
 
-    def change_faults(self, change: "Callable[[InjectedFaults], None]") -> None:
+    def change_faults(self, change: Callable[[InjectedFaults], None]) -> None:
         """Change the faults of network, disks and clocks. Raises InvalidRequest or NotConnected."""
         with self._locked_record() as record:
             fault_store.change_faults(self.folder, record, change)

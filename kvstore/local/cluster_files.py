@@ -25,6 +25,7 @@ from typing import Any
 from urllib.parse import quote
 
 import msgspec
+lazy import tomlkit  # slow to import, and only needed for new nodes
 
 from kvstore.client.routes.discovery import RunningCluster, registration_folder
 from kvstore.core.errors import ConfigError, ForeignData, InvalidRequest, VersionSkew
@@ -36,6 +37,7 @@ from kvstore.node.config.schema import Name, check_value
 from kvstore.partitioning.member_list import MemberList
 from kvstore.system.text_files import read_text
 from kvstore.transport.credentials import CallMetadata, own_credentials
+lazy from kvstore.tls.certificate_folder import make_certificates
 
 FORMAT = 1
 STATE = "cluster.json"
@@ -279,8 +281,6 @@ def data_folder(folder: Path, node: str) -> Path:
 
 def write_certificates(folder: Path, record: ClusterRecord) -> None:
     """Make a CA and a certificate that all nodes share, and give it to them."""
-    from kvstore.tls.certificate_folder import make_certificates
-
     hosts = [node.client.rpartition(":")[0] for node in record.nodes]
     make_certificates(folder / CERTIFICATES, {"local": hosts}, (), CERTIFICATE_DAYS)
     for node in record.nodes:
@@ -362,8 +362,6 @@ def _node_settings(settings: Mapping[str, Mapping[str, Any]]) -> dict[str, Mappi
 
 def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]) -> str:
     """Return one node's configuration file."""
-    import tomlkit  # slow to import, and only needed for new nodes
-
     # A founder lists all founders. A node that joins lists only itself.
     listed = [node] if node.join else [other for other in record.nodes if not other.join]
     members = [{key: getattr(other, key) for key in ("id", "zone", "client", "peer", "http")} for other in listed]

@@ -16,6 +16,7 @@ from kvstore.local.fault_store import FaultsInForce, faults_in_force
 from kvstore.local.ports import HOST, is_free
 from kvstore.local.process import PROBE_S_MAX, is_ready, status_of
 from kvstore.local.topology import BasePorts, Topology, read_topology
+lazy from kvstore.client.arguments.config import parse_url  # loads protobuf, which `local ls` does not need
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,8 +141,6 @@ def _has_nodes_of(record: ClusterRecord, topology: Topology) -> bool:
 
 def _has_port_conflict(topology: Topology) -> bool:
     """Return whether another cluster has base ports of this one. Even one that is down needs them to restart."""
-    from kvstore.client.arguments.config import parse_url  # loads protobuf, which `local ls` does not need
-
     taken = {address for cluster in list_clusters() for address in parse_url(cluster.url).endpoints}
     return any(f"{HOST}:{topology.ports.client + i}" in taken for i in range(1, len(topology.nodes) + 1))
 

@@ -7,16 +7,17 @@ they take long to load and every command of `kvstore local` imports this module.
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import NodeId
 from kvstore.local import cluster_files
 from kvstore.local.cluster_files import FAULTS, ClusterRecord
 from kvstore.transport.credentials import CallMetadata
-
-if TYPE_CHECKING:
-    from kvstore.local.injected_faults import InjectedFaults
+lazy from kvstore.local import injected_faults
+lazy from kvstore.local.fault_injector import set_faults
+lazy from kvstore.local.injected_faults import InjectedFaults
+lazy from kvstore.local.network_report import cut_off_nodes, network_faults
 
 
 class FaultsInForce(NamedTuple):
@@ -33,11 +34,9 @@ class FaultsInForce(NamedTuple):
 def faults_in_force(folder: Path) -> FaultsInForce:
     if not (folder / FAULTS).exists():
         return FaultsInForce()
-    from kvstore.local.injected_faults import load
-    from kvstore.local.network_report import cut_off_nodes, network_faults
 
     with cluster_files.locked(folder):
-        faults = load(folder / FAULTS, ())
+        faults = injected_faults.load(folder / FAULTS, ())
         members = [NodeId(node.id) for node in cluster_files.load(folder).nodes if not node.is_removed]
     return FaultsInForce(
         tuple(network_faults(faults, members)),
@@ -48,18 +47,15 @@ def faults_in_force(folder: Path) -> FaultsInForce:
 
 
 def change_faults(
-    folder: Path, record: ClusterRecord, update: "Callable[[InjectedFaults], None]", login: CallMetadata = ()
+    folder: Path, record: ClusterRecord, update: Callable[[InjectedFaults], None], login: CallMetadata = ()
 ) -> None:
     """Change the faults, store them, and send them to the nodes concerned, to all at once.
 
     Raises InvalidRequest or NotConnected; then the previous faults are restored, also on nodes that had received the
     new ones.
     """
-    from kvstore.local import injected_faults as conditions
-    from kvstore.local.fault_injector import set_faults
-
     names = [node.id for node in record.nodes]
-    before, now = (conditions.load(folder / FAULTS, names) for _ in range(2))
+    before, now = (injected_faults.load(folder / FAULTS, names) for _ in range(2))
     try:
         update(now)
     except KeyError as error:
@@ -68,11 +64,11 @@ def change_faults(
     affected = [
         node for node in record.nodes if node.listens and messages[node.id] != before.message_for(NodeId(node.id))
     ]
-    conditions.save(folder / FAULTS, now)
+    injected_faults.save(folder / FAULTS, now)
     try:
         set_faults(messages, affected, login=login)
     except KvError:
-        conditions.save(folder / FAULTS, before)
+        injected_faults.save(folder / FAULTS, before)
         with suppress(KvError):
             set_faults({name: before.message_for(NodeId(name)) for name in names}, affected, timeout_s=0, login=login)
         raise
@@ -80,36 +76,31 @@ def change_faults(
 
 def on_process_start(folder: Path, node: str) -> None:
     """Remove a node's failpoints and pending disk errors before its process starts. Its other faults stay."""
-    _update(folder, lambda conditions: conditions.on_process_start(NodeId(node)))
+    _update(folder, lambda faults: faults.on_process_start(NodeId(node)))
 
 
 def on_disk_removed(folder: Path, node: str) -> None:
     """Update the faults after a node's data was removed: its new disk is not full."""
-    _update(folder, lambda conditions: conditions.on_disk_removed(NodeId(node)))
+    _update(folder, lambda faults: faults.on_disk_removed(NodeId(node)))
 
 
 def on_node_added(folder: Path, node: str, zone: str) -> None:
-    _update(folder, lambda conditions: conditions.on_node_added(NodeId(node), zone))
+    _update(folder, lambda faults: faults.on_node_added(NodeId(node), zone))
 
 
 def on_node_deleted(folder: Path, node: str) -> None:
-    _update(folder, lambda conditions: conditions.on_node_deleted(NodeId(node)))
+    _update(folder, lambda faults: faults.on_node_deleted(NodeId(node)))
 
 
-def _update(folder: Path, update: "Callable[[InjectedFaults], None]") -> None:
+def _update(folder: Path, update: Callable[[InjectedFaults], None]) -> None:
     if (folder / FAULTS).exists():
-        from kvstore.local import injected_faults as conditions
-
-        now = conditions.load(folder / FAULTS, ())
+        now = injected_faults.load(folder / FAULTS, ())
         update(now)
-        conditions.save(folder / FAULTS, now)
+        injected_faults.save(folder / FAULTS, now)
 
 
 def on_resume(folder: Path, record: ClusterRecord, node: str) -> None:
     """Send the current faults to a node that was paused, as it may have missed changes."""
     if (folder / FAULTS).exists():
-        from kvstore.local import injected_faults as conditions
-        from kvstore.local.fault_injector import set_faults
-
-        faults = {node: conditions.load(folder / FAULTS, ()).message_for(NodeId(node))}
+        faults = {node: injected_faults.load(folder / FAULTS, ()).message_for(NodeId(node))}
         set_faults(faults, [each for each in record.nodes if each.id == node])

@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final
+lazy import ctypes
 
 from kvstore.system import IS_POSIX
 
@@ -146,7 +147,6 @@ def _memfd_create(name: str) -> int:
     """
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, _MFD_CLOEXEC)
-    import ctypes
 
     descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(os.fsencode(name), _MFD_CLOEXEC)
     if descriptor < 0:

@@ -47,7 +47,7 @@ def facts_of(pid: int) -> ProcessFacts | None:
 
 def _facts_by_psutil(pid: int) -> ProcessFacts | None:
     """Linux does without psutil, because the files of its local clusters have start times in the unit of /proc."""
-    import psutil
+    import psutil  # noqa: PLC0415  # only macOS has it, and a node would fail to resolve a lazy import
 
     states: dict[str, str] = {psutil.STATUS_STOPPED: "T", psutil.STATUS_ZOMBIE: "Z"}
     try:

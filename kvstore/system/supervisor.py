@@ -20,6 +20,7 @@ from collections import namedtuple
 from contextlib import suppress
 from math import inf
 from select import select
+lazy from subprocess import PIPE, Popen
 
 GRACE_S = 5.0
 """Maximum time between SIGTERM and SIGKILL."""
@@ -253,8 +254,6 @@ def _process(pid: int) -> ProcessEntry:
 
 def _run_ps(*selection: str) -> dict[int, ProcessEntry]:
     """Return the processes that `ps` lists, without itself."""
-    from subprocess import PIPE, Popen
-
     time.sleep(POLL_INTERVAL_S)  # the SIGCHLD of each `ps` wakes `watch`, which may call this again
     ps = Popen(["/bin/ps", *selection, "-opid=", "-ostate=", "-oppid=", "-opgid="], stdout=PIPE, text=True)
     output, _ = ps.communicate()

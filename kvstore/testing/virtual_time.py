@@ -16,6 +16,7 @@ from types import ModuleType
 from typing import Any, ClassVar, Final
 
 from pytest import MonkeyPatch
+lazy import time_machine
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.sim.scheduler import SimClock
@@ -141,8 +142,6 @@ class _Replacement:
 
 @contextmanager
 def _wall_clock(clock: _Clock) -> Iterator[None]:
-    import time_machine
-
     has_freezegun = datetime.datetime.__name__ == "FakeDatetime"
     if has_freezegun or time_machine.escape_hatch.is_travelling():  # the test has chosen its own date
         yield

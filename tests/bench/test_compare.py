@@ -127,8 +127,8 @@ class FakeKvstore(FakeStore):
 
 @pytest.fixture
 def both_fake(fake: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bench.stores.etcd_peer.EtcdCluster", FakeEtcd)
-    monkeypatch.setattr("bench.stores.kvstore_cluster.KvstoreCluster", FakeKvstore)
+    monkeypatch.setattr("bench.compare.EtcdCluster", FakeEtcd)
+    monkeypatch.setattr("bench.compare.KvstoreCluster", FakeKvstore)
 
 
 @pytest.mark.usefixtures("both_fake")

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from bench import mode_comparison, multileader_replication
+from bench import load, mode_comparison
 from bench.__main__ import main
 from bench.harness.report import Row, row_of
 from bench.harness.workload import LoadResult
@@ -57,9 +57,9 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> None:
             for store in (wanted.mode, mode_comparison.LEADER)
         ]
 
-    monkeypatch.setattr(mode_comparison, "measure_with_leader_mode", rows)
-    monkeypatch.setattr(multileader_replication, "measure_topologies", lambda *_: [RING])
-    monkeypatch.setattr(multileader_replication, "measure_catch_up", lambda ops, *_: CaughtUp(ops=ops, seconds=2.0))
+    monkeypatch.setattr(load, "measure_with_leader_mode", rows)
+    monkeypatch.setattr(load, "measure_topologies", lambda *_: [RING])
+    monkeypatch.setattr(load, "measure_catch_up", lambda ops, *_: CaughtUp(ops=ops, seconds=2.0))
 
 
 @pytest.mark.usefixtures("fake")

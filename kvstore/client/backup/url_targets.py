@@ -15,6 +15,7 @@ from threading import Lock
 from typing import Any, Final
 
 from kvstore.client.backup.targets import PARTIAL_SUFFIX, Target, without_secrets
+from kvstore.client.basics.extras import require
 from kvstore.core.errors import BackupError, InvalidRequest
 
 SILENCE_S: Final = 30.0
@@ -30,9 +31,7 @@ class FsspecTarget(Target):
         self._root = ""
 
     def connect(self, **options: object) -> None:
-        import fsspec
-
-        self._files, root = fsspec.url_to_fs(self._location, **options)
+        self._files, root = require("fsspec").url_to_fs(self._location, **options)
         self._root = root.rstrip("/")
 
     def _full(self, path: str) -> str:
@@ -224,16 +223,14 @@ _BY_PROTOCOL: Final[dict[str, type[FsspecTarget]]] = {"sftp": SftpTarget, "ssh":
 
 
 def _timeout_of(protocol: str) -> float:
-    import fsspec
-
-    return float(fsspec.config.conf.get(protocol, {}).get("timeout", SILENCE_S))
+    return float(require("fsspec").config.conf.get(protocol, {}).get("timeout", SILENCE_S))
 
 
 def open_url(url: str) -> Target:
     """Connect to a storage. Raises InvalidRequest, or BackupError if the storage does not accept a connection."""
     shown = without_secrets(url, url)
     try:
-        import fsspec
+        import fsspec  # noqa: PLC0415  # optional, and a lazy import cannot be in a `try`
     except ImportError:
         raise InvalidRequest(
             f"{shown} is a URL, which needs the package fsspec: pip install fsspec, and for S3 also s3fs"

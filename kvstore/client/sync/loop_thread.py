@@ -70,7 +70,7 @@ class Runner(Protocol):
 def fast_loop() -> asyncio.AbstractEventLoop:
     """uvloop's event loop if that is installed, else asyncio's own."""
     try:
-        import uvloop
+        import uvloop  # noqa: PLC0415  # optional, and a lazy import cannot be in a `try`
     except ImportError, RuntimeError:  # once the main thread has ended, its import cannot register for the exit
         return asyncio.SelectorEventLoop()  # the default of Windows cannot watch a direct channel
     return uvloop.new_event_loop()

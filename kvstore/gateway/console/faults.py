@@ -26,7 +26,7 @@ async def own_cluster(config: NodeConfig) -> "OwnCluster | None":
     """Return the local cluster of this node, if it has one and allows faults. No other node loads that code."""
 
     def read() -> "OwnCluster | None":
-        from kvstore.local.own_cluster import read_own_cluster
+        from kvstore.local.own_cluster import read_own_cluster  # noqa: PLC0415  # every node resolves lazy ones
 
         return read_own_cluster(config)
 

@@ -9,6 +9,7 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.config.schema import split_address
 from kvstore.tls.certificates import NODE_UNIT, Certificates, Description, TlsFiles, is_node_certificate
 from kvstore.tls.failures import explain
+lazy from kvstore.transport.grpc_check import grpc_refusal  # an embedded database does without gRPC
 
 
 class NodeCertificates(Certificates):
@@ -40,8 +41,6 @@ class NodeCertificates(Certificates):
     @cached_property
     def grpc_problem(self) -> str:
         """Why gRPC clients refuse these certificates; empty if they accept them. Raises OSError."""
-        from kvstore.transport.grpc_check import grpc_refusal  # an embedded database does without gRPC
-
         reason = grpc_refusal(self, self._host)
         return reason and f"{self.files.cert}: gRPC clients cannot connect with this certificate: {reason}"
 
