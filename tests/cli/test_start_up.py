@@ -17,6 +17,7 @@ from kvstore.cli.registry import Availability
 ROOT = Path(__file__).parents[2]
 HEAVY = {"rich", "prompt_toolkit", "aiohttp"}
 CLIENT = {"grpc", "google", "asyncio", "uvloop", "lmdb"}
+NOT_IN_NODES = {"cryptography", "fsspec", "numpy", "psutil", "pyarrow", "pydantic", "pydantic_core", "rich", "sqlite3"}
 
 GET = """
 import sys
@@ -173,11 +174,13 @@ server.run = lambda config, frontend: 0  # opens no port
 run_node(None)
 for name, module in sys.modules.items():
     if name.startswith("kvstore.") and name != "kvstore.client":
-        assert types.LazyImportType not in map(type, vars(module).values()), name
+        unresolved = [repr(value) for value in vars(module).values() if type(value) is types.LazyImportType]
+        assert all("kvstore.client.backup." in each for each in unresolved), (name, unresolved)
 assert "kvstore.client.aio.causal_transaction" in sys.modules
+assert not {"kvstore.client.backup.take", "kvstore.local", "kvstore.server.fault_injection"} & sys.modules.keys()
 print(*sys.modules)
 """
-    assert "grpc" in loaded(script)
+    assert loaded(script) & {"grpc", *NOT_IN_NODES} == {"grpc"}
 
 
 def test_the_parser_reports_a_wrong_configuration(tmp_path) -> None:

@@ -21,4 +21,9 @@ def _unresolved_names() -> Iterator[tuple[ModuleType, str]]:
         # The command line has done its work, and the lazy imports of a package are names for applications.
         is_ours = module_name.startswith("kvstore.") and not module_name.startswith("kvstore.cli.")
         if is_ours and "__path__" not in vars(module):
-            yield from ((module, name) for name, value in vars(module).items() if isinstance(value, LazyImportType))
+            yield from ((module, name) for name, value in vars(module).items() if _is_needed_import(value))
+
+
+def _is_needed_import(value: object) -> bool:
+    # Scheduled backups run in a process of their own. A lazy import shows its source only in its `repr`.
+    return isinstance(value, LazyImportType) and "'kvstore.client.backup." not in repr(value)
