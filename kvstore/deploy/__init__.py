@@ -1,4 +1,4 @@
-"""Sets up and changes a cluster on real hosts (layer 5). `docs/operate/deploy.md` is the manual.
+"""Sets up and changes a cluster on real hosts (tier 5). `docs/operate/deploy.md` is the manual.
 
 The administrator's machine decides:
 

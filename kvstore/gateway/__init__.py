@@ -1,4 +1,4 @@
-"""Gateways: the ways into a node for programs without a kvstore client (layer 5).
+"""Gateways: the ways into a node for programs without a kvstore client (tier 5).
 
 A gateway translates its protocol into calls of an ordinary client that runs inside the node. So it gets batches,
 retries, transactions and watches from the client, and the node checks its rights as those of any other session.

@@ -1,4 +1,4 @@
-"""Layer 3: one whole node without sockets, as a function `Node.step(now, events) -> Effects`.
+"""Tier 3: one whole node without sockets, as a function `Node.step(now, events) -> Effects`.
 
 The events are frames of peers, requests of clients, completed disk writes, and time. `Node` builds the components and
 calls them in order. A component gets the others that it uses in its constructor, and none imports `node.py`.

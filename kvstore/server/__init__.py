@@ -1,4 +1,4 @@
-"""Node server: runs a node on real sockets, a real disk and real clocks (layer 4).
+"""Node server: runs a node on real sockets, a real disk and real clocks (tier 4).
 
 Start reading at `main.py`, which opens the listeners of a node, and `runtime.py`, which steps the node.
 

@@ -1,6 +1,6 @@
-"""The import rules: a package imports only itself and lower layers, and only a few packages may do I/O.
+"""The import rules: a package imports only itself and lower tiers, and only a few packages may do I/O.
 
-LAYERS is the drawing in kvstore/__init__.py. A module belongs to the innermost package listed there; the package
+TIERS is the drawing in kvstore/__init__.py. A module belongs to the innermost package listed there; the package
 `kvstore` itself contains only `__init__` and `__main__`. `test_node_order.py` and `test_client_order.py` have the
 orders inside the node and the client.
 """
@@ -18,7 +18,7 @@ from tests.support.repository import imports_of
 
 ROOT = Path(__file__).parents[2]
 
-LAYERS = (  # lowest layer first; packages of one layer do not import each other
+TIERS = (  # lowest tier first; packages of one tier do not import each other
     ("kvstore.core",),
     ("kvstore.system", "kvstore.clocks"),
     ("kvstore.crdt",),
@@ -43,7 +43,7 @@ LAYERS = (  # lowest layer first; packages of one layer do not import each other
     ("cluster",),  # its demo uses the workload and the checker of chaos
     ("tests",),
 )
-LAYER_OF = {package: layer for layer, packages in enumerate(LAYERS) for package in packages}
+TIER_OF = {package: tier for tier, packages in enumerate(TIERS) for package in packages}
 
 IO_INTERFACES = (
     "kvstore.system",
@@ -53,8 +53,8 @@ IO_INTERFACES = (
     "kvstore.server",
     "kvstore.client",
 )
-PURE_SIMULATOR = ("kvstore.sim",)  # free of I/O although it is in a higher layer
-PURE = (*(package for package in LAYER_OF if LAYER_OF[package] <= LAYER_OF["kvstore.wire"]), *PURE_SIMULATOR)
+PURE_SIMULATOR = ("kvstore.sim",)  # free of I/O although it is in a higher tier
+PURE = (*(package for package in TIER_OF if TIER_OF[package] <= TIER_OF["kvstore.wire"]), *PURE_SIMULATOR)
 IO_MODULES = frozenset(
     {"aiohttp", "grpc", "lmdb", "uvloop"}
     | {"asyncio", "concurrent", "multiprocessing", "queue", "signal", "subprocess", "threading"}
@@ -92,7 +92,7 @@ def package_of(module: str) -> str | None:
         return "kvstore.client"
     parts = module.split(".")
     names = (".".join(parts[:n]) for n in range(len(parts), 0, -1))
-    return next((name for name in names if name in LAYER_OF), None)
+    return next((name for name in names if name in TIER_OF), None)
 
 
 def is_pure(module: str) -> bool:
@@ -103,15 +103,15 @@ def is_pure(module: str) -> bool:
 def violations_of(here: str, there: str) -> Iterator[str]:
     """Yield the rules that module `here` breaks by importing `there`."""
     home, package, top = package_of(here), package_of(there), there.split(".")[0]
-    assert home is not None, f"{here} belongs to no layer"
+    assert home is not None, f"{here} belongs to no tier"
     if there.startswith("."):
         yield f"{here} uses a relative import"
         return
     if home == "kvstore.node" and is_in(there, ("kvstore.node.node",)):
         yield f"{here} imports the whole node: give it the components that it uses"
-    if package not in (None, home) and LAYER_OF[package] >= LAYER_OF[home]:
-        yield f"{here} imports {there}, which is not in a lower layer"
-    if is_in(there, (GENERATED,)) and LAYER_OF[home] <= LAYER_OF["kvstore.sim"] and not is_in(here, USES_PROTOBUF):
+    if package not in (None, home) and TIER_OF[package] >= TIER_OF[home]:
+        yield f"{here} imports {there}, which is not in a lower tier"
+    if is_in(there, (GENERATED,)) and TIER_OF[home] <= TIER_OF["kvstore.sim"] and not is_in(here, USES_PROTOBUF):
         yield f"{here} imports generated code: {there}"
     if not is_pure(here):
         return
@@ -197,10 +197,10 @@ def test_the_replication_protocols_know_only_the_messages_of_transactions():
     assert known == {"causal_commits", "intents", "messages"}
 
 
-def test_every_package_has_a_layer() -> None:
-    """A package that is not listed would belong to `kvstore` in a top layer, where every import is allowed."""
+def test_every_package_has_a_tier() -> None:
+    """A package that is not listed would belong to `kvstore` in a top tier, where every import is allowed."""
     packages = {f"kvstore.{path.parent.name}" for path in (ROOT / "kvstore").glob("*/__init__.py")}
-    assert packages - {GENERATED, CLIENT_LAYERS} <= set(LAYER_OF)
+    assert packages - {GENERATED, CLIENT_LAYERS} <= set(TIER_OF)
 
 
 VIOLATIONS = [
@@ -211,34 +211,34 @@ VIOLATIONS = [
     ("kvstore/core/x.py", "def f():\n    import os.path", "imports an I/O module: os.path"),
     ("kvstore/core/x.py", "import requests", "imports an undeclared dependency: requests"),
     ("kvstore/core/x.py", "from . import ids", "uses a relative import"),
-    ("kvstore/core/x.py", "from kvstore.storage.engine import Engine", "which is not in a lower layer"),
-    ("kvstore/core/x.py", "import kvstore.storage", "which is not in a lower layer"),
-    ("kvstore/core/x.py", "from kvstore import storage", "which is not in a lower layer"),
-    ("kvstore/core/x.py", "from kvstore import Client", "which is not in a lower layer"),
+    ("kvstore/core/x.py", "from kvstore.storage.engine import Engine", "which is not in a lower tier"),
+    ("kvstore/core/x.py", "import kvstore.storage", "which is not in a lower tier"),
+    ("kvstore/core/x.py", "from kvstore import storage", "which is not in a lower tier"),
+    ("kvstore/core/x.py", "from kvstore import Client", "which is not in a lower tier"),
     ("kvstore/node/peer_frames.py", "from kvstore.node.node import Node", "imports the whole node"),
     ("kvstore/node/node.py", "import kvstore.system.clock", "imports an I/O module"),
     ("kvstore/storage/engine.py", "import lmdb", "imports an I/O module: lmdb"),
-    ("kvstore/storage/lmdb_engine.py", "from kvstore.node.node import Node", "which is not in a lower layer"),
-    ("kvstore/storage/engine.py", "from kvstore.partitioning.ring import Ring", "which is not in a lower layer"),
+    ("kvstore/storage/lmdb_engine.py", "from kvstore.node.node import Node", "which is not in a lower tier"),
+    ("kvstore/storage/engine.py", "from kvstore.partitioning.ring import Ring", "which is not in a lower tier"),
     (
         "kvstore/replication/raft/x.py",
         "from kvstore.replication.leaderless import reads",
-        "which is not in a lower layer",
+        "which is not in a lower tier",
     ),
-    ("kvstore/replication/effects.py", "from kvstore.replication.raft import replica", "which is not in a lower layer"),
+    ("kvstore/replication/effects.py", "from kvstore.replication.raft import replica", "which is not in a lower tier"),
     ("kvstore/replication/raft/x.py", "from kvstore.v1 import peer_pb2", "imports generated code"),
-    ("kvstore/node/node.py", "from kvstore.wire import translate", "which is not in a lower layer"),
+    ("kvstore/node/node.py", "from kvstore.wire import translate", "which is not in a lower tier"),
     ("kvstore/node/node.py", "import threading", "imports an I/O module: threading"),
     ("kvstore/sim/recorded_environment.py", "import time", "imports an I/O module: time"),
-    ("kvstore/sim/recorded_environment.py", "from kvstore.server import runtime", "which is not in a lower layer"),
-    ("kvstore/client/sync/client.py", "from kvstore.server import runtime", "which is not in a lower layer"),
-    ("kvstore/server/runtime.py", "from kvstore.local import processes", "which is not in a lower layer"),
-    ("kvstore/local/cluster.py", "from kvstore.cli import main", "which is not in a lower layer"),
-    ("kvstore/cli/shell.py", "import chaos", "which is not in a lower layer"),
-    ("kvstore/cli/shell.py", "from kvstore import Client", "which is not in a lower layer"),
-    ("chaos/__main__.py", "from cluster import demo", "which is not in a lower layer"),
-    ("chaos/__main__.py", "from bench import load", "which is not in a lower layer"),
-    ("chaos/__main__.py", "from tests.support.raft.raft_cluster import Lab", "which is not in a lower layer"),
+    ("kvstore/sim/recorded_environment.py", "from kvstore.server import runtime", "which is not in a lower tier"),
+    ("kvstore/client/sync/client.py", "from kvstore.server import runtime", "which is not in a lower tier"),
+    ("kvstore/server/runtime.py", "from kvstore.local import processes", "which is not in a lower tier"),
+    ("kvstore/local/cluster.py", "from kvstore.cli import main", "which is not in a lower tier"),
+    ("kvstore/cli/shell.py", "import chaos", "which is not in a lower tier"),
+    ("kvstore/cli/shell.py", "from kvstore import Client", "which is not in a lower tier"),
+    ("chaos/__main__.py", "from cluster import demo", "which is not in a lower tier"),
+    ("chaos/__main__.py", "from bench import load", "which is not in a lower tier"),
+    ("chaos/__main__.py", "from tests.support.raft.raft_cluster import Lab", "which is not in a lower tier"),
 ]
 
 

@@ -114,7 +114,8 @@ class _ModelField:
     """The validators and the serializer of one field of a pydantic model or dataclass."""
 
     def __init__(self, owner: Any, name: str) -> None:
-        from pydantic_core import SchemaSerializer, SchemaValidator, core_schema
+        # Not lazy: a node resolves all lazy imports when it starts, and pydantic is optional.
+        from pydantic_core import SchemaSerializer, SchemaValidator, core_schema  # noqa: PLC0415
 
         self._owner = owner
         self._name = name
