@@ -16,10 +16,9 @@ The path of a request from a call to the wire (down) and of its response back to
     node
 
 `rpc/runtime.py` creates and closes these components. Other files in `rpc` decide about failures: `rpc/retry_policy.py`
-whether to retry, `rpc/request_timeouts.py` how long to wait for a response. `rpc/connection_pool.py` also
-keeps the ring current, and sends requests about the cluster. A session begins over gRPC
-(`rpc/grpc_transport.py`) and stays there if the node offers no framed TCP endpoint. An embedded node has a transport
-within the process.
+whether to retry, `rpc/request_timeouts.py` how long to wait for a response. `rpc/ring_updater.py` keeps the ring
+current, and `rpc/admin_calls.py` sends requests about the cluster. A session begins over gRPC (`rpc/grpc_transport.py`)
+and stays there if the node offers no framed TCP endpoint. An embedded node has a transport within the process.
 
 *Cost.* A `put` costs a hash, a small struct, a future and a few list entries. All other costs arise once per batch (the
 operations of one event-loop turn for one partition) or once per message (the batches for one node). A batch is normally

@@ -1,6 +1,6 @@
 """Keyspaces in which each setting differs from its default; `test_every_setting.py` checks that none is missing."""
 
-from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.admin_calls import call_admin
 from kvstore.v1 import admin_pb2
 
 EXAMPLES = {

@@ -7,7 +7,7 @@ from kvstore.client.aio.view import ViewHolder
 from kvstore.client.arguments.keys import encode_key_part
 from kvstore.client.basics.argument_checks import check_limit
 from kvstore.client.basics.deadlines import Duration, clocks
-from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.admin_calls import call_admin
 from kvstore.client.rpc.read_requests import OperationReference, operation_of
 from kvstore.client.values import codecs
 from kvstore.client.values.records import Written, expiry_time

@@ -12,7 +12,7 @@ from kvstore.client.arguments.options import RightName
 from kvstore.client.arguments.times import Ttl, ttl_ms_of
 from kvstore.client.basics.argument_checks import build_message, check_count
 from kvstore.client.basics.deadlines import Duration
-from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.admin_calls import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest
 from kvstore.transport.credentials import Authorization

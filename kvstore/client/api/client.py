@@ -35,7 +35,7 @@ from kvstore.client.basics import deadlines
 from kvstore.client.basics.argument_checks import build_message, check_count
 from kvstore.client.basics.deadlines import Duration, seconds_of
 from kvstore.client.basics.method_hints import unknown_argument
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route, pin_drop
+from kvstore.client.rpc.admin_calls import call_admin, fetch_ring, find_route, pin_drop
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import NetworkTransport, Transport
 from kvstore.client.status.convergence import SETTLE_TIMEOUT_S, wait_for_agreement

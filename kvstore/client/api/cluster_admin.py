@@ -11,8 +11,8 @@ from kvstore.client.api.keyspace_sizes import fetch_sizes
 from kvstore.client.basics.argument_checks import build_message, check_count
 from kvstore.client.basics.deadlines import Duration, seconds_of
 from kvstore.client.foundation.foundation import keyspace_foundation
+from kvstore.client.rpc.admin_calls import call_admin, fetch_ring
 from kvstore.client.rpc.chosen_node import call_chosen_node
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.values.results import MAINTENANCE_TIMEOUT_S, CompactionResult, ConsumerGroup
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError

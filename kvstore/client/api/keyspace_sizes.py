@@ -3,7 +3,7 @@
 from asyncio import sleep
 from typing import Final
 
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
+from kvstore.client.rpc.admin_calls import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.values.records import KeyspaceInfo
 from kvstore.data_model.size_reports import REQUESTED_KEYSPACES_MAX, KeyspaceBytes, combine_sizes

@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from kvstore.client.basics.argument_checks import build_message, check_count
 from kvstore.client.basics.deadlines import Duration, block_deadline, seconds_of
 from kvstore.client.foundation.foundation import keyspace_foundation
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
+from kvstore.client.rpc.admin_calls import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ChangeIncomplete, KvError, SplitCancelled, reason_of
 from kvstore.layers.groups.group_state import consumer_groups

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from kvstore.access.reports import Identity
 from kvstore.access.state import ROOT, Access, User
 from kvstore.client.backup.manifest import Manifest
-from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.admin_calls import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import InvalidRequest, PermissionDenied
 from kvstore.core.text_format import format_names

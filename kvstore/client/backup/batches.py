@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kvstore.client.rpc.connection_pool import call_node
+from kvstore.client.rpc.admin_calls import call_node
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import DeadlineExceeded, KvError
 from kvstore.core.ids import PartitionId

@@ -10,7 +10,7 @@ from math import inf
 from typing import Any, Final
 
 from kvstore.client.backup.batches import Batches, Call
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
+from kvstore.client.rpc.admin_calls import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import (
     Corruption,

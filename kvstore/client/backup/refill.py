@@ -25,8 +25,8 @@ from kvstore.client.backup.predecessor import begin_salvaged_groups
 from kvstore.client.backup.replay import rows_at
 from kvstore.client.backup.results import RestoreResult, time_of
 from kvstore.client.routes.routing import Route
+from kvstore.client.rpc.admin_calls import fetch_ring
 from kvstore.client.rpc.bulk import Bulk
-from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.client.status.status_reports import fetch_reports
 from kvstore.clocks import encoding
 from kvstore.clocks.causality import Context, Versions, descends, joined

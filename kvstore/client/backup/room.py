@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.admin_calls import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import StorageFull
 from kvstore.core.ids import PartitionId

@@ -12,7 +12,7 @@ from kvstore.client.aio.view import view_of
 from kvstore.client.basics.deadlines import clocks
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.routes.routing import Route
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
+from kvstore.client.rpc.admin_calls import call_admin, fetch_ring, find_route
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage
 from kvstore.client.rpc.runtime import ClientRuntime

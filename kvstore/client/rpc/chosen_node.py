@@ -9,8 +9,9 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
+from kvstore.client.rpc.admin_calls import call_node
 from kvstore.client.rpc.connection import ConnectionState, NodeConnection
-from kvstore.client.rpc.connection_pool import POLL_INTERVAL_S, call_node
+from kvstore.client.rpc.connection_pool import POLL_INTERVAL_S
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ClientClosed
 

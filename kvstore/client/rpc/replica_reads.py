@@ -5,7 +5,7 @@ Each node is called directly if possible, so the result shows both sides of a ne
 
 from asyncio import gather
 
-from kvstore.client.rpc.connection_pool import call_node
+from kvstore.client.rpc.admin_calls import call_node
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import (
     ClientClosed,

@@ -18,6 +18,7 @@ calls of `admin.proto`. This module is all that another implementation must know
 
 import logging
 from collections.abc import Callable
+from enum import StrEnum
 from typing import Any, Final, Protocol, runtime_checkable
 
 import msgspec
@@ -33,8 +34,6 @@ from kvstore.wire.short_calls import ShortCall, ShortReply
 
 WAIT_S: Final = 0.05
 """Seconds for which a calling thread waits for a reply. That is less than any timeout of `request_timeouts.py`."""
-TOO_MANY_PINGS: Final = "too_many_pings"
-"""The text of the GOAWAY by which a server of gRPC asks for fewer pings."""
 
 log = logging.getLogger("kvstore.client")
 
@@ -181,6 +180,19 @@ def decode_error(failure: pb.Failure) -> KvError:
         facts = {}  # the error itself matters more than its details
     facts.pop("message", None)  # would collide with the parameter of that name
     return error_from_wire(failure.code, failure.message, facts)
+
+
+class Loss(StrEnum):
+    """The ends of a transport on which the client acts. The error for `on_lost` has one as its fact `loss`."""
+
+    CLOSED = "closed"
+    """The other side has closed the connection without a reason."""
+    TOO_MANY_PINGS = "too_many_pings"
+    """A proxy has ended the connection, because the client pings too often. This is the text of its GOAWAY."""
+
+
+def loss_of(error: KvError) -> Loss | None:
+    return error.facts.get("loss")
 
 
 def last_call_of(error: KvError) -> int | None:

@@ -9,7 +9,7 @@ from asyncio import sleep
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.admin_calls import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.status.status_reports import fetch_reports
 from kvstore.client.values.results import RepairResult

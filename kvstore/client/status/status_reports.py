@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvstore.client.rpc.connection_pool import call_admin, call_node
+from kvstore.client.rpc.admin_calls import call_admin, call_node
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import KvError
 from kvstore.v1 import admin_pb2 as pb

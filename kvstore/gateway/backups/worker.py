@@ -16,7 +16,7 @@ from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.prune import Prune
 from kvstore.client.backup.take import BackupOptions, take_backup
 from kvstore.client.backup.targets import open_target
-from kvstore.client.rpc.connection_pool import fetch_ring
+from kvstore.client.rpc.admin_calls import fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Listener, decode_error
 from kvstore.client.values.results import MAINTENANCE_TIMEOUT_S

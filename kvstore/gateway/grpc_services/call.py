@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from kvstore.client.aio.view import view_of
 from kvstore.client.api.client import AsyncClient
 from kvstore.client.api.space import AsyncSpace
-from kvstore.client.rpc.connection_pool import fetch_ring
+from kvstore.client.rpc.admin_calls import fetch_ring
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.text_format import quoted
 from kvstore.gateway.clients import LocalClients

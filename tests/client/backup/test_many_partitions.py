@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import errors
 from kvstore.client.backup import copiers, take
-from kvstore.client.rpc.connection_pool import call_node
+from kvstore.client.rpc.admin_calls import call_node
 from kvstore.data_model.backup_data import BATCH_REQUESTS_MAX
 from kvstore.node.backup import raft_source
 from kvstore.node.feeds import log_reader

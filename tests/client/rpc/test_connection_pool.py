@@ -4,7 +4,10 @@ import asyncio
 
 import pytest
 
+from kvstore.client.rpc.grpc_transport import session_error
 from kvstore.core.errors import KvError, NotConnected, NotReady, Overloaded
+from kvstore.transport.call_status import CallFailed, StatusCode
+from kvstore.transport.http2 import CLOSED
 from tests.support.client.fake_cluster import FakeTransport
 from tests.support.client.virtual_client import play
 
@@ -54,6 +57,24 @@ def test_a_call_that_ends_before_any_welcome_names_the_dialled_addresses(monkeyp
             await db.get("key", timeout=0.5)
 
     monkeypatch.setattr(FakeTransport, "open", lambda *_: None)
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("details", "was_closed"),
+    [(CLOSED, True), ("Socket closed", True), ("Connection reset by peer", True), ("Connection refused", False)],
+)
+def test_only_a_closed_connection_points_to_a_full_port_whatever_its_host_is_called(monkeypatch, details, was_closed):
+    def lose(self, hello, listener):
+        error = session_error(CallFailed(StatusCode.UNAVAILABLE, details), "closed-beta:1")
+        asyncio.get_running_loop().call_soon(listener.on_lost, error)
+
+    async def scenario(cluster, db):
+        with pytest.raises(NotConnected) as raised:
+            await db.get("key", timeout=0.5)
+        assert ("limits.connections_max" in str(raised.value)) == was_closed
+
+    monkeypatch.setattr(FakeTransport, "open", lose)
     play(scenario)
 
 

@@ -5,12 +5,17 @@ import socket
 import pytest
 
 from kvstore.client.api.client import AsyncClient
-from kvstore.client.rpc import connection_pool, framed_transport
+from kvstore.client.rpc import connection_pool, framed_transport, ring_updater
 from kvstore.server.runtime import NodeRuntime
 from kvstore.transport import python_channel
 from kvstore.wire.rings import RingFeed
 from tests.support.client.listeners import swallowing
 from tests.support.server.real_nodes import TIMEOUT_S, running_cluster, until
+
+
+def set_head_start(monkeypatch, seconds):
+    for module in (connection_pool, ring_updater):
+        monkeypatch.setattr(module, "HEAD_START_S", seconds)
 
 
 @pytest.fixture
@@ -24,7 +29,7 @@ def dialled(monkeypatch, patient_clients):
     ports, connect = [], python_channel.connect
     monkeypatch.setattr(python_channel, "connect", counted)
     monkeypatch.setattr(framed_transport, "connect", counted)
-    monkeypatch.setattr(connection_pool, "HEAD_START_S", 1e9)
+    set_head_start(monkeypatch, 1e9)
     monkeypatch.setattr(framed_transport, "MOVE_AFTER_S", 1e9)
     monkeypatch.setattr("random.Random.shuffle", lambda *_: None)
     return ports
@@ -53,7 +58,7 @@ async def test_it_dials_one_endpoint_and_the_leader_and_later_the_other_endpoint
 
         dialled.clear()
         monkeypatch.setattr(connection_pool, "_has_head_start", lambda seed, _: connection_pool._is_dialling(seed))
-        monkeypatch.setattr(connection_pool, "HEAD_START_S", 0)
+        set_head_start(monkeypatch, 0)
         async with client_of(*addresses) as db:
             await db.connect()
             await until(lambda: set(dialled) == set(map(port_of, addresses)), "the client depends on one node")
@@ -101,7 +106,7 @@ async def test_a_refused_connection_ends_the_head_start(tmp_path, dialled):
 
 
 async def test_a_silent_endpoint_delays_the_next_one_only_by_its_head_start(tmp_path, dialled, monkeypatch):
-    monkeypatch.setattr(connection_pool, "HEAD_START_S", 0.02)
+    set_head_start(monkeypatch, 0.02)
     monkeypatch.setattr("kvstore.client.rpc.grpc_transport.WELCOME_TIMEOUT_S", 1e9)
     async with running_cluster(tmp_path, 1) as cluster:
         with socket.create_server(("127.0.0.1", 0)) as silent:
