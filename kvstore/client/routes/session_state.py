@@ -19,26 +19,42 @@ tag.
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
+from kvstore.client.routes.routing import Route
 from kvstore.clocks.causality import EMPTY_VERSIONS, Context, Versions, context_for_reader, includes
 from kvstore.clocks.encoding import decode_context, encode_context
 from kvstore.clocks.session_token import LOG, KeyName, SessionState
 from kvstore.clocks.short_vectors import TOTAL_KEY, without_omitted
-from kvstore.core.errors import NotReady, QuorumNotMet, QuorumUnreachable
-from kvstore.core.ids import TimelineId
+from kvstore.core.errors import KvError, NotReady, QuorumNotMet, QuorumUnreachable
+from kvstore.core.ids import PartitionId, TimelineId
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Kind, Result, TimestampRun
 from kvstore.partitioning.hashing import key_hash
 from kvstore.partitioning.keyspaces import majority_of
 from kvstore.v1 import kv_pb2 as pb
 
-if TYPE_CHECKING:
-    from kvstore.client.rpc.request_batch import RequestBatch
-    from kvstore.client.rpc.write_requests import WriteCall
-
 _PUT = int(Kind.PUT)
 _WRITTEN = int(Status.WRITTEN)
+
+
+class Batch(Protocol):
+    """What a session uses of a `RequestBatch`."""
+
+    route: Route
+    partition_id: PartitionId
+    first_required: bytes | None
+    last_error: KvError | None
+    failed_attempts: int
+    timeouts: int
+
+
+class Writes(Batch, Protocol):
+    """What a session uses of a `WriteCall`."""
+
+    keys: list[bytes]
+    contexts: dict[int, bytes]
+    special_fields: dict[int, tuple[int, int, int, bytes, int]]
 
 
 class SessionTracker:
@@ -56,7 +72,7 @@ class SessionTracker:
         """Raise WrongTimeline if the session is of another cluster, or from before a restore or a recovery."""
         self.state.check(timeline)
 
-    def _position_of(self, batch: "RequestBatch") -> Context:
+    def _position_of(self, batch: Batch) -> Context:
         """Return the position that a replica of the batch's partition must have reached."""
         positions = self.state.positions
         if batch.partition_id in positions:
@@ -64,7 +80,7 @@ class SessionTracker:
         newest_first = reversed(batch.route.former_partition_ids(batch.partition_id))
         return next((positions[partition_id] for partition_id in newest_first if partition_id in positions), {})
 
-    def _name_of(self, batch: "RequestBatch", key: bytes) -> KeyName:
+    def _name_of(self, batch: Batch, key: bytes) -> KeyName:
         """Return the name under which a key is stored. What was seen of it before a split is moved there."""
         hashed = key_hash(key)
         route = batch.route
@@ -75,9 +91,7 @@ class SessionTracker:
                 )
         return batch.partition_id, hashed
 
-    def _record(
-        self, batch: "RequestBatch", key: bytes, context: Context, copies: int, shown: Context | None = None
-    ) -> None:
+    def _record(self, batch: Batch, key: bytes, context: Context, copies: int, shown: Context | None = None) -> None:
         """Record that these writes of a key were seen, and that so many replicas have them."""
         name = self._name_of(batch, key)
         majority = majority_of(batch.route.info.replicas)
@@ -87,7 +101,7 @@ class SessionTracker:
         elif batch.partition_id in self._minority_keys:
             self._minority_keys[batch.partition_id].discard(key)
 
-    def _minority_keys_in(self, batch: "RequestBatch", start: bytes, end: bytes) -> set[bytes]:
+    def _minority_keys_in(self, batch: Batch, start: bytes, end: bytes) -> set[bytes]:
         """Return the minority keys of the batch's partition in a range. Those from before a split are moved first."""
         for former in batch.route.former_partition_ids(batch.partition_id):
             for key in self._minority_keys.pop(former, ()):
@@ -99,7 +113,7 @@ class SessionTracker:
     # --- requests -----------------------------------------------------------------------------------------------------
 
     def add_requirements(
-        self, batch: "RequestBatch", call: pb.Read | pb.Page | pb.History | pb.Write, quorum_min: int = 0
+        self, batch: Batch, call: pb.Read | pb.Page | pb.History | pb.Write, quorum_min: int = 0
     ) -> None:
         """Add the session's requirements to a call: the log position a replica must have applied, or a quorum."""
         if batch.route.info.mode != "leaderless" or isinstance(call, pb.History):
@@ -114,7 +128,7 @@ class SessionTracker:
         else:
             call.read_quorum = self._read_quorum(batch, call, quorum_min)
 
-    def _read_quorum(self, batch: "RequestBatch", call: pb.Read | pb.Page, quorum_min: int) -> int:
+    def _read_quorum(self, batch: Batch, call: pb.Read | pb.Page, quorum_min: int) -> int:
         """Return the number of replicas to read in a leaderless keyspace.
 
         It grows with each attempt and then starts again, because some replicas may be down.
@@ -133,7 +147,7 @@ class SessionTracker:
                 return max(lowest, quorum_min, asked - (batch.timeouts - 1))
         return asked + batch.failed_attempts % (replicas - asked + 1)
 
-    def add_contexts(self, batch: "WriteCall") -> None:
+    def add_contexts(self, batch: Writes) -> None:
         """Add contexts to puts that have none, so that they replace the versions which the session has seen."""
         if not batch.route.is_causal:
             return
@@ -153,7 +167,7 @@ class SessionTracker:
 
     # --- replies ------------------------------------------------------------------------------------------------------
 
-    def on_receipt(self, batch: "RequestBatch", receipt: pb.Receipt) -> None:
+    def on_receipt(self, batch: Batch, receipt: pb.Receipt) -> None:
         """Record the log position of the replica that served a request."""
         mode = batch.route.info.mode
         if mode != "leaderless":
@@ -165,7 +179,7 @@ class SessionTracker:
                 required = decode_context(batch.first_required)
                 positions[batch.partition_id] = without_omitted(positions[batch.partition_id], required, position)
 
-    def read(self, batch: "RequestBatch", rows: Iterable[tuple[bytes, object]], receipt: pb.Receipt) -> None:
+    def read(self, batch: Batch, rows: Iterable[tuple[bytes, object]], receipt: pb.Receipt) -> None:
         """Record the versions that were read. Raises NotReady if the session has already seen a newer one."""
         for key, row in self._check_versions(batch, rows, receipt):
             if row.context:
@@ -176,7 +190,7 @@ class SessionTracker:
                     self._minority_keys[batch.partition_id].discard(key)
 
     def on_scanned(
-        self, batch: "RequestBatch", rows: Sequence[tuple[bytes, object]], receipt: pb.Receipt, start: bytes, end: bytes
+        self, batch: Batch, rows: Sequence[tuple[bytes, object]], receipt: pb.Receipt, start: bytes, end: bytes
     ) -> None:
         """Check a page that covers the keys from `start` to before `end` (empty: all). Raises NotReady as `read` does.
 
@@ -189,7 +203,7 @@ class SessionTracker:
             self.state.keys_evicted = True
 
     def _check_versions(
-        self, batch: "RequestBatch", rows: Iterable[tuple[bytes, object]], receipt: pb.Receipt
+        self, batch: Batch, rows: Iterable[tuple[bytes, object]], receipt: pb.Receipt
     ) -> list[tuple[bytes, Versions]]:
         """Return the rows with a context; none in keyspaces with a leader.
 
@@ -216,7 +230,7 @@ class SessionTracker:
             del state.keys[name]  # one of them had it and has removed it since
         return found
 
-    def on_written(self, batch: "WriteCall", answers: list[Result] | TimestampRun, receipt: pb.Receipt) -> None:
+    def on_written(self, batch: Writes, answers: list[Result] | TimestampRun, receipt: pb.Receipt) -> None:
         """Record the versions that were written."""
         self.on_receipt(batch, receipt)
         if not batch.route.is_causal:
