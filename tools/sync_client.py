@@ -63,7 +63,7 @@ DIRECT = {
 EXCLUSIVE = {"Session", "Transaction"}
 """Classes whose direct calls change the object, which therefore gets a runner of its own."""
 EMBEDDED_READ = """
-if self._inner._runtime.direct_node is not None:
+if self._inner._runtime.dialler.direct_node is not None:
     try:
         return self._inner._view.read_directly(key, default)
     except KvError:

@@ -43,8 +43,8 @@ class RetryLog:
 
     def follow(self, client: AsyncClient, now: Callable[[], float]) -> None:
         """Follow all connections that the client opens from now on."""
-        connect = client._runtime.connect
-        client._runtime.connect = lambda address: _Tap(connect(address), self, now).transport
+        connect = client._runtime.dialler.connect
+        client._runtime.dialler.connect = lambda address: _Tap(connect(address), self, now).transport
 
     def add(self, commands: bytes, attempt: Attempt) -> None:
         """Record that the client sends these writes."""

@@ -71,7 +71,7 @@ class LocalClients:
             delay = CommitDelay(self._runtime)
             client = AsyncClient(URL, link=lambda address: LocalTransport(self._runtime, kind.caller, address, delay))
             view_of(client).runtime.final_errors = kind.final_errors
-            view_of(client).runtime.host_node = self._runtime.node.me
+            view_of(client).runtime.dialler.host_node = self._runtime.node.me
             found = self._clients[kind] = _LocalClient(client, delay)
         return found
 

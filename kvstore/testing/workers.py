@@ -13,7 +13,8 @@ from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.client.rpc.runtime import ClientRuntime, never_finalize
+from kvstore.client.rpc.forks import never_finalize
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.layers.coordination.acquisition import Acquisition
 from kvstore.layers.coordination.lock import AsyncLock
 

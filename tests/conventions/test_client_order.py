@@ -107,3 +107,26 @@ def test_a_layer_uses_no_private_member_that_it_inherits_from_the_client():
 
     assert heirs
     assert {(cls, name) for cls, base in heirs for name in members_of(cls) & members_of(base)} == set()
+
+
+def modules_below(module, package):
+    """Return the modules of a package that one of them imports, directly or through others."""
+    imports = {(here, there.rpartition(".")[0]) for here, there in imports_in(package) if is_in(there, [package])}
+    found, importers = set(), {module}
+    while importers:
+        importers = {there for here, there in imports if here in importers} - found
+        found |= importers
+    return found
+
+
+def test_no_component_imports_the_runtime():
+    components = modules_below("client.rpc.runtime", "client.rpc")
+
+    assert "client.rpc.window" in components  # only the dispatcher imports it
+    assert "client.rpc.runtime" not in components
+
+
+def test_the_components_of_the_runtime_import_each_other_in_no_cycle():
+    components = modules_below("client.rpc.runtime", "client.rpc")
+
+    assert [module for module in components if module in modules_below(module, "client.rpc")] == []

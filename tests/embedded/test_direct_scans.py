@@ -63,7 +63,7 @@ def direct_pages(monkeypatch):
 
 
 def by_requests(db):
-    return patch.object(db._inner._runtime, "direct_node", None)
+    return patch.object(db._inner._runtime.dialler, "direct_node", None)
 
 
 def outcome_of(scan, **arguments):

@@ -1,6 +1,7 @@
 """The client's engine: batches operations by partition, sends them to the right node, and retries.
 
 the whole     `runtime`: creates the other components, closes them, and resets them after a fork
+shared state  `essentials`, `dialler`, `seen_timestamps`, `forks`
 batches       `request_batch`, `write_requests`, `read_requests`; `batching` fills them
 sending       `dispatcher`, `connection_pool`, `connection`, `in_flight_limit`, `window`
 the cluster   `ring_updater`; `admin_calls`, `admin_attempts`, `session_admin_calls`, `chosen_node`

@@ -28,7 +28,7 @@ async def call_chosen_node(runtime: ClientRuntime, node: str, request: Message, 
     balancers = [each.address for each in pool.connections if each.is_open and not each.is_at_own_address]
     attempts = SESSIONS_PER_NODE * len(nodes) if node in nodes and not pool.is_responsive(node) else 0
     for address in balancers * attempts:
-        session = NodeConnection(address, runtime)
+        session = pool.new_connection(address)
         try:
             await _open(runtime, session, deadline)
             if runtime.clock() >= deadline:

@@ -25,19 +25,19 @@ on the calling thread follows these rules, and moves first if it cannot:
 from asyncio import Future, sleep
 from collections.abc import Callable, Coroutine
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.in_flight_limit import acquire_capacity
+from kvstore.client.rpc.connection_pool import ConnectionPool
+from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.in_flight_limit import InFlightLimit, acquire_capacity
 from kvstore.client.rpc.request_batch import RequestBatch
-from kvstore.client.rpc.retry_policy import closed_error
+from kvstore.client.rpc.retry_policy import RetryBudget, closed_error
+from kvstore.client.rpc.seen_timestamps import SeenTimestamps
 from kvstore.client.rpc.transport import WAIT_S, DirectChannel
 from kvstore.core.errors import ClientClosed, MalformedFrame, NotConnected, NotReady
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.short_calls import ShortCall, ShortRead, ShortReply, ShortWrite
-
-if TYPE_CHECKING:
-    from kvstore.client.rpc.runtime import ClientRuntime
 
 DIRECT_BYTES_MAX: Final = 16 << 10
 """Larger requests and expected replies go through the loop, which follows their progress on a slow link."""
@@ -51,14 +51,11 @@ class Unfinished(NamedTuple):
 
 
 class DirectCalls:
-    """Sends the batches of the one call that runs on its calling thread."""
+    """Knows whether a call runs on its calling thread. Unlike `DirectSender`, it exists before the event loop."""
 
-    def __init__(self, runtime: "ClientRuntime") -> None:
-        self._runtime = runtime
+    def __init__(self) -> None:
         self.thread = 0
         """The id of the thread that runs a direct call; 0 if none does. Set by `LoopThread`."""
-        self.latest_timestamp = 0
-        """The largest timestamp in the receipts that calling threads have received."""
 
     def is_current(self) -> bool:
         """Return whether this code runs on a calling thread."""
@@ -69,9 +66,32 @@ class DirectCalls:
         if self.is_current():
             await sleep(0)  # a bare yield, which needs no loop
 
+
+class DirectSender:
+    """Sends the batches of the one call that runs on its calling thread."""
+
+    def __init__(
+        self,
+        calls: DirectCalls,
+        pool: ConnectionPool,
+        dispatcher: RequestDispatcher,
+        in_flight_limit: InFlightLimit,
+        budget: RetryBudget,
+        seen_timestamps: SeenTimestamps,
+    ) -> None:
+        self._cluster_map = dispatcher.essentials.cluster_map
+        self._loop = dispatcher.essentials.loop
+        self._clock = dispatcher.essentials.clock
+        self._calls = calls
+        self._pool = pool
+        self.dispatcher = dispatcher
+        self.in_flight_limit = in_flight_limit
+        self._budget = budget
+        self._seen_timestamps = seen_timestamps
+
     async def call(self, batch: RequestBatch) -> Any:
         """Send a batch with one operation, and return its result. The caller may be on the event loop afterwards."""
-        future = batch.create_future(self._runtime.loop)
+        future = batch.create_future(self._loop)
         unfinished = self.attempt(batch, _settle)
         try:
             return future.result() if unfinished is None else await unfinished.rest
@@ -80,11 +100,10 @@ class DirectCalls:
 
     def attempt[B: RequestBatch, T](self, batch: B, result_of: Callable[[B, pb.Reply], T]) -> T | Unfinished:
         """Make the first attempt of a batch. `result_of` raises NotReady for an answer that needs the dispatcher."""
-        runtime = self._runtime
-        now = runtime.clock()
+        now = self._clock()
         route = batch.route
         is_suitable = batch.size <= DIRECT_BYTES_MAX and now + WAIT_S <= batch.deadline and route.is_valid
-        connection = runtime.pool.find_open(batch) if is_suitable else None
+        connection = self._pool.find_open(batch) if is_suitable else None
         channel = connection.direct_channel if connection is not None else None
         if connection is None or channel is None or not channel.is_ready:
             return Unfinished(self._enqueue(batch, channel))
@@ -110,7 +129,7 @@ class DirectCalls:
         # A new leader changes the cluster map, which only the event loop may do.
         answer: Any = reply if type(reply) is ShortReply else _answer_in(reply)
         if answer is None or (
-            batch.proves_leader and answer.receipt.node != runtime.cluster_map.leader_of(batch.partition_id)
+            batch.proves_leader and answer.receipt.node != self._cluster_map.leader_of(batch.partition_id)
         ):
             return Unfinished(self._pass_to_loop(batch, connection, channel, reply))
         try:
@@ -118,22 +137,22 @@ class DirectCalls:
         except MalformedFrame, NotReady:
             return Unfinished(self._pass_to_loop(batch, connection, channel, reply))
 
-        if not route.is_causal and (timestamp := answer.receipt.stamp) > self.latest_timestamp:
-            self.latest_timestamp = timestamp
+        if not route.is_causal and (timestamp := answer.receipt.stamp) > self._seen_timestamps.on_calling_thread:
+            self._seen_timestamps.on_calling_thread = timestamp
         connection.on_message(reply)
         connection.on_answered(batch, answer)
-        runtime.timeout_monitor.budget.deposit()
+        self._budget.deposit()
         return result
 
     async def _enqueue(self, batch: RequestBatch, missed: DirectChannel | None) -> Any:
         """Let the dispatcher make the first attempt, and return the result."""
         future = self._future_of(batch)
-        await self.move_to_loop()
+        await self._calls.move_to_loop()
         if missed is not None:
             missed.on_missed()
         if batch.counts_towards_limit:
-            await acquire_capacity(self._runtime, batch.route, batch.count, batch.size, batch.deadline)
-        self._runtime.dispatcher.enqueue(batch)
+            await acquire_capacity(self, batch.route, batch.count, batch.size, batch.deadline)
+        self.dispatcher.enqueue(batch)
         try:
             return await future
         finally:
@@ -150,18 +169,18 @@ class DirectCalls:
         future = self._future_of(batch)
         message = reply.as_protobuf() if isinstance(reply, ShortReply) else reply
         try:
-            await self.move_to_loop()
+            await self._calls.move_to_loop()
         except ClientClosed:
             batch.fail(closed_error(batch.is_write))
         else:
-            self._runtime.dispatcher.take_over(batch, connection, channel, message)
+            self.dispatcher.take_over(batch, connection, channel, message)
         try:
             return await future
         finally:
             del future, batch  # as in `call`
 
     def _future_of(self, batch: RequestBatch) -> Future[Any]:
-        return batch.futures[0] if batch.futures else batch.create_future(self._runtime.loop)
+        return batch.futures[0] if batch.futures else batch.create_future(self._loop)
 
 
 def _answer_in(reply: pb.SessionReply | None) -> pb.Reply | None:

@@ -3,13 +3,11 @@
 from asyncio import AbstractEventLoop, Future
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from kvstore.client.routes.routing import Route
+from kvstore.client.rpc.request_batch import Dispatcher
 from kvstore.core.errors import ClientClosed, KvError, UnknownKeyspace
-
-if TYPE_CHECKING:
-    from kvstore.client.rpc.runtime import ClientRuntime
 
 OPERATIONS_MAX = 10_000
 BYTES_MAX = 64 << 20
@@ -152,52 +150,58 @@ class InFlightLimit:
         )
 
 
+class Sender(Protocol):
+    """Has a limit, and gives the dispatcher batches within it: the runtime, the batchers or the direct sender."""
+
+    in_flight_limit: InFlightLimit
+
+    @property
+    def dispatcher(self) -> Dispatcher: ...
+
+
 async def acquire_capacity(
-    runtime: "ClientRuntime", route: Route, operations: int, size: int, deadline: float, *, may_shed: bool = False
+    sender: Sender, route: Route, operations: int, size: int, deadline: float, *, may_shed: bool = False
 ) -> None:
-    """Acquire capacity from the in-flight limit, waiting if necessary. Raises the errors of `wait_for_capacity`.
+    """Acquire capacity, waiting if necessary. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace.
 
     With `may_shed`, the keyspace's congestion window ends the wait if it would drop the call as too late.
     """
     if not route.is_valid:
-        raise invalid_route_error(runtime, route)
-    if not runtime.in_flight_limit.try_acquire(operations, size):
-        await wait_for_capacity(runtime, route, operations, size, deadline, may_shed=may_shed)
+        raise _invalid_route_error(sender.dispatcher, route)
+    limit = sender.in_flight_limit
+    if limit.try_acquire(operations, size):
+        return
 
-
-async def wait_for_capacity(
-    runtime: "ClientRuntime", route: Route, operations: int, size: int, deadline: float, *, may_shed: bool = False
-) -> None:
-    """Wait for capacity and acquire it. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace."""
-    limit = runtime.in_flight_limit
-    if not (_may_pass(runtime, route) and limit.try_acquire_reserve(operations, size)):
+    dispatcher = sender.dispatcher
+    if not (_may_pass(limit, dispatcher, route) and limit.try_acquire_reserve(operations, size)):
         route.waiting_callers += 1
         try:
-            await limit.acquire(operations, size, deadline, runtime.loop, route if may_shed else None)
+            await limit.acquire(operations, size, deadline, dispatcher.essentials.loop, route if may_shed else None)
         finally:
             route.waiting_callers -= 1
+
     if not route.is_valid:
-        runtime.in_flight_limit.release(operations, size)
-        raise invalid_route_error(runtime, route)
+        limit.release(operations, size)
+        raise _invalid_route_error(dispatcher, route)
 
 
-def _may_pass(runtime: "ClientRuntime", route: Route) -> bool:
+def _may_pass(limit: InFlightLimit, dispatcher: Dispatcher, route: Route) -> bool:
     """Return whether a keyspace may use the reserve, because another one, which may be unavailable, fills the limit.
 
     The keyspace with the oldest call counts as the one that fills it. But when a burst begins, any keyspace may have
     that call. So while no caller waits yet, a keyspace that uses more than half of the limit may not pass either.
     """
-    calls = (each for each in runtime.dispatcher.pending if each.counts_towards_limit)
+    calls = (each for each in dispatcher.pending if each.counts_towards_limit)
     if route.waiting_callers or (oldest := next(calls, None)) is None or oldest.route is route:
         return False
-    if runtime.in_flight_limit.waiter_count:
+    if limit.waiter_count:
         return oldest.route.waiting_callers > 0  # if not, it is the turn of those that wait
     own = [each for each in calls if each.route is route]
-    return not runtime.in_flight_limit.is_over_half(sum(each.count for each in own), sum(each.size for each in own))
+    return not limit.is_over_half(sum(each.count for each in own), sum(each.size for each in own))
 
 
-def invalid_route_error(runtime: "ClientRuntime", route: Route) -> KvError:
+def _invalid_route_error(dispatcher: Dispatcher, route: Route) -> KvError:
     """Return the error for a route that is no longer valid."""
-    if runtime.closed:
+    if dispatcher.essentials.is_closed():
         return ClientClosed()
     return UnknownKeyspace(f"keyspace {route.info.name!r} was dropped", name=route.info.name)

@@ -9,16 +9,15 @@ from asyncio import Future, Task, TimerHandle, sleep, timeout
 from bisect import insort
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.connection_errors import unreachable_error
-from kvstore.client.rpc.connection_pool import HEAD_START_S, POLL_INTERVAL_S
+from kvstore.client.rpc.connection_pool import HEAD_START_S, POLL_INTERVAL_S, ConnectionPool
+from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.essentials import Essentials
 from kvstore.core.errors import ClientClosed, KvError, NotConnected, WrongCluster, WrongTimeline
 from kvstore.v1 import ring_pb2
-
-if TYPE_CHECKING:
-    from kvstore.client.rpc.runtime import ClientRuntime
 
 RING_TIMEOUT_S: Final = 1.0
 _WAIT_S_MAX: Final = 0.25
@@ -32,12 +31,15 @@ log = logging.getLogger("kvstore.client")
 class RingUpdater:
     """Keeps the cluster map current. While a call awaits the first ring, it retries the endpoints, a few at a time."""
 
-    def __init__(self, runtime: "ClientRuntime") -> None:
-        self._runtime = runtime
-        self._pool = runtime.pool
-        self._loop = runtime.loop
-        self._clock = runtime.clock
-        self._cluster_map = runtime.cluster_map
+    def __init__(self, essentials: Essentials, pool: ConnectionPool, dispatcher: RequestDispatcher) -> None:
+        self._cluster_map = essentials.cluster_map
+        self._loop = essentials.loop
+        self._tasks = essentials.tasks
+        self._clock = essentials.clock
+        self._is_closed = essentials.is_closed
+        self._pool = pool
+        self._dispatcher = dispatcher
+
         self._refreshing: Task[None] | None = None
         self._waiting: list[Future[None]] = []
         self._connect_timer: TimerHandle | None = None
@@ -71,7 +73,7 @@ class RingUpdater:
         end = now + min(HEAD_START_S, (deadline - now) / 2)
         while self._pool.is_dialling_seed and not self._has_heard_of_leader and self._clock() < end:
             await sleep(POLL_INTERVAL_S)
-            if self._runtime.closed:
+            if self._is_closed():
                 raise ClientClosed()
 
     def _raise_if_final(self, deadline: float, keeps_trying: bool) -> None:
@@ -127,13 +129,13 @@ class RingUpdater:
         for route in change.dropped:
             route.invalidate()
         if self._cluster_map.epoch > epoch:
-            self._runtime.dispatcher.on_new_epoch()
-        self._runtime.dispatcher.on_new_leaders(change.new_leaders)
+            self._dispatcher.on_new_epoch()
+        self._dispatcher.on_new_leaders(change.new_leaders)
 
     def refresh(self) -> None:
         """Fetch the ring in the background, unless that is already in progress."""
-        if not self._runtime.closed and (self._refreshing is None or self._refreshing.done()):
-            self._refreshing = self._runtime.tasks.start(self._refresh())
+        if not self._is_closed() and (self._refreshing is None or self._refreshing.done()):
+            self._refreshing = self._tasks.start(self._refresh())
 
     async def _refresh(self) -> None:
         connection = self._pool.find_any()

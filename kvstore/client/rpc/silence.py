@@ -47,13 +47,14 @@ class SilenceMonitor:
 
     def __init__(self, clock: Callable[[], float], check_by: Callable[[float], None]) -> None:
         self._clock = clock
-        self._check_by = check_by
+        self.check_by = check_by
+        """Lets the timeout monitor check the sessions no later than at this time."""
 
     def expect(self, session: Session, due_at: float) -> None:
         """Let a session become silent at this time, unless it brings a message first."""
         if due_at < session.answer_due_at and session.transport is not None:
             session.answer_due_at = due_at
-            self._check_by(due_at)
+            self.check_by(due_at)
 
     def ask(self, session: Session, within_s: float) -> None:
         """Ping a session, and expect an answer. If it cannot be written to, it owes the answer to an earlier call."""

@@ -18,16 +18,14 @@ from asyncio import Handle
 from bisect import insort
 from collections import deque
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from kvstore.client.routes.routing import Route
-from kvstore.client.rpc.request_batch import DONE, HELD, QUEUED, SENT, UNASSIGNED, WAITING, RequestBatch
+from kvstore.client.rpc.in_flight_limit import InFlightLimit
+from kvstore.client.rpc.request_batch import DONE, HELD, QUEUED, SENT, UNASSIGNED, WAITING, Dispatcher, RequestBatch
 from kvstore.client.rpc.write_attempts import awaits_replicas
 from kvstore.core.errors import DeadlineExceeded, KvError
 from kvstore.core.staged_names import is_intents
-
-if TYPE_CHECKING:
-    from kvstore.client.rpc.runtime import ClientRuntime
 
 CALL_BYTES: Final = 1 << 10
 """A call costs a node as much as this many bytes."""
@@ -55,14 +53,24 @@ NEEDED_SHARE_MAX: Final = 0.75
 """A call is always sent if it has this share of the time that the latest call has left."""
 
 
+class WindowOwner(Dispatcher, Protocol):
+    """What a window uses of `RequestDispatcher`."""
+
+    def send_now(self, batch: RequestBatch) -> None: ...
+
+    def expire(self, batch: RequestBatch, now: float) -> None: ...
+
+    def remove_window(self, route: Route) -> None: ...
+
+
 class Window:
     """Holds the batches of one keyspace, and passes them back to the dispatcher when there is room."""
 
-    def __init__(self, runtime: "ClientRuntime", route: Route) -> None:
-        self._loop = runtime.loop
-        self._clock = runtime.clock
-        self._dispatcher = runtime.dispatcher
-        self._in_flight_limit = runtime.in_flight_limit
+    def __init__(self, dispatcher: WindowOwner, in_flight_limit: InFlightLimit, route: Route) -> None:
+        self._loop = dispatcher.essentials.loop
+        self._clock = dispatcher.essentials.clock
+        self._dispatcher = dispatcher
+        self._in_flight_limit = in_flight_limit
         self._route = route
 
         self._held: deque[RequestBatch] = deque()
@@ -174,7 +182,7 @@ class Window:
         now = self._clock()
         if now >= self._ends_at:
             if not self._held:
-                del self._dispatcher.windows[self._route]
+                self._dispatcher.remove_window(self._route)
                 return
             self._size *= 2
             self._ends_at = now + GROWTH_INTERVAL_S + self._service_s  # until then, no node could object

@@ -25,7 +25,8 @@ from kvstore.client.basics.green_threads import (
     has_green_sockets,
 )
 from kvstore.client.rpc.direct_calls import Unfinished
-from kvstore.client.rpc.runtime import ClientRuntime, never_finalize, register_fork_aware
+from kvstore.client.rpc.forks import never_finalize, register_fork_aware
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.write_requests import NO_NUMBER
 from kvstore.client.sync.plain_calls import NOT_BEGUN, PlainCall
 from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown

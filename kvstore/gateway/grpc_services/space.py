@@ -85,7 +85,7 @@ class CallSpace(AsyncSpace[bytes]):
         """Return the result with which a replica has executed a write; None if none has."""
         deadline = self._view.deadline(timeout_s)
         route = await self._view.route(deadline)
-        found = await find_result(self._runtime, route, operation, [route.partition_id_of(key)], deadline)
+        found = await find_result(self._runtime.dispatcher, route, operation, [route.partition_id_of(key)], deadline)
         if found is None:
             return None
         _, result = found

@@ -6,7 +6,7 @@ import pytest
 import time_machine
 
 import kvstore
-from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.rpc.dialler import Dialler
 from kvstore.clocks.held_jump import HOLD_MS
 from kvstore.sim.scheduler import SimClock
 from kvstore.testing import SimCluster
@@ -122,7 +122,7 @@ def test_the_first_write_after_a_correction_moves_the_whole_cluster(mode, has_cl
         boot_and_correct(cluster, -JUMP_S)
         db = cluster.client()
         assert max(times_ahead_s(db)) < 0
-        monkeypatch.setattr(ClientRuntime, "is_inside_node", not has_clock)  # as a gateway writes
+        monkeypatch.setattr(Dialler, "is_inside_node", not has_clock)  # as a gateway writes
 
         db.put("session", b"ada", ttl=600)
         left = db.read("session").expires - cluster.utcnow()
@@ -158,7 +158,7 @@ def test_a_job_that_is_delayed_or_taken_after_a_pause_stays_hidden(nodes, has_cl
     with SimCluster(nodes, partitions=1) as cluster:
         mails, of_other_worker = (cluster.client().queue("mails") for _ in range(2))
         mails.put(b"welcome")
-        monkeypatch.setattr(ClientRuntime, "is_inside_node", not has_clock)
+        monkeypatch.setattr(Dialler, "is_inside_node", not has_clock)
 
         resume_after_pause(cluster)
         job = mails.take(timeout=1)
@@ -173,7 +173,7 @@ def test_a_job_that_is_delayed_or_taken_after_a_pause_stays_hidden(nodes, has_cl
 def test_a_read_of_a_recent_snapshot_confirms_a_jump(monkeypatch):
     with SimCluster(1) as cluster:
         boot_and_correct(cluster, -JUMP_S)
-        monkeypatch.setattr(ClientRuntime, "is_inside_node", True)  # it sends no time of its own
+        monkeypatch.setattr(Dialler, "is_inside_node", True)  # it sends no time of its own
         assert cluster.client().get("visit", as_of=cluster.utcnow()) == b""
 
 
