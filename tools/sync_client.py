@@ -4,7 +4,7 @@
 object of a synchronous class holds the asynchronous one (`_inner`) and the thread with its event loop (`_thread`).
 
 - Most methods call the same method of `_inner`: a coroutine runs on that thread, an object that is returned is wrapped.
-- The coroutines in `DIRECT` begin on the caller's thread instead, and those in `WITHOUT_OPTIONS` are often not needed.
+- The coroutines in `DIRECT` begin on the caller's thread instead, and an embedded `get` often needs none.
 - Methods that take a function of the application, iterators and context managers run on the caller's thread: their
   body is copied, and only what it awaits runs on the other one.
 - Private methods and those in `INTERNAL` are left out.
@@ -19,7 +19,6 @@ import sys
 from collections.abc import Iterator
 from copy import deepcopy, replace
 from pathlib import Path
-from textwrap import indent
 from typing import Any
 
 ROOT = Path(__file__).parents[1]
@@ -62,21 +61,13 @@ DIRECT = {
 """By module, the methods that follow the rules of kvstore/client/rpc/direct_calls.py."""
 EXCLUSIVE = {"Session", "Transaction"}
 """Classes whose direct calls change the object, which therefore gets a runner of its own."""
+IS_EMBEDDED = "self._inner._runtime.dialler.direct_node is not None"
 EMBEDDED_READ = """
-if self._inner._runtime.dialler.direct_node is not None:
     try:
         return self._inner._view.read_directly(key, default)
     except KvError:
         pass"""
-PLAIN_CALL = """
-result: {} = self._thread.run_plain({}, self._inner._view, key, {})
-if result is not NOT_BEGUN:
-    return result"""
-WITHOUT_OPTIONS = {
-    ("AsyncDataSpace", "get"): EMBEDDED_READ + PLAIN_CALL.format("V | D | None", "plain_get", "default"),
-    ("AsyncDataSpace", "put"): PLAIN_CALL.format("Version", "plain_put", "value"),
-}
-"""What a method tries first if it is called without options."""
+"""What `get` tries first in an embedded database, if it is called without options."""
 BASES = {
     "AsyncSpace": ["SpaceHandle[V]"],
     "AsyncTransactionSpace": ["TransactionItems[V]"],
@@ -91,7 +82,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from kvstore.client.sync.loop_thread import Handle, acquire_lock, close_mirror
 from kvstore.client.sync.exclusive_runner import exclusive, inner_of, runner_of
-from kvstore.client.sync.plain_calls import NOT_BEGUN, plain_get, plain_put
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction_items import TransactionItems
 from kvstore.client.sync.watch import Watch
@@ -341,8 +331,8 @@ class ClassTranslator:
             return f"try:\n    return {call}\nexcept StopAsyncIteration:\n    raise StopIteration from None"
         if return_type(method) == "Self":
             return f"{call}\nreturn self"
-        if first := WITHOUT_OPTIONS.get((self._node.name, method.name)):
-            return f"if {' and '.join(no_options(method.args))}:{indent(first, '    ')}\nreturn {call}"
+        if (self._node.name, method.name) == ("AsyncDataSpace", "get"):
+            return f"if {' and '.join([IS_EMBEDDED, *no_options(method.args)])}:{EMBEDDED_READ}\nreturn {call}"
         return call if return_type(method) == "None" else f"return {call}"
 
 

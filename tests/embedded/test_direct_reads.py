@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 import kvstore
-from kvstore.client.sync.plain_calls import NOT_BEGUN
 from kvstore.client.values import codecs
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, EmptyKey, UnknownKeyspace
 from kvstore.core.ids import PartitionId
@@ -30,20 +29,13 @@ def db(tmp_path: Path) -> Iterator[Database]:
 def requests(db: Database, monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Everything that the application's thread gives to the event loop from now on."""
     made: list[object] = []
-    run, run_plain = db._thread.run_direct, db._thread.run_plain
+    run = db._thread.run_direct
 
     def counted(work: Any) -> Any:
         made.append(work)
         return run(work)
 
-    def counted_plain(*call: Any) -> Any:
-        made.append(call)
-        if (result := run_plain(*call)) is NOT_BEGUN:
-            made.pop()
-        return result
-
     monkeypatch.setattr(db._thread, "run_direct", counted)
-    monkeypatch.setattr(db._thread, "run_plain", counted_plain)
     return made
 
 

@@ -1,9 +1,8 @@
 """Direct calls: the calling thread of a synchronous client sends a request itself, and waits for the reply.
 
 Passing a call to the event loop's thread and back costs more than the call. So methods that make one request at a time
-begin on the calling thread. They build the usual batch, and `attempt` blocks on the node's `DirectChannel`. It handles
-only a plain answer, after which the method's coroutine returns without ever having been suspended. A put or get without
-options needs no coroutine until then (`sync/plain_calls.py`).
+begin on the calling thread. They build the usual batch, and `call` blocks on the node's `DirectChannel`. It handles
+only a plain answer, after which the method's coroutine returns without ever having been suspended.
 
 In every other case the coroutine *moves*: it suspends itself (`move_to_loop`), and the event loop continues it as a
 task. The dispatcher then has the same batch, with its operation id and deadline, as if it had sent the first attempt.
@@ -22,10 +21,10 @@ on the calling thread follows these rules, and moves first if it cannot:
 - It may change its own session or transaction, which no other thread uses then (`sync/exclusive_runner.py`).
 """
 
-from asyncio import Future, sleep
-from collections.abc import Callable, Coroutine
+from asyncio import sleep
+from collections.abc import Coroutine
 from threading import get_ident
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.connection_pool import ConnectionPool
@@ -41,13 +40,6 @@ from kvstore.wire.short_calls import ShortCall, ShortRead, ShortReply, ShortWrit
 
 DIRECT_BYTES_MAX: Final = 16 << 10
 """Larger requests and expected replies go through the loop, which follows their progress on a slow link."""
-
-
-class Unfinished(NamedTuple):
-    """A call that has got no plain answer."""
-
-    rest: Coroutine[Any, Any, Any]
-    """Gives the batch to the dispatcher, and returns its result. It must begin on the calling thread."""
 
 
 class DirectCalls:
@@ -92,21 +84,24 @@ class DirectSender:
     async def call(self, batch: RequestBatch) -> Any:
         """Send a batch with one operation, and return its result. The caller may be on the event loop afterwards."""
         future = batch.create_future(self._loop)
-        unfinished = self.attempt(batch, _settle)
+        unfinished = self._attempt(batch)
         try:
-            return future.result() if unfinished is None else await unfinished.rest
+            return future.result() if unfinished is None else await unfinished
         finally:
             del future, batch  # an error refers to this frame, and the future to the error
 
-    def attempt[B: RequestBatch, T](self, batch: B, result_of: Callable[[B, pb.Reply], T]) -> T | Unfinished:
-        """Make the first attempt of a batch. `result_of` raises NotReady for an answer that needs the dispatcher."""
+    def _attempt(self, batch: RequestBatch) -> Coroutine[Any, Any, Any] | None:
+        """Make the first attempt of a batch, and resolve its future if the answer is plain.
+
+        Otherwise return a coroutine that gives the batch to the dispatcher. It must begin on the calling thread.
+        """
         now = self._clock()
         route = batch.route
         is_suitable = batch.size <= DIRECT_BYTES_MAX and now + WAIT_S <= batch.deadline and route.is_valid
         connection = self._pool.find_open(batch) if is_suitable else None
         channel = connection.direct_channel if connection is not None else None
         if connection is None or channel is None or not channel.is_ready:
-            return Unfinished(self._enqueue(batch, channel))
+            return self._enqueue(batch, channel)
 
         # The short forms have the attributes of the protobuf messages, so the same code fills and reads both.
         request: Any
@@ -119,34 +114,34 @@ class DirectSender:
         try:
             connection.encode_call(batch, call, now)
         except ValueError, OverflowError:  # the dispatcher reports it
-            return Unfinished(self._enqueue(batch, channel))
+            return self._enqueue(batch, channel)
 
         try:
             reply: Any = channel.exchange(request)
         except NotConnected:
-            return Unfinished(self._enqueue(batch, channel))
+            return self._enqueue(batch, channel)
 
         # A new leader changes the cluster map, which only the event loop may do.
         answer: Any = reply if type(reply) is ShortReply else _answer_in(reply)
         if answer is None or (
             batch.proves_leader and answer.receipt.node != self._cluster_map.leader_of(batch.partition_id)
         ):
-            return Unfinished(self._pass_to_loop(batch, connection, channel, reply))
+            return self._pass_to_loop(batch, connection, channel, reply)
         try:
-            result = result_of(batch, answer)
+            _settle(batch, answer)
         except MalformedFrame, NotReady:
-            return Unfinished(self._pass_to_loop(batch, connection, channel, reply))
+            return self._pass_to_loop(batch, connection, channel, reply)
 
         if not route.is_causal and (timestamp := answer.receipt.stamp) > self._seen_timestamps.on_calling_thread:
             self._seen_timestamps.on_calling_thread = timestamp
         connection.on_message(reply)
         connection.on_answered(batch, answer)
         self._budget.deposit()
-        return result
+        return None
 
     async def _enqueue(self, batch: RequestBatch, missed: DirectChannel | None) -> Any:
         """Let the dispatcher make the first attempt, and return the result."""
-        future = self._future_of(batch)
+        future = batch.futures[0]
         await self._calls.move_to_loop()
         if missed is not None:
             missed.on_missed()
@@ -166,7 +161,7 @@ class DirectSender:
         reply: pb.SessionReply | ShortReply | None,
     ) -> Any:
         """Pass a request that was sent to the dispatcher, with its reply if that has arrived. Return the result."""
-        future = self._future_of(batch)
+        future = batch.futures[0]
         message = reply.as_protobuf() if isinstance(reply, ShortReply) else reply
         try:
             await self._calls.move_to_loop()
@@ -178,9 +173,6 @@ class DirectSender:
             return await future
         finally:
             del future, batch  # as in `call`
-
-    def _future_of(self, batch: RequestBatch) -> Future[Any]:
-        return batch.futures[0] if batch.futures else batch.create_future(self._loop)
 
 
 def _answer_in(reply: pb.SessionReply | None) -> pb.Reply | None:

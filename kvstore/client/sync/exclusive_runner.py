@@ -11,7 +11,6 @@ from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.api.session import AsyncSession
 from kvstore.client.basics.green_threads import green_library
 from kvstore.client.sync.loop_thread import Handle, LoopThread, Runner
-from kvstore.client.sync.plain_calls import NOT_BEGUN
 from kvstore.client.transactions.attempt import Attempt
 from kvstore.core.errors import KvError
 
@@ -76,9 +75,6 @@ class ExclusiveRunner:
             raise
         finally:
             self._busy_process = 0
-
-    def run_plain(self, *call: Any) -> Any:
-        return NOT_BEGUN  # only `run_direct` keeps other threads away from the object
 
     def _leave_thread[T](self, work: Coroutine[Any, Any, T], context: Context | None) -> T:
         """Continue the owner's call on the loop. It may take long there, so other threads must not wait for it."""

@@ -14,8 +14,6 @@ from threading import Lock, Thread, current_thread, get_ident
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 from weakref import WeakSet, finalize
 
-from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.arguments.keys import Key
 from kvstore.client.basics.deadlines import Duration
 from kvstore.client.basics.green_threads import (
     GreenLoopThread,
@@ -24,11 +22,9 @@ from kvstore.client.basics.green_threads import (
     green_library,
     has_green_sockets,
 )
-from kvstore.client.rpc.direct_calls import Unfinished
 from kvstore.client.rpc.forks import never_finalize, register_fork_aware
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.write_requests import NO_NUMBER
-from kvstore.client.sync.plain_calls import NOT_BEGUN, PlainCall
 from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown
 from kvstore.system.processes import call_in_forked_child
 
@@ -53,10 +49,6 @@ class Runner(Protocol):
 
     def run_direct[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Like `run`, for a coroutine that may begin on the calling thread (`rpc/direct_calls.py`)."""
-        ...
-
-    def run_plain(self, call: PlainCall, view: KeyspaceView[Any], key: Key, argument: Any) -> Any:
-        """Return the result of a function of `plain_calls.py`, or `NOT_BEGUN` if it cannot run on this thread now."""
         ...
 
     def post(self, work: Callable[[], None]) -> None:
@@ -238,7 +230,7 @@ class LoopThread:
         """`last` closes the client. It must not refer to this object, which would then never be collected."""
         self._runtime = runtime
         self._single_calls: dict[object, None] = {}
-        """One entry for each thread that is in `run_direct` or `run_plain`."""
+        """One entry for each thread that is in `run_direct`."""
         self._last = last
         self._lock = Lock()
         self._running: _RunningLoop | None = None
@@ -277,31 +269,6 @@ class LoopThread:
             if is_alone:
                 self._runtime.operation_ids.direct_first = NO_NUMBER
             del calls[work]
-
-    def run_plain(self, call: PlainCall, view: KeyspaceView[Any], key: Key, argument: Any) -> Any:
-        """See `Runner`. The conditions are those of `run_direct`."""
-        running = self._running
-        if running is None or self._stopped or not running.has_direct_calls or running.get_ident() == running.thread_id:
-            return NOT_BEGUN
-        calls = self._single_calls
-        runtime = self._runtime
-        token = object()
-        is_alone = False
-        try:
-            calls[token] = None
-            is_alone = len(calls) == 1
-            if not is_alone:
-                return NOT_BEGUN
-            runtime.direct_calls.thread = get_ident()
-            result = call(view, key, argument)
-            return self._begin_here(result.rest, self.run) if type(result) is Unfinished else result
-        except KvError as error:
-            raise _error_for_caller(error) from error.__cause__
-        finally:  # it calls no function, so no signal handler runs in it
-            if is_alone:
-                runtime.direct_calls.thread = 0
-                runtime.operation_ids.direct_first = NO_NUMBER
-            del calls[token]
 
     def _begin_here[T](self, work: Coroutine[Any, Any, T], run_on_loop: RunOnLoop[T]) -> T:
         """Run a coroutine until it returns. If it suspends itself instead, the loop continues it."""
