@@ -52,7 +52,7 @@ class TableLock:
     def release(self) -> None:
         """Give up the lock, or the place in its queue, without waiting for the response."""
         if self._route.is_valid:  # not in a closed client
-            operation = OperationId(self._lock.client, self._lock.sequence)
+            operation = OperationId(self._runtime.operation_ids.client, self._lock.sequence)
             release_locks(self._runtime, self._route, self._partition_id, operation)
 
 
