@@ -11,7 +11,7 @@ from kvstore.client.foundation.partition_watch import PartitionWatch
 from kvstore.data_model.change_feed import Source
 from kvstore.layers.groups.group_watch import AsyncGroupWatch
 from kvstore.node.feeds import group_holds
-from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.group import shared_group
 
 
 async def _hold_nothing(*_: object) -> None:
@@ -57,7 +57,7 @@ RULES = (
     Rule(
         "groups-hold-expirations",
         "A keyspace keeps the expired values that a consumer group has not been told of.",
-        replace_with(SharedGroup, "_expirations_held_from", lambda self, partition: None),
+        replace_with(shared_group, "expirations_held_from", lambda group, partition: None),
     ),
     Rule(
         "new-groups-hold-at-once",

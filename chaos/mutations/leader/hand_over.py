@@ -11,6 +11,7 @@ from kvstore.core.ids import PartitionId
 from kvstore.data_model.log_entries import AdoptPartition, Seal
 from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.group.partition_rows import PartitionRowWriter
 from kvstore.node.leader.group.shared_changes import SharedPartitionChanges
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving import partition
@@ -21,7 +22,6 @@ from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.old_data.level1.group import SinglePartitionGroup
 from kvstore.node.old_data.level1.sealed_rows import Level1SealedRows
-from kvstore.node.step.output import StepOutput
 from kvstore.partitioning.hand_over import MetadataView
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
@@ -56,11 +56,12 @@ def _without_offset(open_state: Callable[..., PartitionState]) -> Callable[..., 
 
 
 def _only_after_a_flush(remove: Callable[..., None]) -> Callable[..., None]:
-    opened_at: dict[SharedState, int] = {}
+    opened_at: dict[CarriedPartitions, int] = {}
 
-    def broken(self: SharedGroup, out: StepOutput, state: SharedState) -> None:
-        if opened_at.setdefault(state, state.flushed.index) < state.flushed.index:
-            remove(self, out, state)
+    def broken(self: PartitionRowWriter, batch: DiskBatch, partitions: CarriedPartitions) -> None:
+        flushed = partitions.flushed.applied.index
+        if opened_at.setdefault(partitions, flushed) < flushed:
+            remove(self, batch, partitions)
 
     return broken
 
@@ -128,7 +129,7 @@ RULES = (
     Rule(
         "dropped-partitions-are-removed",
         "A replica removes a partition whose drop was flushed before a crash, although its group stays idle.",
-        wrap_with(SharedGroup, "_remove_dropped_partitions", _only_after_a_flush),
+        wrap_with(PartitionRowWriter, "remove_dropped", _only_after_a_flush),
     ),
     Rule(
         "archives-are-whole",

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from kvstore.core.ids import NEVER, Index, Millis, PartitionId
 from kvstore.node.leader.group.archiving import archive_next_slice
-from kvstore.node.leader.group.divisions import has_open_transactions
+from kvstore.node.leader.group.divisions import has_open_transactions, undivided_state
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.replicas.registry import Replicas
@@ -117,7 +117,7 @@ class LeaderParents:
 
     def _forget_divided(self) -> None:
         for group in self._groups():
-            for parent in group.pop_divided():
+            for parent in group.row_writer.pop_divided():
                 self._forget(parent)
 
     def remove_ended(self, rows: DiskBatch) -> None:
@@ -141,7 +141,7 @@ class LeaderParents:
             return True
 
         # The switch has happened, so the log needs the copy for the division.
-        if (former := group.due_divisions.get(parent)) is not None:
+        if (former := group.changes.divisions.undivided.get(parent)) is not None:
             return len(former.children) != len(record.division.children)  # an older disk has it from another split
         return has_ended(record.position.split, self._replicas.metadata) and not self._may_be_divided(group, parent)
 
@@ -155,7 +155,7 @@ class LeaderParents:
         states = self._replicas.snapshots.states
         for number, partition in enumerate(keyspace.partitions):
             group = self._replicas.by_id(partition.shared_group)
-            if not isinstance(group, SharedGroup) or (state := group.undivided_state(partition.id)) is None:
+            if not isinstance(group, SharedGroup) or (state := undivided_state(group, partition.id)) is None:
                 continue
 
             copy = self.copies.get(partition.id)
@@ -174,10 +174,10 @@ class LeaderParents:
         """Yield the parents that this node leads, and cannot divide after their switch because it lacks their copy."""
         states = self._replicas.snapshots.states
         for group in self._groups():
-            for parent, former in group.due_divisions.items():
-                if (state := group.undivided_state(parent)) is None:
+            for parent, former in group.changes.divisions.undivided.items():
+                if (state := undivided_state(group, parent)) is None:
                     continue
-                if group.can_divide(former):
+                if group.changes.divisions.has_copies(former):
                     self._wake_leader(group)
                     continue
 

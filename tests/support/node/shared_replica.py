@@ -45,9 +45,8 @@ class Replica:
     def apply(self, entry: Entry) -> list[object]:
         answers = self.state.apply(entry)
         batch = DiskBatch()
-        for partition, row in self.state.partitions.changed_rows.items():
+        for partition, row in self.state.partitions.pop_unstored().rows.items():
             put_partition(batch, partition, row)
-        self.state.partitions.changed_rows.clear()
         self.engine.commit(batch)
         return [None if batch is None else [whole(one) for one in batch] for batch in answers]
 

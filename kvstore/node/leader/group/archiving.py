@@ -146,6 +146,19 @@ class FeedStarts:
         return self._timestamp
 
 
+def expirations_held_from(group: PartitionGroup, partition: PartitionId) -> int | None:
+    """Return the time from which on a consumer group needs the expirations of a partition; None if none does."""
+    place = group.changes.metadata.keyspaces.place_of(partition)
+    if place is None:  # after a start, a snapshot or a split, the metadata may follow a moment later
+        return 0
+    hold = place.keyspace.feed_hold
+    if hold is None or not hold.has_expirations:
+        return None
+
+    # A group that is behind the start of the feed has a gap anyway. So `feed_bytes_max` bounds these rows, too.
+    return max(hold.from_ms, group.archive.cut_upto_ms(partition))
+
+
 def archived_writes_after(group: PartitionGroup, partition: PartitionId, position: int) -> Iterator[LoggedWrites]:
     """Yield the writes of a partition between a position and the start of the log. Raises FeedCompacted or NotReady."""
     offset = group.offset_of(partition)

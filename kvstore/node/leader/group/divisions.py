@@ -137,6 +137,14 @@ class Divisions:
                 yield SealPartition(partition.id, metadata.split_seal)
 
 
+def undivided_state(group: "SharedGroup", parent: PartitionId) -> PartitionState | None:
+    """Return the state of a parent; None if this replica lacks it, or its log is beyond the split."""
+    if group.state is None or not group.is_healthy or group.data_of(parent) is None or group.rows[parent].dropped_at:
+        return None
+    state = group.state.partition(parent)
+    return None if state is None or group.state.partitions.is_divided(parent, state.seal) else state
+
+
 def has_open_transactions(parent: PartitionState) -> bool:
     """Return whether a parent has prepared or decided a two-phase commit, which could not end behind its seal."""
     return bool(parent.open)

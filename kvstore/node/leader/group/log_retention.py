@@ -20,12 +20,14 @@ from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, KeyspaceId, PartitionId
-from kvstore.node.leader.group.archiving import next_slice
+from kvstore.node.leader.group.archiving import BYTES_AT_ONCE, ENTRIES_AT_ONCE, next_slice
 from kvstore.node.leader.group.log_usage import LOG_FACTOR_MAX, LogUsage
 from kvstore.node.raft.log_compaction import LogCompaction, LogLimits
 from kvstore.node.step.output import StepOutput
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.storage.engine import DiskBatch
+from kvstore.storage.keys import log_key, log_range
+from kvstore.storage.prefetch import Prefetcher, Span
 from kvstore.storage.replica_metadata import NO_DATA
 
 if TYPE_CHECKING:
@@ -42,8 +44,9 @@ class SharedLogCompaction(LogCompaction):
 
     _group: "SharedGroup"
 
-    def __init__(self, group: "SharedGroup", limits: LogLimits) -> None:
+    def __init__(self, group: "SharedGroup", limits: LogLimits, prefetcher: Prefetcher) -> None:
         super().__init__(group, limits)
+        self._prefetcher = prefetcher
         self._rows = group.rows
         """The group's record of each partition. One whose storage id is NO_DATA has no keys on this disk."""
         self._usage = LogUsage(limits, group.raft.log_start.index)
@@ -105,13 +108,12 @@ class SharedLogCompaction(LogCompaction):
         self.cut_wanted = Index(0)
         if state is None or cut <= start:
             return
-        if self._retained and not (whole or self._group.are_oldest_entries_loaded()):
+        if self._retained and not (whole or self._are_oldest_entries_loaded()):
             self.cut_wanted = cut
             return
 
         if state.logged:
-            self._usage.add(state.applied.index, state.logged)
-            state.logged.clear()
+            self._usage.add(state.applied.index, state.pop_logged())
 
         # `unarchived` are the partitions whose writes before the cut go to no archive.
         if whole:
@@ -141,9 +143,16 @@ class SharedLogCompaction(LogCompaction):
             self._group.archive.discard(out.batch, partition, unless_upto=cut_position)
         super().cut(out, cut)
 
+    def _are_oldest_entries_loaded(self) -> bool:
+        """Return whether the entries that one step may archive are in memory. If not, they are being loaded."""
+        group = self._group
+        first = log_key(group.id, Index(self._raft.log_start.index + 1))
+        entries = Span(first, log_range(group.id)[1], ENTRIES_AT_ONCE, BYTES_AT_ONCE)
+        return self._prefetcher.is_loaded(group, [entries], is_background=False)
+
     def _find_keyspace(self, keyspace: int) -> Keyspace | None:
         """Return a keyspace as this node's copy of the cluster's metadata has it; None if it is unknown there."""
-        return self._group.keyspaces.by_id(KeyspaceId(keyspace))
+        return self._group.changes.metadata.keyspaces.by_id(KeyspaceId(keyspace))
 
     def _has_retention(self, keyspace: int) -> bool:
         """Return whether the feed of a keyspace is kept, or may be so without this node's knowledge."""

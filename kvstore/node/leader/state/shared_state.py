@@ -92,7 +92,7 @@ class SharedState:
         self.log_time = wall_of(Timestamp(self.timestamp))
 
         self.logged: defaultdict[int, LoggedSize] = defaultdict(LoggedSize)
-        """Subentries and bytes that were applied for each keyspace, since the caller last cleared this."""
+        """Subentries and bytes that were applied for each keyspace, since the last call of `pop_logged`."""
         self.damage: Corruption | None = None
         """Why the state of a partition could not be opened. The caller has to handle it at the end of the step."""
         self.dirty_rows = 0
@@ -109,6 +109,19 @@ class SharedState:
                 self._redo_until = max(self._redo_until, partitions.open_if_unfinished(partition))
             except Corruption as error:
                 self.damage = error
+
+    def pop_damage(self) -> Corruption:
+        """Return `damage`, which must be set, and forget it."""
+        error = self.damage
+        assert error is not None, "the caller has checked that there is damage"
+        self.damage = None
+        return error
+
+    def pop_logged(self) -> dict[int, LoggedSize]:
+        """Return what each keyspace has added to the log since the last call."""
+        logged = self.logged
+        self.logged = defaultdict(LoggedSize)
+        return logged
 
     # ── partitions ────────────────────────────────────────────────────────────────────────────────────────────────────
 
