@@ -5,7 +5,7 @@ import pytest
 from kvstore.core.ids import NodeId
 from kvstore.crdt.state import decode
 from kvstore.crdt.updates import Type, Update, Verb
-from kvstore.replication.events import RowDamaged
+from kvstore.replication.events import RowDamaged, TimePassed
 from kvstore.replication.multileader.conflict_policies import CRDT, SIBLINGS
 from kvstore.replication.multileader.effects import Refused
 from kvstore.replication.multileader.messages import Commits
@@ -26,56 +26,53 @@ def read(cluster, name, key):
     return None if isinstance(cluster.answers[request_id], Refused) else cluster.found(request_id).values
 
 
-def lose_change_sets(cluster, monkeypatch):
-    """Cut off n2, and lose the change sets that n3 sends."""
-    cluster.check = lambda name: None  # it compares the rows with the vector
-    cluster.cut_off_pair(N2, N3)
-    cluster.cut_off_pair(N1, N2)
-    deliver = cluster.deliver
+def repair_from_n3(cluster, name):
+    """Damage `k`, and connect to n3 only until its record has come. The change sets sent meanwhile are lost."""
+    cluster.heal_between(name, N3)
+    damage(cluster, name)
+    cluster.now += cluster.settings.retry_ms
+    cluster.handle_event(name, TimePassed())
 
-    def without_change_sets():
-        sender, _, message = cluster.in_flight[0]
-        if sender == N3 and isinstance(message, Commits):
-            del cluster.in_flight[0]
-        else:
-            deliver()
+    while b"k" in cluster.tables[name].damaged:
+        cluster.in_flight = [each for each in cluster.in_flight if not isinstance(each[2], Commits)]
+        cluster.deliver()
+    cluster.cut_off_pair(name, N3)
+    cluster.settle()
 
-    monkeypatch.setattr(cluster, "deliver", without_change_sets)
+    assert cluster.tables[name].record(b"k") == cluster.tables[N3].record(b"k")
+    assert read(cluster, name, b"k") is None
 
 
-def leave_only_records_ahead(cluster, monkeypatch):
+def leave_only_records_ahead(cluster):
     """Repair n2 from n3 as well, and then wipe n3."""
-    cluster.heal_between(N2, N3)
-    damage(cluster, N2)
-    cluster.run(1_500)
-    assert cluster.tables[N2].known(b"k") == cluster.tables[N3].known(b"k")
+    repair_from_n3(cluster, N2)
     cluster.wipe(N3)
-    monkeypatch.undo()
     cluster.start(N3)
     cluster.heal()
     cluster.run(30_000)
 
 
 @pytest.fixture
-def cluster(monkeypatch):
-    """Leader n1 has the record of `k` from n3, whose change sets are lost until the patches are undone."""
+def cluster():
+    """No leader reaches another. Leader n1 has the record of `k` from n3, without the writes that it depends on."""
     cluster = MultileaderCluster(3, 1)
     cluster.write(N3, b"k", b"old")
     cluster.run(500)
-    lose_change_sets(cluster, monkeypatch)
+
+    cluster.cut_off(N1)
+    cluster.cut_off(N2)
     cluster.write(N3, b"cause", b"1")
     cluster.write(N3, b"k", b"effect", dict(cluster.replicas[N3].state.vector))
     cluster.settle()
-    damage(cluster, N1)
-    cluster.run(1_500)
-    assert cluster.tables[N1].known(b"k").values == [b"effect"] and read(cluster, N1, b"k") is None
+
+    repair_from_n3(cluster, N1)
+    assert cluster.tables[N1].known(b"k").values == [b"effect"]
     return cluster
 
 
 @pytest.mark.parametrize("loses_disk", [False, True])
 @pytest.mark.detects("records-ahead-are-not-copied")
-def test_another_leader_does_not_serve_it_before_its_causes(cluster, monkeypatch, loses_disk):
-    cluster.cut_off_pair(N1, N3)
+def test_another_leader_does_not_serve_it_before_its_causes(cluster, loses_disk):
     cluster.heal_between(N1, N2)
     if loses_disk:
         cluster.wipe(N2)
@@ -84,23 +81,22 @@ def test_another_leader_does_not_serve_it_before_its_causes(cluster, monkeypatch
         damage(cluster, N2)
     cluster.run(5_000)
     assert read(cluster, N2, b"k") is None
-    monkeypatch.undo()
+
     cluster.heal()
     cluster.run(5_000)
     assert [read(cluster, name, b"k") for name in (N1, N2, N3)] == [[b"effect"]] * 3
 
 
-def test_it_is_repaired_again_if_its_causes_are_lost(cluster, monkeypatch):
+def test_it_is_repaired_again_if_its_causes_are_lost(cluster):
     cluster.wipe(N3)
-    monkeypatch.undo()
     cluster.start(N3)
     cluster.heal()
     cluster.run(10_000)
     assert [read(cluster, name, b"k") for name in (N1, N2, N3)] == [[b"old"]] * 3
 
 
-def test_the_key_is_lost_if_only_such_records_are_left(cluster, monkeypatch):
-    leave_only_records_ahead(cluster, monkeypatch)
+def test_the_key_is_lost_if_only_such_records_are_left(cluster):
+    leave_only_records_ahead(cluster)
     assert cluster.replicas[N1].state.row_repair.is_lost(cluster.replicas[N1].state, b"k")
     cluster.write(N1, b"k", None)
     cluster.run(5_000)
@@ -108,7 +104,7 @@ def test_the_key_is_lost_if_only_such_records_are_left(cluster, monkeypatch):
 
 
 @pytest.mark.parametrize("policy", [SIBLINGS, CRDT])
-def test_the_applied_writes_of_such_records_are_kept(policy, monkeypatch):
+def test_the_applied_writes_of_such_records_are_kept(policy):
     cluster = MultileaderCluster(3, 1, policy=policy)
 
     def add(name, element):
@@ -119,11 +115,11 @@ def test_the_applied_writes_of_such_records_are_kept(policy, monkeypatch):
         cluster.run(500)
 
     add(N1, b"applied")
-    lose_change_sets(cluster, monkeypatch)
+    cluster.cut_off(N1)
+    cluster.cut_off(N2)
     add(N3, b"ahead")
-    damage(cluster, N1)
-    cluster.run(1_500)
-    leave_only_records_ahead(cluster, monkeypatch)
+    repair_from_n3(cluster, N1)
+    leave_only_records_ahead(cluster)
     for name in (N1, N2, N3):
         [value] = read(cluster, name, b"k")
         assert (set(decode(value).fields[Type.SET]) if policy is CRDT else {value}) == {b"applied"}

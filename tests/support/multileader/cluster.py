@@ -314,9 +314,12 @@ class MultileaderCluster:
             self.writes[write.dot] = write
 
     def check(self, name: NodeId) -> None:
-        """Check that no write is applied without its causes, and that the records result from the applied writes."""
+        """Check that no write is applied without its causes, and that the records result from the applied writes.
+
+        A row under repair is not served, and may be ahead of the vector. It is checked from the step that serves it.
+        """
         replica, table = self.replicas[name], self.tables[name]
-        if replica.state.is_recovering or table.damaged or len(replica.state.row_repair):
+        if replica.state.is_recovering:
             return
         seen = self.seen(name)
         missed = ~seen & sum(write.bit for write in self.writes.values() if self.concerns(name, write.key))
@@ -326,6 +329,8 @@ class MultileaderCluster:
                 assert not write.causes & missed, f"{name} has applied {write.dot} on {write.key!r} without its causes"
                 applied.setdefault(write.key, []).append(write.change)
         for key, changes in applied.items():
+            if key in table.damaged or key in replica.state.row_repair.unserved:
+                continue
             shown, expected = table.known(key), merge_changes(changes, self.settings.policy)
             left = tuple(each for each in expected.siblings if each in shown.siblings or each.value is not None)
             assert shown.siblings == left, f"{name} shows {shown} at {key!r}, not {expected}"
