@@ -4,6 +4,7 @@ from kvstore.clocks.causality import Dot, after_write, write_order
 from kvstore.replication.leaderless import writes as leaderless_writes
 from kvstore.replication.multileader import writes as multileader_writes
 from kvstore.replication.multileader.change_sets import Change
+from kvstore.replication.multileader.record_changes import apply_own_write
 
 SURPLUS = 8
 """A write that leaves more siblings than this folds the older half."""
@@ -30,7 +31,7 @@ def fold_as_release_1_0(monkeypatch):
             written, dot = Dot(state.actor, state.counter), Dot(state.actor, state.counter + 1)
             if fold := fold_of(state.settings.merger, known.siblings, written, dot, now.wall):
                 change = Change(key, *fold)
-                state.step_log.write(state, change, state.settings.policy.after(known, change))
+                apply_own_write(state, change, state.settings.policy.after(known, change))
         return rulings
 
     def resolve_and_fold(state, request, proposal, sibling, wall):

@@ -30,9 +30,9 @@ from kvstore.replication.multileader import (
     kept_log,
     log_retention,
     plain_puts,
+    record_changes,
     row_repair,
     state_source,
-    step_log,
     tombstone_gc,
     writes,
 )
@@ -45,6 +45,7 @@ from kvstore.replication.multileader.local_reads import LocalReads
 from kvstore.replication.multileader.log import Log
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Applied, Commits
+from kvstore.replication.multileader.record_changes import apply_change_set
 from kvstore.replication.multileader.recovery import Recovery
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.row_repair import RowRepair
@@ -79,7 +80,7 @@ def _apply_twice(original: Callable[..., None]) -> Callable[..., None]:
         for data in message.change_sets:
             change_set = decode_change_set(data)
             if state.vector.get(change_set.origin, 0) == change_set.last:
-                state.step_log.apply(state, change_set, data, self._recovery.goal)
+                apply_change_set(state, change_set, data, self._recovery.goal)
         original(self, state, now, sender, message, out)
 
     return broken
@@ -129,8 +130,8 @@ def _drop_missing_keys(init: Callable[..., None]) -> Callable[..., None]:
 
 
 def _send_before_fsync(end_step: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: StepLog, replica: ReplicaState, out: Effects) -> None:
-        end_step(self, replica, out)
+    def broken(self: StepLog, replica: ReplicaState, wall_ms: int, out: Effects) -> None:
+        end_step(self, replica, wall_ms, out)
         persisted = replica.persisted
         replica.persisted = replica.log.last
         for link in replica.links.values():
@@ -291,12 +292,12 @@ RULES = (
     _multileader_rule(
         "rows-ahead-cover-earlier-writes",
         "In a merge, a row that is ahead of its leader's vector replaces the earlier writes of its actors.",
-        replace_with(step_log, "merged_ahead", lambda policy, *sides: policy.merged(*sides)),
+        replace_with(record_changes, "merged_ahead", lambda policy, *sides: policy.merged(*sides)),
     ),
     _multileader_rule(
         "rollback-restores-replaced-values",
         "A leader that rolls back lost writes gets back the values that they had replaced.",
-        replace_with(step_log, "rolled_back", conflict_policies.merged_ahead),
+        replace_with(record_changes, "rolled_back", conflict_policies.merged_ahead),
     ),
     _multileader_rule(
         "no-transfer-for-incomplete-leaders",

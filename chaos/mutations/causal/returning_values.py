@@ -22,6 +22,7 @@ from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.corrections import Corrections
 from kvstore.replication.multileader.effects import WriteRequested
 from kvstore.replication.multileader.horizon import Horizon as MultileaderHorizon
+from kvstore.replication.multileader.record_changes import apply_own_write
 from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.write_rules import Proposal, Ruling
 from kvstore.storage.engine import DiskBatch
@@ -71,7 +72,7 @@ def _store_merged_value(original: Callable[..., list[Ruling]]) -> Callable[..., 
         merger = state.settings.merger if len(known.siblings) > 2 else None
         if merger and (fold := merger.build_fold(known.siblings, _keep_actor(state), now.wall)):
             change = Change(key, fold, known.context)
-            state.step_log.write(state, change, state.settings.policy.after(known, change))
+            apply_own_write(state, change, state.settings.policy.after(known, change))
         return rulings
 
     return broken

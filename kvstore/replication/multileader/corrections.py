@@ -29,6 +29,7 @@ from kvstore.crdt.state import merge_states
 from kvstore.replication.attempts import remembered_timestamp
 from kvstore.replication.multileader.change_sets import Change, is_correction
 from kvstore.replication.multileader.conflict_policies import CRDT, SIBLINGS
+from kvstore.replication.multileader.record_changes import apply_own_write
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.state import ReplicaState
@@ -125,7 +126,7 @@ def _correct_fold(state: "ReplicaState", merger: Merger, change: Change, known: 
     """
     key = change.key
     fold = change.sibling
-    wall = Millis(state.step_log.wall_ms)
+    wall = state.step_log.wall_ms
     shown = (each for each in without_overwritten(known.siblings) if each.value is not None)
     left = [each for each in shown if not each.client or each not in after.siblings]
 
@@ -137,7 +138,7 @@ def _correct_fold(state: "ReplicaState", merger: Merger, change: Change, known: 
         actor, counter = _next_dot(state)
         parts = () if state.is_offline_leader else own.parts  # it does not know the format level of its cluster
         correction = Change(key, replace(own, actor=actor, counter=counter, sequence=fold.sequence + 1, parts=parts))
-        state.step_log.write(state, correction, SIBLINGS.after(after, correction))
+        apply_own_write(state, correction, SIBLINGS.after(after, correction))
     for each in (fold, *(each for each in left if each in after.siblings)):
         _write(state, key, None, each.dot)
 
@@ -147,7 +148,7 @@ def _write(state: "ReplicaState", key: bytes, value: bytes | None, removed: Dot 
     timestamp = state.clock.reserve(Millis(0), 1)  # later than all that it depends on, whatever the wall clock shows
     sibling = Sibling(*_next_dot(state), timestamp, value, sequence=1)
     change = Change(key, sibling, {} if removed is None else with_single_write({}, removed))
-    state.step_log.write(state, change, state.settings.policy.after(state.table.known(key), change))
+    apply_own_write(state, change, state.settings.policy.after(state.table.known(key), change))
 
 
 def _next_dot(state: "ReplicaState") -> Dot:

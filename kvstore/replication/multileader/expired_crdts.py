@@ -20,6 +20,7 @@ from kvstore.replication.crdt import causal_records
 from kvstore.replication.crdt.causal_writes import without_expired
 from kvstore.replication.crdt.expiry import Deadlines
 from kvstore.replication.multileader.change_sets import Change
+from kvstore.replication.multileader.record_changes import apply_own_write
 from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.multileader.vector_rounds import INTERVAL_MS_MIN
 from kvstore.replication.table_scans import Tombstones
@@ -58,7 +59,7 @@ def delete_some(state: ReplicaState, now: Instant, due: Tombstones, until: Milli
             due.retry_at([key], Millis(now.wall + INTERVAL_MS_MIN))
         else:
             change = Change(key, Sibling(*dot, timestamp, removal))
-            state.step_log.write(state, change, state.settings.policy.after(known, change))
+            apply_own_write(state, change, state.settings.policy.after(known, change))
             size += len(removal)
 
 

@@ -4,7 +4,7 @@ It works on parallel lists of keys and values, because an object and a call for 
 
 A put has nearly always seen the only value of its key: the row begins with the context of the put. Then it replaces
 that value, under both policies for plain values, and the new row has one value. This holds at the leader that accepts
-the put, and at all others (`step_log.row_after`).
+the put, and at all others (`record_changes.row_after`).
 """
 
 from kvstore.clocks.causality import (
@@ -105,7 +105,9 @@ def put_all(state: ReplicaState, now: Instant, request: WriteRequested) -> tuple
                 most_siblings = max(most_siblings, siblings)
             latest[change.key] = rows[nth]
 
-    state.step_log.write_all(state, changes, rows)
+    for key, row in zip(keys, rows, strict=True):
+        table.put(key, row)
+    state.add_own_writes(changes)
     table.remember_all(client, sequence, len(keys), first)
     return TimestampRun(first, len(keys), client_contexts), most_siblings
 

@@ -26,7 +26,7 @@ from kvstore.core.ranges import is_within
 from kvstore.replication.multileader.conflict_policies import CRDT, applied_part, encode_record
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.messages import FetchState, StateFetched
-from kvstore.replication.multileader.step_log import observe_writes
+from kvstore.replication.multileader.record_changes import observe_writes, replace_record
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.state import ReplicaState
@@ -193,7 +193,7 @@ class RowRepair:
 
     def restore(self, state: "ReplicaState", key: bytes, record: bytes, vector: Context) -> None:
         """Replace a damaged row. The key is served again when `vector` is applied."""
-        state.step_log.replace(state, key, record)
+        replace_record(state, key, record)
         if record:
             versions = decode(record)
             observe_writes(state, versions.siblings)

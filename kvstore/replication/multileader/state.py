@@ -1,7 +1,8 @@
 """The state of a leader: its records, its log, its version vector, and its links to the other leaders.
 
 The parts of the protocol, such as `writes.py` and `inbox.py`, work on this state. It knows none of them. It changes
-through three components: `step_log.py` for records and log, `row_repair.py`, and the links of `log_shipping.py`.
+through `record_changes.py` for records, `step_log.py` for the log, `row_repair.py`, and the links of `log_shipping.py`.
+Only its own methods advance the vector and the counter.
 """
 
 from collections.abc import Callable
@@ -16,7 +17,7 @@ from kvstore.core.errors import Corruption, NotReady, QuorumUnreachable
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.partitioning.keyspaces import ALL_TO_ALL
 from kvstore.replication.multileader.actors import draw_actor
-from kvstore.replication.multileader.change_sets import RecordTable
+from kvstore.replication.multileader.change_sets import Change, ChangeSet, RecordTable
 from kvstore.replication.multileader.corrections import Corrections
 from kvstore.replication.multileader.deferred_change_sets import DeferredChangeSets, WriteLoad
 from kvstore.replication.multileader.effects import Effects
@@ -261,6 +262,22 @@ class ReplicaState:
     def log_index(self) -> Index:
         """The index of the log entry that contains all changes so far, including those of the present step."""
         return Index(self.log.last + bool(self.step_log))
+
+    def add_own_writes(self, changes: list[Change]) -> None:
+        """Count and log the next writes of this leader. The vector lacks them until the end of the step."""
+        self.counter = changes[-1].sibling.counter
+        self.step_log.add_own_writes(changes)
+
+    def advance_to_own_writes(self) -> None:
+        """Add this leader's writes to the vector, because their change set is complete."""
+        self.vector = {**self.vector, self.actor: self.counter}
+
+    def add_change_set(self, change_set: ChangeSet, data: bytes, changed_keys: list[bytes]) -> None:
+        """Add another leader's change set to the vector and the log, because the table has its writes now."""
+        self.vector = {**self.vector, change_set.origin: change_set.last}
+        if self.row_repair.unserved:
+            self.row_repair.on_changed([change.key for change in change_set.changes], self.vector)
+        self.step_log.add_change_set(change_set, data, changed_keys)
 
     def advance_vector(self, base: Context) -> None:
         """Add `base` to the vector: the records that were merged contain all these writes."""

@@ -27,6 +27,7 @@ from kvstore.replication.multileader.conflict_policies import CRDT, build_versio
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.garbage import Garbage
 from kvstore.replication.multileader.log_shipping import Link
+from kvstore.replication.multileader.record_changes import replace_record
 from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.multileader.vector_rounds import INTERVAL_MS_MIN, VectorRounds
 from kvstore.replication.table_scans import SCAN_INTERVAL_MS, TOMBSTONES_MAX
@@ -91,7 +92,7 @@ class TombstoneCollector:
             self._collect_some(state, now, out)
         self._garbage.expired_values.follow(now, is_blocked=bool(self._waiting))
         for key, versions in self._garbage.expired_values.pop_reduced(now):
-            state.step_log.replace(state, key, encode_record(versions))
+            replace_record(state, key, encode_record(versions))
 
     def _collect_some(self, state: ReplicaState, now: Instant, out: Effects) -> None:
         if not state.clock.is_wall_checked:
@@ -164,7 +165,7 @@ class TombstoneCollector:
 
         after = build_versions(left)
         if after.siblings != siblings:
-            state.step_log.replace(state, key, encode_record(after))
+            replace_record(state, key, encode_record(after))
             self._garbage.on_collected(max(each.timestamp for each in stable))
         if len(stable) < len(gone):
             return False

@@ -8,17 +8,19 @@ import pytest
 from kvstore.core.errors import FeedCompacted
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.node import Node
+from kvstore.replication.multileader import state_transfer
 from kvstore.replication.multileader.state_source import HashTreeBuild
-from kvstore.replication.multileader.step_log import StepLog
 from kvstore.testing import SimCluster
 
 SHORT_LOGS = {"multileader": {"log_bytes_max": 1024}, "storage": {"flush_interval_ms": 200}}
 
 
 def test_partitions_take_turns_to_merge(monkeypatch):
-    merged, steps, step, merge = Counter(), [], Node.step, StepLog.merge
+    merged, steps, step, merge = Counter(), [], Node.step, state_transfer.merge_record
     monkeypatch.setattr(Node, "step", lambda *args: steps.append(0) or step(*args))
-    monkeypatch.setattr(StepLog, "merge", lambda *args, **kw: merged.update([len(steps)]) or merge(*args, **kw))
+    monkeypatch.setattr(
+        state_transfer, "merge_record", lambda *args, **kw: merged.update([len(steps)]) or merge(*args, **kw)
+    )
     with SimCluster(mode="multileader", partitions=4, settings=SHORT_LOGS) as cluster:
         db = cluster.client(near="n1")
         cluster.kill("n3")

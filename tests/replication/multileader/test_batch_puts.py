@@ -53,7 +53,7 @@ def test_by_columns_and_one_by_one_have_the_same_effect(
 ) -> None:
     quick, reported = played(seed, policy)
     monkeypatch.setattr(plain_puts, "are_plain", lambda settings: False)
-    monkeypatch.setattr("kvstore.replication.multileader.step_log.are_plain", lambda settings: False)
+    monkeypatch.setattr("kvstore.replication.multileader.record_changes.are_plain", lambda settings: False)
     slow, replay_events = played(seed, policy)
     for name in quick.names:
         assert quick.tables[name].rows == slow.tables[name].rows
