@@ -132,9 +132,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     def follow_settings(self, place: Place) -> None:
         """Use the keyspace's defaults for requests. The settings of the state machine change only by the log."""
-        self._place = place
         self.keyspace = place.keyspace
-        """Its keyspace, as this node's ring has it."""
         self._default_acks = Acks[place.keyspace.settings.acks.upper()]
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -437,7 +435,7 @@ class LeaderPartition(LeaderPartitionReads):
         raft = raft_group.raft
         position = index and index + raft_group.offset_of(self.id)
         count = replicas or raft.replicas_with(index)
-        number = self._place.number
+        number = self._number
         return Receipt("leader", self.id, number, raft.term, self._me, count, count, position, self._clock.latest)
 
     def on_leadership_lost(self, out: StepOutput) -> None:
