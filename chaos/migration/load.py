@@ -7,8 +7,7 @@ from itertools import count
 from typing import Any, Final
 
 from chaos.migration.records import Ledger, Tally
-from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.client.api.client import AsyncClient
+from kvstore import AsyncClient, AsyncTransaction
 from kvstore.core.errors import KvError
 
 LEADER_KEYSPACES: Final = ("default", "bank")
