@@ -18,7 +18,7 @@ from kvstore.core.errors import ConfigError
 @click.option("--broken", metavar="RULE", help="Break this rule in the current version.")
 @click.option("--trace", is_flag=True, help="Print the steps and faults of the migration.")
 def migration(seeds: list[int], broken: str | None, trace: bool) -> None:
-    """Start simulated nodes from disks of the format levels 1 to 7, inject faults, and check that nothing is lost.
+    """Start simulated nodes from disks of the format levels 1 to 8, inject faults, and check that nothing is lost.
 
     Release 0.9 writes the disks, so this needs the git history of kvstore.
     """

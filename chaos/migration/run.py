@@ -25,7 +25,7 @@ from kvstore.sim.scheduler import Trace
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 
-OLD_LEVELS: Final = range(1, 8)
+OLD_LEVELS: Final = range(1, 9)
 LOST_DISK_SHARE: Final = 0.3
 DOWNTIME_S: Final = 60
 PATIENCE_S: Final = 60

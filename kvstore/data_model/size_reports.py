@@ -25,7 +25,7 @@ class ReplicaSizes(msgspec.Struct, frozen=True):
 
 
 class SizeReport(msgspec.Struct, frozen=True):
-    """A node's answer to a request for sizes. Any other answer, such as that of release 0.9, reads as an empty one."""
+    """A node's answer to a request for sizes. Any other answer reads as an empty one."""
 
     sizes: dict[KeyspaceId, ReplicaSizes] = {}
 

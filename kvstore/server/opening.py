@@ -58,7 +58,7 @@ def _open_files(config: NodeConfig, directory: DataDirectory, opened: ExitStack,
         raise VersionSkew(
             f"{directory.path} is held at format level {level} by hold_level(), and this version of kvstore needs "
             f"level {SERVED_LEVEL}; the folder was not migrated. Keep using the former version, or open it once with "
-            "kvstore.open(path, migrate=True), after which releases before 0.9 cannot open it"
+            "kvstore.open(path, migrate=True), after which releases before 1.0 cannot open it"
         )
 
     return NodeRuntime(config, directory, engine, journal, admit(config.merge.functions))

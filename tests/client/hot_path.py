@@ -22,7 +22,7 @@ VALUE = b"x" * 100
 
 
 def ring(nodes: int, partitions: int) -> ring_pb2.Ring:
-    ring = ring_pb2.Ring(epoch=1, cluster="c", timeline=1, level=8)
+    ring = ring_pb2.Ring(epoch=1, cluster="c", timeline=1, level=9)
     for number in range(nodes):
         ring.nodes.add(id=f"n{number}", client_address=f"h{number}:7401")
     keyspace = ring.keyspaces.add(id=1, name="default", value_bytes_max=1 << 20)

@@ -1,4 +1,4 @@
-"""Clients and nodes refuse a partner from before version 0.9, and name the step that ends the refusal."""
+"""Clients and nodes refuse a partner from before version 1.0, and name the step that ends the refusal."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def cluster():
 
 def test_an_older_client_is_refused_at_once(cluster, monkeypatch):
     with monkeypatch.context() as patch, pytest.raises(errors.VersionSkew, match="upgrade its kvstore package"):
-        patch.setattr(connection, "CLIENT_LEVEL", 3)
+        patch.setattr(connection, "CLIENT_LEVEL", 7)
         began = cluster.now
         cluster.client().put("key", b"value")
     assert cluster.now - began < 1
@@ -27,21 +27,21 @@ def test_an_older_client_is_refused_at_once(cluster, monkeypatch):
 def test_an_older_backup_job_gets_no_rows(cluster, tmp_path, monkeypatch, reader):
     db = cluster.client()
     db.put("key", b"value")
-    monkeypatch.setattr(f"kvstore.client.backup.{reader}.NEWEST_LEVEL", 7)
-    with pytest.raises(errors.VersionSkew, match=r"backup job is older than version 0\.9: upgrade its kvstore package"):
+    monkeypatch.setattr(f"kvstore.client.backup.{reader}.NEWEST_LEVEL", 8)
+    with pytest.raises(errors.VersionSkew, match=r"backup job is older than version 1\.0: upgrade its kvstore package"):
         db.backup(tmp_path)
 
 
 def test_a_client_writes_nothing_to_an_older_cluster_but_can_release_its_level(cluster, monkeypatch):
     encode_nodes = rings._encode_nodes
 
-    def encode_at_level_7(ring):
+    def encode_at_level_8(ring):
         encoded = encode_nodes(ring)
-        encoded.level = 7
+        encoded.level = 8
         return encoded
 
     with monkeypatch.context() as patch:
-        patch.setattr(rings, "_encode_nodes", encode_at_level_7)
+        patch.setattr(rings, "_encode_nodes", encode_at_level_8)
         db = cluster.client()
         for call in (lambda: db.put("key", b"value"), lambda: db.get("key"), lambda: list(db.scan())):
             with pytest.raises(errors.VersionSkew, match="kvstore cluster level release"):

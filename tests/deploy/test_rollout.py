@@ -60,7 +60,7 @@ class FakeService:
         return "its log"
 
 
-LEVELS = {"ancient": 7, "old": format_levels.NEWEST_LEVEL - 1}
+LEVELS = {"ancient": 8, "old": format_levels.NEWEST_LEVEL - 1}
 """The newest format level of each code. The tests pretend that all others read today's."""
 
 
@@ -124,10 +124,10 @@ class World:
 
     def hold_level(self):
         self.is_held = True
-        self.has_hold_end = "old" not in self.codes()
+        self.has_hold_end = True
 
     def has_hold_without_end(self):
-        return self.is_held and (not self.has_hold_end or "old" in self.codes())
+        return self.is_held and not self.has_hold_end
 
     def removed_nodes(self):
         return self.removed
@@ -224,7 +224,7 @@ def test_an_upgrade_can_be_taken_back_until_the_level_rises(world):
     assert not world.starts
 
 
-def test_the_hold_of_an_upgrade_has_an_end_although_the_old_nodes_know_none(world):
+def test_the_hold_of_an_upgrade_has_an_end(world):
     assert "ends by itself after 7 healthy days" in world.apply().text
     assert world.is_held and world.has_hold_end
 
@@ -242,9 +242,9 @@ def test_the_hold_of_an_operator_gets_no_end(world):
 
 
 @pytest.mark.parametrize("options", ["", "--force"])
-@pytest.mark.parametrize(("code", "step"), [("old", "cluster level release"), ("ancient", "Upgrade to 0.9")])
+@pytest.mark.parametrize(("code", "step"), [("old", "cluster level release"), ("ancient", "Upgrade to 1.0")])
 def test_a_rolling_upgrade_that_would_stop_the_cluster_is_refused(world, options, code, step):
-    world.format_level, world.is_held = 7, True
+    world.format_level, world.is_held = 8, True
     for host in HOSTS:
         Path(host, "venv/bin/python").write_text(code)
     before = world.files()

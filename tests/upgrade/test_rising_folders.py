@@ -13,7 +13,7 @@ import pytest
 import kvstore
 from chaos.migration.writer import WRITING_REVISION
 from kvstore.core.errors import Corruption, InvalidRequest, VersionSkew
-from kvstore.core.format_levels import NEWEST_LEVEL
+from kvstore.core.format_levels import NEWEST_LEVEL, SERVED_LEVEL
 from kvstore.local.process import wait_until
 from kvstore.server.storage.data_directory import MANIFEST_FILE
 from tests.support.releases import ReleasedProgram, released_tree
@@ -62,7 +62,7 @@ def test_a_held_folder_keeps_its_way_back_until_its_user_gives_it_up(older, fold
 
     kvstore.open(folder, migrate=True).close()
     with kvstore.open(folder) as db:
-        assert level_of(folder) == 8 and db.get_many(BALANCES) == BALANCES
+        assert level_of(folder) == SERVED_LEVEL and db.get_many(BALANCES) == BALANCES
         assert db.get("later") == b"by the older release"
 
 
@@ -96,3 +96,15 @@ def test_a_hold_with_an_end_is_stored_and_the_last_release_keeps_it(last, tmp_pa
     last.run(f"{opening} assert db.status().nodes[0]['format_level']['held']")
     with kvstore.open(tmp_path) as db:
         assert db.status().nodes[0]["format_level"]["hold_left_ms"] == 3_600_000
+
+
+def test_a_folder_that_is_held_at_level_8_is_migrated_only_on_request(tmp_path):
+    opening = f"with kvstore.open({str(tmp_path)!r}) as db:"
+    with closing(ReleasedProgram(released_tree(WRITING_REVISION))) as release_0_9:
+        release_0_9.run(f"{opening} db.put_many({BALANCES}); db.hold_level()")
+    with pytest.raises(VersionSkew, match=r"held at format level 8.*migrate=True"):
+        kvstore.open(tmp_path)
+    assert level_of(tmp_path) == 8
+
+    with kvstore.open(tmp_path, migrate=True) as db:
+        assert level_of(tmp_path) == SERVED_LEVEL and db.get_many(BALANCES) == BALANCES

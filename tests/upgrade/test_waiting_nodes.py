@@ -15,7 +15,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 import kvstore
 from chaos.migration.writer import WRITING_REVISION
 from chaos.mixed_versions.revisions import checkout, node_command
-from kvstore.local.cluster import ProcessCluster
+from kvstore.local.cluster import NODE_COMMAND, ProcessCluster
 from kvstore.local.process import readiness_problem, wait_until
 from kvstore.local.topology import Topology
 from tests.upgrade.archives import unpack
@@ -56,7 +56,7 @@ def assert_migrated(cluster):
     cluster.wait_ready(seconds=TIMEOUT_S)
     with kvstore.Client(cluster.url, timeout=TIMEOUT_S) as db:
         assert db.get_many(LAST_WRITES) == LAST_WRITES
-    assert wait_until(lambda: "was migrated to format level 8" in cluster.logs("n1", 0), TIMEOUT_S)
+    assert wait_until(lambda: "was migrated to format level 9" in cluster.logs("n1", 0), TIMEOUT_S)
 
 
 def test_every_interface_names_a_lost_member(cluster):
@@ -94,8 +94,8 @@ def test_every_interface_names_a_lost_member(cluster):
         assert b"default" in response.read()
 
 
-def test_a_node_waits_beside_nodes_that_serve_at_the_old_level_until_their_hold_is_released(cluster):
-    step = "The level is held for n2, n3: run `kvstore cluster level release` at a node that serves"
+def test_a_node_waits_beside_nodes_of_0_9_until_they_are_upgraded(cluster):
+    step = "A release before 1.0 runs on n2, n3: start all nodes on this version"
     with checkout(WRITING_REVISION) as tree:
         cluster.start("n1", wait=False)
         for node in ("n2", "n3"):
@@ -105,5 +105,8 @@ def test_a_node_waits_beside_nodes_that_serve_at_the_old_level_until_their_hold_
 
         done = run(cluster.url, "status", "-o", "table")
         assert step in " ".join(done.stdout.split())
-        assert run(cluster.url, "cluster", "level", "release").returncode == 0
+
+        cluster.kill("n2", "n3")
+        for node in ("n2", "n3"):
+            cluster.start(node, wait=False, command=NODE_COMMAND)
         assert_migrated(cluster)

@@ -8,8 +8,8 @@ from kvstore.node.causal.kept_feed import KeptFeed
 from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.feeds.feed_peers import FeedPeers
 from kvstore.node.feeds.feed_recovery import FeedRecovery
-from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.peers.liveness import Liveness
+from kvstore.node.raft.snapshots import receiver
 from kvstore.node.replicas.metadata_presence import MetadataPresence
 from kvstore.storage.feed_archive import NodeArchives
 
@@ -88,8 +88,8 @@ RULES = (
         mode="leaderless",
     ),
     Rule(
-        "snapshots-name-feeds-for-older-nodes",
-        "In a cluster that may have nodes of 0.9, a snapshot names the feeds that its receiver has to fetch.",
-        replace_with(SharedGroup, "feeds_to_name", lambda self, last_included: {}),
+        "feed-names-are-no-rows",
+        "The receiver of a snapshot skips the chunk in which a leader of 1.0 names the feeds.",
+        replace_with(receiver, "FEED_CURSOR", b"no cursor"),
     ),
 )

@@ -6,7 +6,6 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.clocks.encoding import decode_context
-from kvstore.core.format_levels import COPIED_LOSERS, SERVED_LEVEL
 from kvstore.core.ids import Millis, PartitionId
 from kvstore.data_model.change_feed import Sources
 from kvstore.data_model.merged_feeds import MergedFeeds
@@ -15,7 +14,6 @@ from kvstore.layers.groups.group_leases import PartitionAssignment
 from kvstore.layers.mirrors import mirror
 from kvstore.layers.mirrors.mirror_state import MirrorState
 from kvstore.node.causal.reader_hold import ReaderHold
-from kvstore.node.feeds import feed_copy
 from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.feeds.leaderless_feed import ReplicaFeed
 from kvstore.node.feeds.missed_writes import MissedWrites
@@ -102,12 +100,6 @@ RULES = (
         "lost-writes-have-events",
         "Every leader reports a write that has lost to a concurrent one, by last writer wins.",
         replace_with(VectorFeed, "_has_lost", return_false),
-        mode="multileader",
-    ),
-    _rule(
-        "losers-are-not-copied-to-old-nodes",
-        "While a node of 0.9 may serve the copy of a feed, that has no loser at the position of its winner.",
-        replace_with(feed_copy, "COPIED_LOSERS", COPIED_LOSERS._replace(level=SERVED_LEVEL)),
         mode="multileader",
     ),
     _rule(

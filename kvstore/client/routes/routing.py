@@ -565,7 +565,7 @@ class ClusterMap:
         """Return the route of a keyspace. Raises UnknownKeyspace, which lists existing ones."""
         if self.level < SERVED_LEVEL and self._ids:
             raise VersionSkew(
-                f"the cluster is below format level {SERVED_LEVEL}; nothing was sent. Upgrade its nodes to version 0.9 "
+                f"the cluster is below format level {SERVED_LEVEL}; nothing was sent. Upgrade its nodes to version 1.0 "
                 "or later, and run `kvstore cluster level release`"
             )
         found = self.used_routes.get(name)

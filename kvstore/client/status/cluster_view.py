@@ -361,7 +361,8 @@ def _outages(nodes: Sequence[NodeView], answered: Sequence[Report]) -> Iterator[
         down_ms = min((ms for ms in silences if ms is not None), default=None)
         if outlook := outlooks.get(name):
             command = "" if name in cut_off else outlook["command"]
-            is_rebuilt = outlook.get("is_rebuilt", False)  # a node of 0.9 does not report it
+            # A node of 0.9 does not report it, and the status has to name the upgrade step beside such a node.
+            is_rebuilt = outlook.get("is_rebuilt", False)
             yield OutageView(name, down_ms, outlook["due_in_s"], outlook["obstacle"], command, is_rebuilt)
         else:
             yield OutageView(name, down_ms)

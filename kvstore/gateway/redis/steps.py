@@ -26,10 +26,7 @@ class SteppedWrites(ReadWriteSet):
         self._rewritten_bytes = 0
 
     def end_step(self) -> int:
-        """Keep the writes so far. Return the size of the earlier writes whose keys this step has written again.
-
-        Unless that is 0, the commit needs `format_levels.REPEATED_WRITES`.
-        """
+        """Keep the writes so far. Return the size of the earlier writes whose keys this step has written again."""
         rewritten_bytes = self._rewritten_bytes
         self._ended += self._present.items()
         self._present = {}

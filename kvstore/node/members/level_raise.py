@@ -9,10 +9,10 @@ leader of group 0 checks at its own heartbeats whether all nodes are up and none
 
 Below `SERVED_LEVEL` a node opens no data and refuses clients, and the rise is the *migration* of the cluster. No hold
 can keep the cluster of this version there, so a node also announces the level that it needs. When all nodes need a
-level, the cluster rises to it despite holds, which then keep it at that level. A node of an earlier release needs none,
-so its way back stays open for as long as it runs. Neither does a node with the setting `cluster.hold_level`.
+level, the cluster rises to it despite holds, which then keep it at that level. A node of an earlier release needs a
+lower one, so its way back stays open for as long as it runs. A node with the setting `cluster.hold_level` needs none.
 
-A new cluster begins at the first level and rises at once, because nodes of 0.9 would not find a level in `FormCluster`.
+A new cluster begins at the first level and rises at once, because nodes of 1.0 would not find a level in `FormCluster`.
 """
 
 from collections.abc import Callable, Iterator
@@ -140,7 +140,7 @@ class LevelRaise:
         steps = ". ".join(self._migration_steps()) or "That takes a few seconds"
         return (
             f"{self._liveness.identity.me} does not serve until the cluster is migrated from format level "
-            f"{self._replicas.metadata.level} to {format_levels.SERVED_LEVEL}, which releases before 0.9 cannot read. "
+            f"{self._replicas.metadata.level} to {format_levels.SERVED_LEVEL}, which releases before 1.0 cannot read. "
             f"{steps}"
         )
 
@@ -164,7 +164,7 @@ class LevelRaise:
                 "disk is lost"
             )
         if older:
-            steps.append(f"A release before 0.9 runs on {format_names(older)}: start all nodes on this version")
+            steps.append(f"A release before 1.0 runs on {format_names(older)}: start all nodes on this version")
         if keeping and self._level_within_holds() < served:
             steps.append(
                 f"The level is held for {format_names(keeping)}: run `kvstore cluster level release` at a node that "

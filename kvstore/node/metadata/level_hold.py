@@ -8,7 +8,7 @@ upgraded, or have lost its disk.
     row u := record("healthy " number)   a hold that ends after this many more milliseconds of health
     row u := record("released " number)  no hold; embedded databases of earlier releases wrote it
 
-Release 0.9 takes every row for a hold without an end, and so does this one with a row that it cannot read.
+A row that cannot be read counts as a hold without an end.
 """
 
 from collections.abc import Callable

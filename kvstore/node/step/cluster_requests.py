@@ -11,7 +11,16 @@ from typing import Final
 import msgspec
 
 from kvstore.access.actions import AccessAction
-from kvstore.core.ids import METADATA_GROUP, Incarnation, KeyspaceId, NodeId, PartitionId, RaftGroupId, ReplicaSetId
+from kvstore.core.ids import (
+    METADATA_GROUP,
+    NEVER,
+    Incarnation,
+    KeyspaceId,
+    NodeId,
+    PartitionId,
+    RaftGroupId,
+    ReplicaSetId,
+)
 from kvstore.data_model.log_entries import LogPosition
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.partitioning.nodes import NodeInfo
@@ -325,7 +334,7 @@ class FeedCopyRequest(msgspec.Struct, frozen=True, gc=False):
     """Identifies the copy."""
     after: bytes
     is_inquiry: bool = False
-    """Whether only `lost_upto_ms` of the response is wanted. A node of 0.9 sends its first page instead."""
+    """Whether only `lost_upto_ms` of the response is wanted."""
 
 
 class FeedCopyPage(msgspec.Struct, frozen=True, gc=False):
@@ -341,8 +350,8 @@ class FeedCopyPage(msgspec.Struct, frozen=True, gc=False):
     logged_ms: list[int] = []
     """When each batch was logged."""
     is_watched: bool = False
-    lost_upto_ms: int | None = None
-    """The time of the last change that the sender has lost early; 0: none. None: it is a node of 0.9."""
+    lost_upto_ms: int = NEVER
+    """The time of the last change that the sender has lost early; 0: none. NEVER: it has no feed to offer."""
 
 
 class ArchiveRequest(msgspec.Struct, frozen=True, gc=False):

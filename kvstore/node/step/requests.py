@@ -399,7 +399,7 @@ class StatusRequest(msgspec.Struct, frozen=True, gc=False):
     node: str
     group: RaftGroupId = METADATA_GROUP
     sizes_of: tuple[str, ...] = ()
-    """Keyspaces: answer with a `SizeReport` instead. A node of release 0.9 ignores this."""
+    """Keyspaces: answer with a `SizeReport` instead."""
 
 
 class HoldLevelRequest(msgspec.Struct, frozen=True, gc=False):

@@ -136,7 +136,7 @@ def _correct_fold(state: "ReplicaState", merger: Merger, change: Change, known: 
 
     if own is not None:
         actor, counter = _next_dot(state)
-        parts = () if state.is_offline_leader else own.parts  # it does not know the format level of its cluster
+        parts = () if state.is_offline_leader else own.parts  # offline leaders of 1.0 name none, either
         correction = Change(key, replace(own, actor=actor, counter=counter, sequence=fold.sequence + 1, parts=parts))
         apply_own_write(state, correction, SIBLINGS.after(after, correction))
     for each in (fold, *(each for each in left if each in after.siblings)):

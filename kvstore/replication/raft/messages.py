@@ -86,7 +86,7 @@ class Heartbeat(msgspec.Struct, frozen=True, gc=False):
     a new event.
 
     `is_for_round`: it is sent only for its read round, so `RoundConfirmed` suffices as the reply. A follower may still
-    handle it like any other heartbeat, and one of 0.9 always does.
+    handle it like any other heartbeat.
     """
 
     term: Term

@@ -97,7 +97,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
             )
         if hello.level < SERVED_LEVEL:  # such a leader would dial again after VersionSkew
             raise InvalidRequest(
-                "this offline leader is older than version 0.9: upgrade its kvstore package, and open the folder "
+                "this offline leader is older than version 1.0: upgrade its kvstore package, and open the folder "
                 "again; its writes are kept"
             )
         _check_keyspace(ring, hello)

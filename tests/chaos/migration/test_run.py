@@ -26,7 +26,7 @@ def write():
 
 
 @pytest.mark.detects("emptied-groups-keep-their-rows")
-@pytest.mark.parametrize("seed", heavy_after(2, dict.fromkeys([0, 4, *range(28)])))
+@pytest.mark.parametrize("seed", heavy_after(2, dict.fromkeys([0, 4, *range(32)])))
 def test_nothing_is_lost_and_the_cluster_serves(write, seed):
     report = run_migration_seed(seed, write)
     assert report.violations == []

@@ -5,8 +5,9 @@ import pytest
 from chaos.migration.writer import WRITING_REVISION
 from chaos.mixed_versions.package import Package
 from chaos.mutations.patching import replaced
+from kvstore.client.routes import routing
 from kvstore.core.errors import VersionSkew
-from kvstore.core.format_levels import NEWEST_LEVEL, SERVED_LEVEL
+from kvstore.core.format_levels import NEWEST_LEVEL, SERVED_LEVEL, Feature
 from kvstore.testing import SimCluster
 from tests.support.releases import SimulatedVersions, released_tree
 
@@ -101,20 +102,65 @@ def held_cluster(package, level):
     return cluster
 
 
-def test_a_cluster_that_is_held_since_the_release_before_goes_back_and_then_skips_a_level(package, versions):
-    with held_cluster(package, RELEASED_LEVEL - 1) as cluster:
-        db = cluster.client()
-        versions.upgrade(cluster, *NODES)
-        fill_keyspaces(db)
-        versions.downgrade(cluster, *NODES)
-        check_keyspaces(db)
-        versions.upgrade(cluster, *NODES)
-        assert formats(cluster) == {RELEASED_LEVEL - 1}
+@pytest.fixture
+def held_at_level_8(package, versions, monkeypatch):
+    """A cluster of the last release with data, which has not risen since its own upgrade."""
+    with held_cluster(package, 8) as cluster:
+        with monkeypatch.context() as patch:
+            patch.setattr(routing, "SERVED_LEVEL", 8)
+            fill_keyspaces(cluster.client())
+        yield cluster
 
-        db.hold_level(False)
-        cluster.sleep(2)
-        assert formats(cluster) == {NEWEST_LEVEL}
-        check_keyspaces(db)
+
+def start_upgraded(cluster, versions, *nodes):
+    versions.old -= set(nodes)
+    cluster.kill(*nodes)
+    for node in nodes:
+        cluster.start(node, wait=False)
+    cluster.sleep(5)
+
+
+def test_a_rolling_upgrade_from_level_8_waits_until_the_level_is_released(held_at_level_8, versions):
+    cluster = held_at_level_8
+    start_upgraded(cluster, versions, "n3")
+    waiting = cluster._cluster.machines["n3"].node
+    assert not waiting.is_ready and formats(cluster) == {8}
+    assert "is held for n1, n2: run `kvstore cluster level release`" in waiting.health.problems()[0]
+
+    assert cluster.client(near="n1").hold_level(False) == []
+    cluster.sleep(3)
+    assert waiting.is_ready and formats(cluster) == {RELEASED_LEVEL}
+    check_keyspaces(cluster.client())
+
+
+def test_a_cluster_that_is_held_at_level_8_is_migrated_and_can_go_back_to_the_last_release(held_at_level_8, versions):
+    cluster = held_at_level_8
+    start_upgraded(cluster, versions, *NODES)
+    db = cluster.client()
+    check_keyspaces(db)
+    assert formats(cluster) == {RELEASED_LEVEL}
+
+    versions.downgrade(cluster, *NODES)
+    check_keyspaces(db)
+
+
+@pytest.mark.detects("feed-names-are-no-rows")
+def test_a_snapshot_arrives_from_a_released_leader_that_has_not_learnt_of_level_9(package, versions, monkeypatch):
+    with package.active():
+        shared_group = package.find("kvstore.node.leader.group.shared_group")
+    monkeypatch.setattr(shared_group, "SNAPSHOTS_WITHOUT_FEEDS", Feature(255, ""))
+    with SimCluster(settings={"raft": {"log_entries_max": 20}}, partitions=1, feed_retention="7d") as cluster:
+        db = cluster.client()
+        for key, value in [*ROWS.items()] * 3:
+            db.put(key, value)
+        cluster.sleep(12)
+
+        versions.old.remove("n3")
+        cluster.kill("n3")
+        cluster.wipe("n3")
+        cluster.start("n3")
+        db.transfer_leader(db.partitions()[0].group, "n3")
+        assert dict(db.scan()) == ROWS
 
 
 @pytest.fixture(scope="module")
@@ -130,14 +176,14 @@ def held_at_old_level(package_of_old_levels, versions):
         yield cluster
 
 
-def test_every_call_of_a_new_client_is_refused_until_the_old_level_is_released(held_at_old_level):
-    db = held_at_old_level.client()
+def test_every_call_of_a_new_client_is_refused_until_the_old_level_is_released(held_at_level_8):
+    db = held_at_level_8.client()
     for _ in range(2):
         with pytest.raises(VersionSkew, match=r"nothing was sent.*kvstore cluster level release"):
             db.put("key", b"too early")
 
     db.hold_level(False)
-    held_at_old_level.sleep(1)
+    held_at_level_8.sleep(1)
     assert db.get("key") is None
 
 
@@ -148,6 +194,7 @@ def test_a_node_that_was_upgraded_too_early_goes_back(held_at_old_level, version
     cluster.start("n3", wait=False)
     cluster.sleep(3)
     assert [machine.node.is_ready for machine in cluster._cluster.up()] == [True, True, False]
+    assert "A release before 1.0 runs on n1, n2" in cluster._cluster.machines["n3"].node.health.problems()[0]
 
     versions.downgrade(cluster, "n3")
     assert formats(cluster) == {SERVED_LEVEL - 1}

@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 import kvstore
+from chaos.migration.writer import WRITING_REVISION
 from kvstore.testing import LocalCluster
 from tests.support.releases import ReleasedProgram, released_tree
 
@@ -143,5 +144,19 @@ def test_the_programs_of_0_8_are_refused_with_the_step_to_take(db, cluster, tmp_
     with closing(ReleasedProgram(released_tree(RELEASE_0_8))) as older:
         older.run(f"url = {cluster.url!r}")
         for call in calls:
-            assert "is older than version 0.9: upgrade its kvstore package" in older.error_of(call), call
+            assert "is older than version 1.0: upgrade its kvstore package" in older.error_of(call), call
     assert db.get("refused") is None
+
+
+def test_the_backup_jobs_and_offline_leaders_of_0_9_are_refused_with_the_step_to_take(db, cluster, tmp_path):
+    """Its sessions announce the same level as those of 1.0, so its other calls are served."""
+    db.create_keyspace("drafts", mode="multileader", partitions=1)
+    calls = (
+        f"kvstore.Client(url, timeout=600).backup('{tmp_path}/backups')",
+        f"with kvstore.open('{tmp_path}/own', join=url, keyspace='drafts') as own: own.sync(timeout=600)",
+    )
+    with closing(ReleasedProgram(released_tree(WRITING_REVISION))) as older:
+        older.run(f"url = {cluster.url!r}", "kvstore.Client(url, timeout=60).put('served', b'0.9')")
+        for call in calls:
+            assert "is older than version 1.0: upgrade its kvstore package" in older.error_of(call), call
+    assert db.get("served") == b"0.9"

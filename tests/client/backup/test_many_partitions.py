@@ -73,8 +73,8 @@ def test_a_batch_leaves_out_the_requests_that_fail_and_has_a_limit():
             await db.put("key", b"")
             group = db._runtime.cluster_map.route("default").partition_ids[0]
             mark = await call_node(db._runtime, "n1", pb.BackupMarkRequest(group=group), cluster.now + 5)
-            known = pb.BackupLogRequest(group=group, after=mark.position, level=8)
-            batch = pb.BackupLogsRequest(requests=[known, pb.BackupLogRequest(group=999, level=8), known])
+            known = pb.BackupLogRequest(group=group, after=mark.position, level=9)
+            batch = pb.BackupLogsRequest(requests=[known, pb.BackupLogRequest(group=999, level=9), known])
             assert sorted((await call_node(db._runtime, "n1", batch, cluster.now + 5)).replies) == [0, 2]
             batch = pb.BackupLogsRequest(requests=[known] * (BATCH_REQUESTS_MAX + 1))
             with pytest.raises(errors.InvalidRequest, match="at most"):

@@ -30,7 +30,7 @@ def test_keys_go_where_the_cluster_puts_them(key: bytes, partitions: int) -> Non
     for number in range(partitions):
         keyspace.partitions.add(group=number + 10)
     directory = ClusterMap()
-    directory.update(ring_pb2.Ring(epoch=1, cluster="c", level=8, timeline=1, keyspaces=[keyspace]))
+    directory.update(ring_pb2.Ring(epoch=1, cluster="c", level=9, timeline=1, keyspaces=[keyspace]))
     assert directory.route("k").partition_of(key) == partition_of(key, partitions, hash_tags=False)
     assert directory.route("k").partition_id_of(key) == partition_of(key, partitions, hash_tags=False) + 10
 
@@ -58,7 +58,7 @@ def test_follower_reads_are_spread_over_the_replicas() -> None:
 
 
 def leaderless_map(client: int) -> ClusterMap:
-    ring = ring_pb2.Ring(epoch=1, cluster="c", level=8, timeline=1)
+    ring = ring_pb2.Ring(epoch=1, cluster="c", level=9, timeline=1)
     names = [f"n{number}" for number in range(6)]
     for name in names:
         ring.nodes.add(id=name)
@@ -201,10 +201,10 @@ def test_a_node_without_a_ring_is_not_taken_for_a_restored_cluster() -> None:
 
 def test_a_latest_ring_is_read_again_only_if_the_map_may_differ_from_it(monkeypatch: pytest.MonkeyPatch) -> None:
     keyspaces = [ring_pb2.RingKeyspace(id=1, name="a", raft_groups=[9])]
-    ring = ring_pb2.Ring(epoch=1, cluster="c", level=8, timeline=1, next_keyspace=2, keyspaces=keyspaces)
+    ring = ring_pb2.Ring(epoch=1, cluster="c", level=9, timeline=1, next_keyspace=2, keyspaces=keyspaces)
     ring.raft_groups.add(group=9, replicas=["n1"])
     restricted = ring_pb2.Ring(
-        epoch=1, cluster="c", level=8, timeline=1, restricted_to=ring_pb2.RingRestriction(user="u")
+        epoch=1, cluster="c", level=9, timeline=1, restricted_to=ring_pb2.RingRestriction(user="u")
     )
     directory = ClusterMap()
     directory.update(restricted)
@@ -223,7 +223,7 @@ def test_a_latest_ring_is_read_again_only_if_the_map_may_differ_from_it(monkeypa
 def test_a_ring_that_names_no_leader_does_not_make_the_same_leader_new() -> None:
     def ring(leader, **fields):
         groups = [ring_pb2.RingPartition(group=9, replicas=["n1", "n2"], leader=leader)]
-        return ring_pb2.Ring(epoch=1, cluster="c", level=8, timeline=1, raft_groups=groups, **fields)
+        return ring_pb2.Ring(epoch=1, cluster="c", level=9, timeline=1, raft_groups=groups, **fields)
 
     directory = ClusterMap()
     keyspace = ring_pb2.RingKeyspace(id=1, name="a", mode="leader", first_partition=10, raft_groups=[9, 9])

@@ -6,7 +6,6 @@ from random import Random
 import pytest
 
 from kvstore.client.rpc.read_requests import ScanPageCall
-from kvstore.core import format_levels
 from kvstore.core.errors import TransactionConflict
 from kvstore.faults import NetworkFaults, SlowDisk, Weather, between
 from kvstore.testing import SimCluster
@@ -66,13 +65,6 @@ def test_a_plain_scan_of_the_past_is_merged(cluster, pages):
     db.delete(KEYS[2])
     assert list(db.scan(limit=3, as_of=version)) == [(KEYS[0], b"then"), (KEYS[1], b"old"), (KEYS[2], b"old")]
     assert pages == [3]
-
-
-def test_no_merged_snapshot_is_requested_while_an_older_node_may_run(pages, monkeypatch):
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 8)
-    with SimCluster(1, partitions=4) as cluster, cluster.client().transaction() as tx:
-        assert list(tx.scan()) == []
-    assert pages == [0] * 4
 
 
 @pytest.mark.detects("scans-are-checked-in-empty-partitions")

@@ -6,11 +6,10 @@ from itertools import islice
 
 import pytest
 
-from kvstore.core import format_levels
 from kvstore.core.errors import WrongPartition
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.step.requests import Failure, ReadRequest
-from tests.support.gateway.redis_nodes import Error, RedisNodes, packed, wait_until
+from tests.support.gateway.redis_nodes import Error, packed, wait_until
 
 SUM = "local sum = 0 for _, key in ipairs(KEYS) do sum = sum + redis.call('get', key) end return sum"
 NAMES = [f"k{number}" for number in range(300)]
@@ -162,17 +161,6 @@ def test_multi_has_one_event_for_each_key(nodes, redis):
     with watch(nodes) as events:
         redis.pipeline(["MULTI", "INCR k", "INCR k", "EXEC", "DEL k"])
         assert changes(events, 2) == [(b"k", b"2"), (b"k", None)]
-
-
-def test_a_pipeline_keeps_its_events_at_the_oldest_served_format_level(tmp_path, monkeypatch):
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", format_levels.SERVED_LEVEL)
-    with RedisNodes(tmp_path, 1) as nodes:
-        redis = nodes.connect()
-        assert redis("GET k") is None
-        with watch(nodes) as events:
-            replies, commits = counted(nodes, "write", lambda: redis.pipeline(["INCR k"] * 5))
-            assert replies == [1, 2, 3, 4, 5] and commits >= 5
-            assert changes(events, 5) == [(b"k", b"%d" % number) for number in range(1, 6)]
 
 
 # ── scripts ──

@@ -58,7 +58,7 @@ def test_a_scan_behind_deleted_keys_neither_transfers_them_nor_reads_them_again(
 @pytest.mark.parametrize("kind", ["leaderless", "multileader", "replicas that do not compare runs"])
 def test_scans_between_puts_and_deletes_equal_those_of_a_dict(kind, monkeypatch):
     monkeypatch.setattr(deleted_runs, "BLOCK_KEYS", 3)
-    if kind.startswith("replicas"):  # as those of 0.9
+    if kind.startswith("replicas"):
         monkeypatch.setattr(peer_requests, "_has_same_run", lambda *_: False)
     rng = Random(kind)
     keys = KEYS[:60]

@@ -2,18 +2,12 @@
 
 from random import Random
 
-import msgspec
 import pytest
 
-from kvstore.core import format_levels
 from kvstore.core.errors import FeedCompacted
 from kvstore.faults import FullDisk, RoomyDisk
 from kvstore.node.feeds.archive_source import ArchiveSource
 from kvstore.node.feeds.feed_source import FeedSource
-from kvstore.node.peers.forwards import Forwards
-from kvstore.node.raft.snapshots.feed_names import FEED_CURSOR
-from kvstore.node.raft.snapshots.receiver import SnapshotReceiver
-from kvstore.node.step.cluster_requests import FeedCopyPage
 from kvstore.testing import SimCluster
 
 MODES = ("leader", "leaderless", "multileader")
@@ -143,21 +137,8 @@ def test_a_rebuilt_node_is_recovering_until_it_has_its_feed(mode, monkeypatch):
 
 
 @every_mode
-@pytest.mark.parametrize("has_older_peers", [False, True])
 @pytest.mark.detects("feeds-come-from-the-longest-peer")
-def test_a_rebuilt_replica_copies_the_longest_feed(mode, has_older_peers, monkeypatch):
-    """Older peers answer an inquiry with their first page, and do not say what they have lost."""
-    notify = Forwards.notify
-
-    def notify_as_before(self, out, request, to, **options):
-        if isinstance(request, FeedCopyPage):
-            request = msgspec.structs.replace(request, lost_upto_ms=None)
-        elif getattr(request, "is_inquiry", False):
-            request = msgspec.structs.replace(request, is_inquiry=False)
-        notify(self, out, request, to, **options)
-
-    if has_older_peers:
-        monkeypatch.setattr(Forwards, "notify", notify_as_before)
+def test_a_rebuilt_replica_copies_the_longest_feed(mode):
     with cluster_of(mode) as cluster:
         db = cluster.client()
         cursor = cursor_of(db)
@@ -334,34 +315,3 @@ def test_an_only_replica_that_is_cut_off_keeps_its_writes_for_a_retention_that_i
         cluster.heal()
         cluster.sleep(15)
         assert keys_of(db.watch(since=cursor, timeout=20)) == KEYS
-
-
-@pytest.mark.parametrize("level", [8, 9])
-@pytest.mark.detects("snapshots-name-feeds-for-older-nodes")
-def test_a_snapshot_names_the_feeds_only_while_an_older_node_may_receive_it(level, monkeypatch):
-    store = SnapshotReceiver.store
-    named = []
-
-    def record(self, batch, metadata, chunk):
-        if chunk.cursor.startswith(FEED_CURSOR):
-            named.extend((msgspec.msgpack.decode(chunk.data), chunk.last_included.index))
-        return store(self, batch, metadata, chunk)
-
-    monkeypatch.setattr(SnapshotReceiver, "store", record)
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", level)
-    with SimCluster(3, settings=SHORT_LOGS, partitions=1) as cluster:
-        db = cluster.client()
-        cursor_of(db)
-        for number in range(30):
-            db.put("busy", b"%d" % number)
-        cluster.sleep(12)
-        cursor = cursor_of(db)
-        db.put("order", b"")
-        replace_disk(cluster, "n2")
-
-        if level == 8:
-            names, index = named[:2]
-            assert [(start, writes) for _, start, writes in names] == [(index, [])]
-        else:
-            assert not named
-        assert next(serve_from(cluster, db, "leader", "n2").watch(since=cursor)).key == b"order"

@@ -5,12 +5,13 @@ from random import Random
 import msgspec
 import pytest
 
-from kvstore.core import format_levels
 from kvstore.core.ranges import range_after
 from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.errors import FeedCompacted, InvalidRequest
 from kvstore.node.causal import reader_hold
 from kvstore.node.feeds import group_holds
+from kvstore.node.feeds.group_holds import GroupHolds, HoldFeeds
+from kvstore.node.metadata import request_planning
 from kvstore.node.status import held_feeds
 from kvstore.node.upkeep import archive_trimmer
 from kvstore.storage.keys import EXPIRY
@@ -245,14 +246,14 @@ def test_a_position_without_a_time_holds_the_whole_feed():
         assert consume(db) == written
 
 
-def test_a_group_from_before_the_level_rises_holds_the_feed_afterwards(monkeypatch):
-    newest = format_levels.NEWEST_LEVEL
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", format_levels.FEED_HOLDS.level - 1)
+def test_a_group_that_has_no_hold_as_in_data_of_level_8_gets_one(monkeypatch):
     with cluster_of("leaderless") as cluster:
         db = cluster.client()
-        consume(db)
-        cluster.sleep(10)
-        monkeypatch.setattr(format_levels, "NEWEST_LEVEL", newest)
+        with monkeypatch.context() as without_holds:
+            without_holds.setattr(request_planning, "HoldFeeds", lambda holds: HoldFeeds({}))
+            without_holds.setattr(GroupHolds, "_changed_holds", lambda *_: {})
+            consume(db)
+            cluster.sleep(10)
         cluster.kill("n1")
         cluster.start("n1")
         cluster.sleep(20)

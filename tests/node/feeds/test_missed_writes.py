@@ -7,7 +7,6 @@ import pytest
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions
 from kvstore.clocks.encoding import encode, encode_context
 from kvstore.clocks.session_token import LOG
-from kvstore.core import format_levels
 from kvstore.data_model.change_feed import ACTOR_KEY
 from kvstore.errors import DeadlineExceeded
 from kvstore.node.causal.inherited_feed import PastBatch
@@ -228,21 +227,6 @@ def test_a_late_write_does_not_bring_a_deleted_key_back_into_a_mirror():
         with pytest.raises(DeadlineExceeded):
             values.extend(change.value for change in mirror.changes(timeout=1))
         assert values == [b"tea", None]
-
-
-@pytest.mark.detects("losers-are-not-copied-to-old-nodes")
-def test_a_feed_that_release_0_9_may_serve_has_one_event_for_each_position(monkeypatch):
-    """That release gives each record of a copy its own cursor, so a watch that resumed would skip the winner."""
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 8)
-    with cluster_of("multileader", conflicts="lww") as cluster:
-        cursor = cursor_of(cluster.client())
-        write_concurrently(cluster, b"rice")
-        replace_disk(cluster, "n3")
-        cluster.kill("n1", "n2")
-        with cluster.client(near="n3").watch(since=cursor, progress=8) as watch:
-            events = list(takewhile(lambda event: event.key, watch))
-        assert events[-1].value == b"rice"
-        assert not any(event.more for event in events)
 
 
 def test_a_watch_that_gets_a_missed_put_gets_its_delete_although_the_peer_has_restarted_during_the_copy():

@@ -1,6 +1,6 @@
 """The format level rises when all nodes read the new one and no hold keeps it back, and manifests rise first.
 
-The nodes begin as a release that reads level 8.
+The nodes begin as a release that reads level 9.
 """
 
 from collections.abc import Callable
@@ -27,21 +27,21 @@ from tests.support.node.three_nodes import SteppedCluster
 
 @pytest.fixture(autouse=True)
 def former_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 8)
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 9)
 
 
 @pytest.fixture
 def cluster() -> SteppedCluster:
     made = SteppedCluster()
     made.run(3_000)
-    assert levels(made) == [8, 8, 8]
+    assert levels(made) == [9, 9, 9]
     return made
 
 
 @pytest.fixture
 def release(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
-    """Replace the release of all nodes by one that reads level 9."""
-    return lambda: monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 9)
+    """Replace the release of all nodes by one that reads level 10."""
+    return lambda: monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 10)
 
 
 def waits_for(cluster: SteppedCluster, name: NodeId = N1) -> list[str]:
@@ -49,9 +49,9 @@ def waits_for(cluster: SteppedCluster, name: NodeId = N1) -> list[str]:
 
 
 def test_a_feature_is_refused_until_the_cluster_has_its_level(cluster, release):
-    triggers = format_levels.Feature(9, "a keyspace with triggers")
+    triggers = format_levels.Feature(10, "a keyspace with triggers")
     assert not triggers.is_at(cluster.nodes[N1].ring.level)
-    with pytest.raises(NotYetAvailable, match=r"triggers needs format level 9.*kvstore cluster level"):
+    with pytest.raises(NotYetAvailable, match=r"triggers needs format level 10.*kvstore cluster level"):
         triggers.require(cluster.nodes[N1].ring.level)
 
     release()
@@ -62,7 +62,7 @@ def test_a_feature_is_refused_until_the_cluster_has_its_level(cluster, release):
 
 def test_a_release_without_a_newer_level_raises_nothing(cluster: SteppedCluster) -> None:
     cluster.run(5_000)
-    assert levels(cluster) == [8, 8, 8] and cluster.format_levels == {N1: 8, N2: 8, N3: 8}
+    assert levels(cluster) == [9, 9, 9] and cluster.format_levels == {N1: 9, N2: 9, N3: 9}
 
 
 def test_the_level_rises_when_all_nodes_are_up(cluster: SteppedCluster, release: Callable[[], None]) -> None:
@@ -70,24 +70,24 @@ def test_the_level_rises_when_all_nodes_are_up(cluster: SteppedCluster, release:
     cluster.run(2_000)
     release()
     cluster.run(2_000)
-    assert levels(cluster) == [8, 8] and waits_for(cluster) == ["n3 is down"]
+    assert levels(cluster) == [9, 9] and waits_for(cluster) == ["n3 is down"]
     cluster.start(N3)
     cluster.run(2_000)
-    assert levels(cluster) == [9, 9, 9] and waits_for(cluster) == []
-    assert cluster.format_levels == {N1: 9, N2: 9, N3: 9}
-    assert all(node.ring is not None and node.ring.level == 9 for node in cluster.nodes.values())
+    assert levels(cluster) == [10, 10, 10] and waits_for(cluster) == []
+    assert cluster.format_levels == {N1: 10, N2: 10, N3: 10}
+    assert all(node.ring is not None and node.ring.level == 10 for node in cluster.nodes.values())
 
 
 @pytest.mark.detects("level-waits-for-all-nodes")
 def test_a_node_of_the_older_release_keeps_the_level(cluster: SteppedCluster, release: Callable[[], None]) -> None:
     """Also if the node ran the newer release before: what it announced then does not count any more."""
-    older = announce(cluster, {N3}, newest_level=8)
+    older = announce(cluster, {N3}, newest_level=9)
     release()
     cluster.run(2_000)
-    assert levels(cluster) == [8, 8, 8] and waits_for(cluster) == ["n3 reads only level 8"]
+    assert levels(cluster) == [9, 9, 9] and waits_for(cluster) == ["n3 reads only level 9"]
 
     peer = cluster.nodes[N1].liveness.peers[N3]
-    peer.newest_level = 9
+    peer.newest_level = 10
     cluster.crash(N3)
     cluster.run(2_000)
     cluster.step(N1, [FrameArrived(N3, cluster.incarnations[N3], [])])
@@ -96,7 +96,7 @@ def test_a_node_of_the_older_release_keeps_the_level(cluster: SteppedCluster, re
     older.clear()
     cluster.start(N3)
     cluster.run(2_000)
-    assert levels(cluster) == [9, 9, 9]
+    assert levels(cluster) == [10, 10, 10]
 
 
 @pytest.mark.detects("held-level-does-not-rise")
@@ -108,11 +108,11 @@ def test_a_hold_at_one_node_is_enough_and_outlives_the_process(
     cluster.start(N2)
     release()
     cluster.run(3_000)
-    assert levels(cluster) == [8, 8, 8] and waits_for(cluster) == ["n2 holds it back"]
+    assert levels(cluster) == [9, 9, 9] and waits_for(cluster) == ["n2 holds it back"]
     assert cluster.nodes[N2].level_raise.status.held
     assert cluster.answer(N1, HoldLevelRequest(N2, held=False)) == AdminResult()
     cluster.run(2_000)
-    assert levels(cluster) == [9, 9, 9]
+    assert levels(cluster) == [10, 10, 10]
     cluster.crash(N2)
     cluster.start(N2)
     assert not cluster.nodes[N2].level_raise.status.held
@@ -127,11 +127,11 @@ def test_a_node_that_starts_takes_the_hold_of_a_peer(cluster: SteppedCluster, re
     cluster.wipe(N1)
     cluster.start(N1)
     cluster.run(5_000)
-    assert levels(cluster) == [8, 8, 8] and sorted(waits_for(cluster)) == ["n1 holds it back", "n2 holds it back"]
+    assert levels(cluster) == [9, 9, 9] and sorted(waits_for(cluster)) == ["n1 holds it back", "n2 holds it back"]
     for name in (N1, N2):
         assert cluster.answer(N3, HoldLevelRequest(name, held=False)) == AdminResult()
         cluster.run(1_000)
-    assert levels(cluster) == [9, 9, 9]
+    assert levels(cluster) == [10, 10, 10]
 
 
 def test_a_hold_is_answered_when_it_is_on_disk(cluster: SteppedCluster) -> None:
@@ -154,13 +154,13 @@ def test_the_manifest_rises_before_a_row_of_the_level_is_written(
         host.compaction.limits.entries_max = 0
     release()
     cluster.run(8_000)
-    assert levels(cluster) == [9, 9, 9] and all(host.raft.log_start.index >= 3 for host in hosts if host is not None)
+    assert levels(cluster) == [10, 10, 10] and all(host.raft.log_start.index >= 3 for host in hosts if host is not None)
     cluster.wipe(N3)
     cluster.format_levels[N3] = 1
     _check_rows(cluster, N3, cluster.engines[N3].commit, early)
     cluster.start(N3)
     cluster.run(10_000)
-    assert levels(cluster) == [9, 9, 9] and cluster.format_levels[N3] == 9
+    assert levels(cluster) == [10, 10, 10] and cluster.format_levels[N3] == 10
     metadata = load_metadata(cluster.engines[N3], METADATA_GROUP)
     assert metadata is not None and cluster.engines[N3].get(meta_key(metadata.storage_id)) is not None
     assert early == []
@@ -169,7 +169,7 @@ def test_the_manifest_rises_before_a_row_of_the_level_is_written(
 def _check_rows(cluster: SteppedCluster, name: NodeId, commit: Callable[[DiskBatch], None], early: list[str]) -> None:
     def checked(batch: DiskBatch) -> None:
         rows = [value for key, value, _ in batch.operations if key[:1] == b"m" and value]
-        if any(row[20:22] == b"\xc1\x09" for row in rows) and cluster.format_levels[name] < 9:
+        if any(row[20:22] == b"\xc1\x0a" for row in rows) and cluster.format_levels[name] < 10:
             early.append(name)
         commit(batch)
 
@@ -196,12 +196,12 @@ def test_a_hold_with_an_end_runs_out_across_restarts(timed, release):
     release()
     timed.run(4_500)
     before = left_ms(timed)
-    assert levels(timed) == [8, 8, 8] and all(0 < each <= 3_000 for each in before)
+    assert levels(timed) == [9, 9, 9] and all(0 < each <= 3_000 for each in before)
 
     restart(timed, *timed.names)
     assert left_ms(timed) == before
     timed.run(6_000)
-    assert levels(timed) == [9, 9, 9]
+    assert levels(timed) == [10, 10, 10]
     assert all(node.level_raise.hold.has_expired for node in timed.nodes.values())
     assert all(engine.get(LEVEL_HOLD) is None for engine in timed.engines.values())
 
@@ -210,7 +210,7 @@ def test_a_hold_with_an_end_runs_out_across_restarts(timed, release):
 @pytest.mark.usefixtures("followed_jumps")
 def test_only_the_healthy_time_of_the_upgraded_cluster_counts(timed, release):
     timed.run(2_500)
-    older = announce(timed, {N3}, newest_level=8)
+    older = announce(timed, {N3}, newest_level=9)
     timed.run(200)
     release()
     timed.run(2_500)
@@ -221,15 +221,15 @@ def test_only_the_healthy_time_of_the_upgraded_cluster_counts(timed, release):
         node.health.expired_certificates = ["the certificate has expired"]
     timed.wall_offset += 30 * 86_400_000
     timed.run(7_000)
-    assert levels(timed) == [8, 8, 8] and left_ms(timed)[:2] == [6_000] * 2
+    assert levels(timed) == [9, 9, 9] and left_ms(timed)[:2] == [6_000] * 2
 
 
 def test_the_hold_of_an_operator_has_no_end(timed, release):
     assert timed.answer(N1, HoldLevelRequest(N2, held=True)) == AdminResult()
     release()
     timed.run(10_000)
-    assert levels(timed) == [8, 8, 8] and waits_for(timed) == ["n2 holds it back"]
-    assert timed.engines[N2].get(LEVEL_HOLD) == with_checksum(b""), "the row that 0.9 writes"
+    assert levels(timed) == [9, 9, 9] and waits_for(timed) == ["n2 holds it back"]
+    assert timed.engines[N2].get(LEVEL_HOLD) == with_checksum(b"")
 
 
 def test_a_new_disk_takes_the_hold_with_its_end(timed):
@@ -265,7 +265,7 @@ def embedded(cluster: SteppedCluster) -> SteppedCluster:
 
 @pytest.mark.parametrize(
     ("row", "level"),
-    [(None, 9), (with_checksum(b"released 7"), 9), (with_checksum(b""), 8), (b"damaged", 8)],
+    [(None, 10), (with_checksum(b"released 7"), 10), (with_checksum(b""), 9), (b"damaged", 9)],
     ids=["no hold", "released", "held", "damaged"],
 )
 def test_an_embedded_database_rises_unless_its_user_holds_it(release, row, level):
@@ -278,4 +278,4 @@ def test_an_embedded_database_rises_unless_its_user_holds_it(release, row, level
     assert levels(embedded(cluster)) == [level]
 
     assert cluster.answer(N1, HoldLevelRequest(N1, held=False)) == AdminResult()
-    assert levels(embedded(cluster)) == [9]
+    assert levels(embedded(cluster)) == [10]

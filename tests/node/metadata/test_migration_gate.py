@@ -84,7 +84,7 @@ def test_the_migration_waits_for_a_node_of_an_older_release(old, upgrade):
     old.run(2_000)  # so n3 does not lead
     old.start(N3)
     old.run(2_000)
-    assert "A release before 0.9 runs on n3: start all nodes" in problem(old)
+    assert "A release before 1.0 runs on n3: start all nodes" in problem(old)
     older.clear()
     assert_migrated(old)
 

@@ -12,7 +12,7 @@ from kvstore.clocks.causality import Sibling
 from kvstore.clocks.encoding import encode_single
 from kvstore.clocks.hybrid_clock import timestamp_at
 from kvstore.core.errors import InvalidRequest, KvError, RequestFailed
-from kvstore.core.format_levels import CLIENT_LEVEL, NEWEST_LEVEL
+from kvstore.core.format_levels import NEWEST_LEVEL
 from kvstore.node.step.cluster_requests import JoinRequest
 from kvstore.partitioning.nodes import NodeInfo
 from kvstore.server.admin.api import CALLS
@@ -46,13 +46,13 @@ def send_changed(cluster, requests, rng):
 
 def backup_calls(cluster, space):
     partition_id = space.where("k").group
-    mark = pb.BackupMarkRequest(group=partition_id, node="n1", level=CLIENT_LEVEL)
+    mark = pb.BackupMarkRequest(group=partition_id, node="n1", level=NEWEST_LEVEL)
     marked = call(cluster, mark)
     mark.closes = marked.stamp
     space.put("k", b"2")
-    page = {"group": partition_id, "node": "n1", "level": CLIENT_LEVEL}
+    page = {"group": partition_id, "node": "n1", "level": NEWEST_LEVEL}
     rows = call(cluster, pb.BackupPageRequest(**page)).data
-    log = pb.BackupLogRequest(group=partition_id, node="n1", after=marked.position, level=CLIENT_LEVEL)
+    log = pb.BackupLogRequest(group=partition_id, node="n1", after=marked.position, level=NEWEST_LEVEL)
     return [
         mark,
         log,
@@ -171,7 +171,7 @@ def test_an_exception_before_any_change_fails_only_its_admin_call(monkeypatch):
         partition_id = db.where("k").group
         for function, request in {
             "requests.replica_requests.read_key_copy": pb.ReadReplicaRequest(keyspace=info.name, key=b"k"),
-            "backup.causal_sources._records": pb.BackupPageRequest(group=partition_id, level=CLIENT_LEVEL),
+            "backup.causal_sources._records": pb.BackupPageRequest(group=partition_id, level=NEWEST_LEVEL),
             "metadata.group.plan_request": pb.CreateKeyspaceRequest(name="planned", partitions=1),
             "metadata.commands.apply._after_command": pb.CreateKeyspaceRequest(name="applied", partitions=1),
             "metadata.plan_coordinator.show_plan": pb.PlanRequest(),
@@ -211,7 +211,7 @@ def test_changed_pages_of_a_restore_leave_all_keys_usable(mode, conflicts, seed)
         db = cluster.client(timeout=30)
         write_values(cluster.client(), "key-000", conflicts)  # changed operation ids must not be those of `db`
         cluster.sleep(1)
-        rows = call(cluster, pb.BackupPageRequest(group=db.where("k").group, level=CLIENT_LEVEL)).data
+        rows = call(cluster, pb.BackupPageRequest(group=db.where("k").group, level=NEWEST_LEVEL)).data
         db.create_keyspace("tested", mode=mode, conflicts=conflicts, partitions=1)
         space = db.keyspace("tested").with_options(read=3 if mode == "leaderless" else None)
         partition_id = space.where("k").group

@@ -169,17 +169,15 @@ def test_a_valid_batch_is_returned_decoded(check_write: OpenRequests) -> None:
     assert [command.sequence for command in batch.commands] == [1, 2, 7]
 
 
-def test_a_commit_repeats_a_key_only_with_puts_and_deletes_and_from_level_9_on(check_write) -> None:
+def test_a_commit_repeats_a_key_only_with_puts_and_deletes(check_write) -> None:
     def commit(*commands):
         return WriteRequest(PARTITION_ID, encode(PrepareRequest(77, 0, 1, 0, [], [], list(commands))))
 
     repeated = commit(put(), Command(0, Kind.DELETE.value, MINE), put())
-    assert len(check_write(repeated, PLACE, level=9)) == 3
-    with pytest.raises(InvalidRequest, match="needs format level 9"):
-        check_write(repeated, PLACE, level=8)
+    assert len(check_write(repeated, PLACE)) == 3
     addition = Command(0, Kind.UPDATE.value, MINE, updates.encode(Update(Type.COUNTER, Verb.ADD, (1,))))
     with pytest.raises(InvalidRequest, match="only once"):
-        check_write(commit(put(), addition), PLACE, level=9)
+        check_write(commit(put(), addition), PLACE)
 
 
 BAD_WRITES: list[tuple[WriteRequest, type[KvError], str]] = [

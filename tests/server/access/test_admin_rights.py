@@ -125,7 +125,7 @@ async def test_a_backup_of_one_keyspace_contains_nothing_of_another_in_its_group
     await asyncio.gather(*(cluster.root.keyspace(SECRET).put(f"salary{number}", b"") for number in range(8)))
     assert (
         b"salary"
-        not in (await user.admin.BackupLog(pb.BackupLogRequest(group=partition_id, after=mark.position, level=8))).data
+        not in (await user.admin.BackupLog(pb.BackupLogRequest(group=partition_id, after=mark.position, level=9))).data
     )
     with pytest.raises(PermissionDenied, match="name the keyspaces"):
         await client.backup(tmp_path)

@@ -41,7 +41,7 @@ def hello(cluster: InProcessCluster, /, **changes: Any) -> pb.SyncHello:
     ring = cluster.one.node.ring
     assert ring is not None
     output = {"cluster": "stage", "timeline": ring.timeline, "keyspace": "notes", "name": "laptop", "session": 7}
-    return pb.SyncHello(**{"level": 8, **output, **changes})
+    return pb.SyncHello(**{"level": 9, **output, **changes})
 
 
 async def refusal(cluster: InProcessCluster, *output: pb.SyncMessage) -> KvError:
@@ -70,7 +70,7 @@ REFUSED: list[tuple[dict[str, Any], type[KvError], str]] = [
     ({"keyspace": "default"}, WrongMode, "cannot have offline leaders"),
     ({"name": "n1"}, InvalidRequest, "n1 is a node of the cluster"),
     ({"name": "my laptop"}, InvalidRequest, "'my laptop': 1 to 64 characters"),
-    ({"level": 7}, InvalidRequest, "older than version 0.9: upgrade its kvstore package"),
+    ({"level": 8}, InvalidRequest, "older than version 1.0: upgrade its kvstore package"),
     ({"before": [5]}, ForgottenLeader, "forgotten the offline leader laptop.*rejoin=True"),
 ]
 

@@ -14,7 +14,7 @@ async def lead(user, prefix, *messages):
     timeline, stream = user.cluster.one.node.ring.timeline, user.sync.Lead()
     names = {"cluster": "stage", "keyspace": "multileader", "name": f"of-{user.name}"}
     await stream.write(
-        sync_pb2.SyncMessage(hello=sync_pb2.SyncHello(timeline=timeline, prefix=prefix, session=7, level=8, **names))
+        sync_pb2.SyncMessage(hello=sync_pb2.SyncHello(timeline=timeline, prefix=prefix, session=7, level=9, **names))
     )
     for message in messages:
         await stream.write(sync_pb2.SyncMessage(messages=[peer_pb2.Addressed(**message)]))
