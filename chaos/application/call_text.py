@@ -86,8 +86,7 @@ def find(holder: Any, attribute: str) -> Any:
     """Return an attribute of a client's object, or of the parts that it consists of; None if none has it."""
     while holder is not None and not hasattr(holder, attribute):
         parts = (
-            getattr(holder, name, None)
-            for name in ("_view", "view", "_location", "_base", "base", "_store", "_space", "_layout")
+            getattr(holder, name, None) for name in ("_view", "view", "_location", "_base", "base", "_store", "_space")
         )
         holder = next((part for part in parts if part is not None), None)
     return getattr(holder, attribute, None)
