@@ -3,7 +3,7 @@
 1. *Last calls* run while the client still accepts calls. They delete the keys of leases, and return jobs.
 2. The client refuses further calls. *Releases* stop timers, and give back what other clients may be waiting for.
 3. *Clean-ups*, such as the requests of those releases, get a moment to end while the connections are open.
-4. The connections close, which ends all other tasks.
+4. The connections close, which ends the tasks that wait for a call. A task that still runs later is cancelled.
 """
 
 import logging
@@ -18,6 +18,8 @@ from kvstore.client.basics.deadlines import block_deadline
 
 CLEANUP_TIMEOUT_S: Final = 1.0
 """Seconds for which closing waits for the last calls, and then for the clean-ups."""
+JOIN_TIMEOUT_S: Final = 5.0
+"""Seconds for which it waits for the other tasks. Some of them close connections, which must not be cut short."""
 
 type Work = Coroutine[Any, Any, None]
 type LastCall = Callable[[], Work]
@@ -52,7 +54,10 @@ class TaskScope:
     # --- starting work ------------------------------------------------------------------------------------------------
 
     def start(self, work: Work) -> Task[None]:
-        """Run a task. It must end when its calls raise ClientClosed. Its errors are logged, as no caller awaits it."""
+        """Run a task. Its errors are logged, because no caller awaits it.
+
+        It should end when its calls raise ClientClosed, or be cancelled by a release. Otherwise it delays the closing.
+        """
         # The `timeout` block and the transaction around the caller do not apply to it.
         context = copy_context()
         context.run(block_deadline.set, inf)
@@ -130,6 +135,11 @@ class TaskScope:
             await wait(self._cleanups, timeout=left_s)
 
     async def join(self) -> None:
-        """Wait for the end of all tasks."""
-        for task in list(self._tasks):
-            await task
+        """Wait for the end of all tasks, and cancel those that have not noticed the end of the client."""
+        if not self._tasks:
+            return
+        _, running = await wait(self._tasks, timeout=JOIN_TIMEOUT_S)
+        for task in running:
+            task.cancel()
+        if running:
+            await wait(running, timeout=CLEANUP_TIMEOUT_S)
