@@ -45,6 +45,8 @@ FOR_LAYERS = (
     "clocks",
     "data_model",
     "partitioning",
+    "transactions.messages.DURATION_MS_MAX",
+    "transactions.messages.OPERATIONS_MAX",
 )
 
 

@@ -6,11 +6,9 @@ from typing import Any
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace, attempt_of
 from kvstore.client.aio.view import view_of
-from kvstore.client.transactions.attempt import DURATION_S_MAX as DURATION_S_MAX
 from kvstore.client.values.records import KeyspaceInfo
 from kvstore.core.errors import TransactionError
 from kvstore.data_model.commands import Command, Kind
-from kvstore.transactions.messages import OPERATIONS_MAX as OPERATIONS_MAX
 
 # ── settings ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 

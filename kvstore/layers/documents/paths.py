@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice, product
 from typing import Any, Final, NamedTuple
 
-from kvstore.client.foundation.transactions import OPERATIONS_MAX
+from kvstore.transactions.messages import OPERATIONS_MAX
 
 COMBINATIONS_MAX: Final = OPERATIONS_MAX + 1
 """Several lists have any number of combinations. No transaction can write this many, so the rest does not matter."""

@@ -9,12 +9,12 @@ import asyncio
 from typing import Any, Final
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
-from kvstore.client.foundation.transactions import DURATION_S_MAX
 from kvstore.core.errors import LockLost, TransactionConflict
 from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobStore
 from kvstore.layers.queues.layout import JobEntry
+from kvstore.transactions.messages import DURATION_MS_MAX
 
-TRANSACTION_MAX: Final = round(DURATION_S_MAX * TIMESTAMPS_PER_S)
+TRANSACTION_MAX: Final = DURATION_MS_MAX * TIMESTAMPS_PER_S // 1000
 """The longest duration of a transaction, in timestamps."""
 
 
