@@ -7,8 +7,9 @@
 """
 
 import logging
-from asyncio import AbstractEventLoop, Future, Task, TimerHandle, wait
+from asyncio import AbstractEventLoop, Future, Task, TimerHandle, current_task, timeout, wait
 from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
 from contextvars import copy_context
 from math import inf
 from typing import Any, Final
@@ -136,10 +137,12 @@ class TaskScope:
 
     async def join(self) -> None:
         """Wait for the end of all tasks, and cancel those that have not noticed the end of the client."""
-        if not self._tasks:
-            return
-        _, running = await wait(self._tasks, timeout=JOIN_TIMEOUT_S)
-        for task in running:
-            task.cancel()
-        if running:
-            await wait(running, timeout=CLEANUP_TIMEOUT_S)
+        closer = current_task()  # it may be one of them
+        try:
+            with suppress(TimeoutError):
+                async with timeout(JOIN_TIMEOUT_S):
+                    while others := self._tasks - {closer}:  # a task that ends may start a clean-up
+                        await wait(others)
+        finally:
+            for task in self._tasks - {closer}:
+                task.cancel()

@@ -20,6 +20,7 @@ def test_closing_ends_a_task_that_makes_no_call(is_released, seconds_max):
 
         began = base.clock()
         await db.close()
+        await asyncio.wait([task])
         assert task.cancelled() and base.clock() - began < seconds_max
 
     with SimCluster(1) as cluster:
@@ -45,3 +46,23 @@ def test_closing_makes_the_last_calls_before_the_releases():
         db = cluster.async_client()
         cluster.run(main())
         assert steps == [True, True] and cluster.client().get("held") is None
+
+
+def test_a_task_may_close_its_client_which_ends_the_clean_ups_of_others():
+    async def main():
+        await db.get("connected")
+        tasks = Foundation.of(db).tasks
+        late = []
+
+        async def start_cleanup_late():
+            await asyncio.sleep(1)
+            late.append(tasks.start_cleanup(asyncio.Event().wait()))
+
+        tasks.start(start_cleanup_late())
+        await tasks.start(db.close())
+        await asyncio.wait(late, timeout=1)
+        assert late[0].cancelled()
+
+    with SimCluster(1) as cluster:
+        db = cluster.async_client()
+        cluster.run(main())
