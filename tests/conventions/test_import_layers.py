@@ -38,7 +38,8 @@ TIERS = (  # lowest tier first; packages of one tier do not import each other
     ("kvstore.local", "kvstore.embedded"),
     ("kvstore.gateway", "kvstore.deploy", "kvstore.benchmark"),  # the page changes the faults of a local cluster
     ("kvstore.cli", "kvstore.testing"),
-    ("kvstore", "chaos", "bench"),
+    ("kvstore",),
+    ("chaos", "bench"),
     ("kvstore.testing.plugin",),  # pytest's entry point hands tests with seeds to the harness
     ("cluster",),  # its demo uses the workload and the checker of chaos
     ("tests",),
