@@ -23,6 +23,7 @@ for mode in sys.argv[1:]:
 """
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("modes", heavy_after(1, [MODES, COMBINED]), ids=["basic", "combined"])
 def test_traces_are_equal_in_interpreters_with_different_hash_seeds(modes) -> None:
     def digests(hash_seed: str) -> list[str]:

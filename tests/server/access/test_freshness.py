@@ -4,7 +4,7 @@ import pytest
 
 import kvstore
 from kvstore.access.actions import AddRole, AlterRole
-from kvstore.core.errors import ConfigError, NotReady, PermissionDenied, Unavailable
+from kvstore.core.errors import ConfigError, DeadlineExceeded, NotReady, PermissionDenied, Unavailable
 from kvstore.faults import NetworkFaults, Weather
 from kvstore.node.config import AuthConfig
 from kvstore.node.step.requests import FeedRequest
@@ -92,7 +92,8 @@ async def test_real_nodes_with_a_bound_serve_until_they_lose_the_metadata_group(
             await db.put("k", b"1")
             await cluster.stop("n2")
             await until(lambda: not cluster.one.is_ready("notes"), "the node still admits clients")
-            with pytest.raises(NotReady, match="lacks the present users"):
+            # The deadline may pass between two attempts, or during one.
+            with pytest.raises((NotReady, DeadlineExceeded), match="lacks the present users"):
                 await db.get("k", timeout=0.5)
             await cluster.start("n2")
             assert await db.get("k", timeout=30) == b"1"
