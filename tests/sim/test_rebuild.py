@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from chaos.simulation.run import run_seed
 from kvstore.client.status.cluster_view import combine_reports
 from kvstore.core.errors import KvError, QuorumUnreachable
 from kvstore.faults import Partition, SlowDisk
@@ -217,6 +218,12 @@ def test_a_leaderless_delivery_reaches_every_replica():
         db.cluster.wait(timeout=60)
         for node in replicas_of(db):
             assert cluster.client(near=node).get("key", read=1) == b"unsent"
+
+
+@pytest.mark.detects("deliveries-await-the-journal")
+def test_a_former_replica_delivers_the_entries_that_only_the_journal_has():
+    """In this seed, a node that was cut off closes its replica and opens it again without a row write in between."""
+    assert not run_seed(91470005, 20, mode="multileader").check
 
 
 def read_events(cluster, db):

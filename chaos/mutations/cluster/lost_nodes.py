@@ -10,6 +10,7 @@ from kvstore.node.leaderless import partition
 from kvstore.node.metadata import rebuild
 from kvstore.node.metadata.commands import replicas
 from kvstore.node.peers import outages
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.status import health
 from kvstore.partitioning.replica_change import ReplicaSet
 from kvstore.planning import rebuild_plan
@@ -114,6 +115,12 @@ RULES = (
         "former-replicas-are-kept",
         "A node keeps a replica that was rebuilt while it was away, until it has delivered its writes.",
         replace_with(ReplicaSet, "awaits_delivery", return_false),
+        mode="multileader",
+    ),
+    Rule(
+        "deliveries-await-the-journal",
+        "A former replica is opened for its delivery only when the engine shows the log entries from the journal.",
+        replace_with(ReplicaLifecycle, "_begin_settling", do_nothing),
         mode="multileader",
     ),
     Rule(

@@ -5,7 +5,8 @@ it would share their log. A replica is closed for one of three reasons:
 
 * It is *ahead*: after a restart, the node's copy of the cluster metadata does not know it yet.
   The child of a split counts as ahead, too, while its log cannot be read from the disk yet.
-  So does a replica that was rebuilt elsewhere, until the metadata has its delivery (`metadata/rebuild.py`).
+  So does a replica that was rebuilt elsewhere, until the metadata has its delivery (`metadata/rebuild.py`), and
+  until the engine shows all that it wrote before it was closed.
 * It is *dropped*: it has left this node, but the metadata that says so is not on disk yet. If its rows were deleted
   now, a restart would create it again, without its votes.
 * Its id is *clearing*: its deletion may not be on disk yet, or the log holds hints that have to be delivered first.
@@ -39,6 +40,8 @@ class ClosedReplicas:
         self._factory = factory
         self.ahead: dict[ReplicaSetId, ReplicaMetadata] = {}
         self.unwritten: set[PartitionId] = set()
+        self.unsettled: dict[ReplicaSetId, tuple[int, int]] = {}
+        """The tickets of the batch and of the rows after which the engine shows all writes of a replica."""
         self._dropped: deque[_Dropped] = deque()
         self.clearing: set[ReplicaSetId] = set()
 
