@@ -194,8 +194,7 @@ class LeaderlessInvariants(Invariants):
                 operation = (batch.client, command.sequence, result.timestamp)
                 for replicas in _read_later(history[-1]):
                     needed = min(request.write_quorum or own, len(replicas)) or majority(len(replicas))
-                    # A node whose replica was rebuilt delivers its writes later, but belongs to no larger quorum.
-                    is_kept_alone = needed == 1 and receipt.node in history[-1].lineage.missed
+                    is_kept_alone = needed == 1 and _delivers_later(history[-1], receipt.node)
                     disks = (NodeId(receipt.node), *replicas) if is_kept_alone else replicas
                     self._check_on_disks(request.group, disks, operation, command.key, receipt.node, needed, asked_at)
 
@@ -260,6 +259,11 @@ class LeaderlessInvariants(Invariants):
         if view is None:
             view = self._views[name, partition_id] = DiskView(self.machines[name], partition_id)
         return view
+
+
+def _delivers_later(replicas: ReplicaSet, node: str) -> bool:
+    """Return whether the node's replica was or is being rebuilt. It keeps its writes, but joins no larger quorum."""
+    return node in replicas.lineage.missed or (replicas.change is not None and node in replicas.change.without)
 
 
 def _read_later(replicas: ReplicaSet) -> list[tuple[NodeId, ...]]:
