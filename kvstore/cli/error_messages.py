@@ -32,7 +32,7 @@ REMEDIES = {
     "TransactionConflict": "run the whole transaction again",
     "TransactionTooLarge": "split it into several transactions; import does so automatically",
     "TransactionExpired": "run the transaction again, and do its slow work before it begins",
-    "LockHeld": "wait longer with --timeout 1m; get NAME shows the holder, get NAME --meta when the lock expires",
+    "LockHeld": "wait longer with --timeout 1m; lock NAME --holder shows the holder",
     "LockLost": "run it again with a longer --ttl, and check for changes by another holder",
     "Unavailable": "try again; if the error persists, start or reconnect the nodes that kvstore status names",
     "QuorumUnreachable": "kvstore status shows which nodes are down; --read or --write can require fewer replicas",

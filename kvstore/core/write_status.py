@@ -19,3 +19,4 @@ class Status(IntEnum):
     CONFLICT = 8
     ABORTED = 9  # a transaction whose coordinator was lost before it was decided
     REUSED = 10  # the operation id is known with another fingerprint; the first answer stays
+    HOLDS_LOCK = 11  # the key holds a lock or an election, which only its own calls may write

@@ -5,7 +5,7 @@ Clients and nodes share these definitions. Logs and backups store their bytes, s
     commands.py       puts, deletes and their results; read this first
     refusals.py       why a write was refused, and the error for that
     edits.py          atomic changes of one key: increments, expiry, hashes and sets
-    typed_values.py   the stored form of hashes and sets
+    typed_values.py   the stored form of hashes, sets and locks
     vectors.py        vectors of floats, and their sums
     log_entries.py    writes as a log holds them
     change_feed.py    writes as a watch reads them, and its cursor

@@ -376,6 +376,13 @@ def cost_of(edit: Edit, size: int) -> int:
     return size
 
 
+def check_spares_lock(key: bytes, value: bytes | None, edit: Edit) -> None:
+    """Raise WrongType if the value is a lock. Only `SET NX` gets past, and finds that the key exists."""
+    is_set_if_absent = isinstance(edit, Assign) and edit.if_absent and not edit.returns_value
+    if typed_values.is_lock(value) and not is_set_if_absent:
+        raise typed_values.lock_error(key)
+
+
 def returns_string(edit: Edit) -> bool:
     """Return whether the result may have a whole value. A batch has one such edit at most, so that its reply fits."""
     return isinstance(edit, Take) or (isinstance(edit, Assign | Expire) and edit.returns_value)

@@ -25,6 +25,7 @@ from kvstore.core.write_status import Status
 from kvstore.crdt import updates
 from kvstore.crdt.state import INSEPARABLE, PARTLY_FOLDED
 from kvstore.data_model.commands import Result
+from kvstore.data_model.typed_values import lock_error
 
 
 class ConditionFailed(msgspec.Struct, frozen=True):
@@ -66,12 +67,16 @@ class OutOfRange(msgspec.Struct, frozen=True):
     """A counter would leave 64 bits."""
 
 
+class HoldsLock(msgspec.Struct, frozen=True):
+    """The key holds a lock or an election."""
+
+
 class UnknownStatus(msgspec.Struct, frozen=True):
     status: int
 
 
 CrdtRefusal = InseparableDelete | OtherType | TooLarge | OutOfRange
-WriteRefusal = NotExecuted | TooManySiblings | PartlyFolded | CrdtRefusal | UnknownStatus
+WriteRefusal = NotExecuted | TooManySiblings | PartlyFolded | CrdtRefusal | HoldsLock | UnknownStatus
 
 # ── writes ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -100,6 +105,8 @@ def refusal_of(result: Result, *, is_causal: bool = True) -> WriteRefusal | Cond
             return TooLarge(size_bytes=detail)
         case Status.OUT_OF_RANGE:
             return OutOfRange()
+        case Status.HOLDS_LOCK:
+            return HoldsLock()
     return UnknownStatus(result.status)
 
 
@@ -142,6 +149,8 @@ def write_error(refusal: WriteRefusal, key: bytes) -> KvError:
             )
         case OutOfRange():
             return InvalidRequest(f"the counter {quoted(key)} would leave 64 bits; nothing was written", key=key)
+        case HoldsLock():
+            return lock_error(key)
         case UnknownStatus(status):
             return OutcomeUnknown(f"the node answered with status {status}, which this client does not know")
     assert_never(refusal)
@@ -198,6 +207,8 @@ def commit_error(refusal: CommitRefusal, *, has_read_expiring: bool) -> KvError:
             return InvalidRequest(f"the counter {key!r} would leave 64 bits; nothing was written", key=key)
         case Status.TOO_LARGE:
             return ValueTooLarge(f"{key!r} would exceed the size limit of its keyspace; nothing was written", key=key)
+        case Status.HOLDS_LOCK:
+            return lock_error(key)
 
     if key:
         return conflict_error(key)

@@ -1,11 +1,15 @@
-"""Hashes and sets that are stored as one value, and the strings that could be mistaken for them.
+"""Hashes, sets and locks that are stored as one value, and the strings that could be mistaken for them.
 
     hash    := MAGIC "h" (0xFF name 0xFE value)…
     set     := MAGIC "s" (0xFF member 0xFE)…
     string  := its bytes, or MAGIC "t" and its bytes if they begin like a hash, a set or a CRDT
+    lock    := MAGIC "t" holder, where the holder does not begin like those
 
 Names and values contain neither separator: 0xFD, 0xFE and 0xFF are written as 0xFD and one more byte. So one search
 finds an entry, and a change of a few entries does not decode the others. Entries are in the order of insertion.
+
+A lock or an election has the form of a string that was escaped without need, which no put writes. So nodes and clients
+of 1.0 read it as the string that it was in their release, and so does `type_of`, on which the state machine depends.
 
 Storage, replication, history and backups treat these values like any other.
 """
@@ -15,7 +19,8 @@ from typing import Final, Literal
 
 import msgspec
 
-from kvstore.core.errors import WrongType
+from kvstore.core.errors import InvalidRequest, WrongType
+from kvstore.core.text_format import quoted
 from kvstore.crdt import state as crdt
 
 MAGIC: Final = b"\xc1kvstore\x9e\x07type\xc1\x01"
@@ -25,6 +30,7 @@ Container = Literal["hash", "set"]
 ValueType = Literal["string", "hash", "set", "crdt"]
 
 _ESCAPED: Final = MAGIC + b"t"
+_ESCAPED_STRINGS: Final = (_ESCAPED + MAGIC, _ESCAPED + crdt.MAGIC)
 _HEADS: Final[dict[Container, bytes]] = {"hash": MAGIC + b"h", "set": MAGIC + b"s"}
 _TYPES: Final = {head: kind for kind, head in _HEADS.items()}
 _HEAD_BYTES: Final = len(_ESCAPED)
@@ -85,6 +91,39 @@ def to_plain_value(stored: bytes) -> bytes:
             pairs = crdt.to_json_value([[name, value] for name, value in fields_of(stored).items()])
             return msgspec.json.encode(dict(pairs) if all(isinstance(name, str) for name, _ in pairs) else pairs)
     return stored.removeprefix(_ESCAPED)
+
+
+# ── locks ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+LOCK_WITHOUT_HOLDER: Final = _ESCAPED
+"""How every lock begins. A scan for keys only returns this much of it, so that the client can leave it out."""
+HOLDS_LOCK: Final = "holds a lock or an election, not data"
+
+
+def as_lock(holder: bytes) -> bytes:
+    """Return the stored form of a lock, whose `to_plain_value` is the holder. Raises InvalidRequest.
+
+    >>> is_lock(as_lock(b"Ada")), is_lock(escape(as_lock(b"Ada"))), to_plain_value(as_lock(b"Ada"))
+    (True, False, b'Ada')
+    """
+    if not is_lock(stored := _ESCAPED + holder):
+        raise InvalidRequest("the value of a lock must not begin like a stored hash, set or CRDT: choose another")
+    return stored
+
+
+def is_lock(stored: bytes | None) -> bool:
+    return stored is not None and stored.startswith(_ESCAPED) and not stored.startswith(_ESCAPED_STRINGS)
+
+
+def lock_error(key: bytes | None) -> WrongType:
+    """Return the error for a read or write that takes a lock for data."""
+    name = "the key" if key is None else quoted(key)
+    return WrongType(
+        f"{name} {HOLDS_LOCK}; nothing was done. Keep data under another key. To see the holder, call "
+        "lock(name).holder(), election(name).leader() or Locks.Holder of gRPC, or run `kvstore lock NAME --holder`. "
+        "To end it, call lock(name).force_release(), or run `kvstore lock NAME --force-release`",
+        key=key,
+    )
 
 
 # ── hashes and sets ───────────────────────────────────────────────────────────────────────────────────────────────────

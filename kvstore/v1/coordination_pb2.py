@@ -26,7 +26,7 @@ from kvstore.v1 import kv_pb2 as kvstore_dot_v1_dot_kv__pb2
 kvstore_dot_v1_dot_kv__pb2.DESCRIPTOR  # ends a lazy import
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dkvstore/v1/coordination.proto\x12\nkvstore.v1\x1a\x13kvstore/v1/kv.proto\"A\n\x11SessionGetRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\x0c\"D\n\x0fSessionGetReply\x12\r\n\x05token\x18\x01 \x01(\t\x12\"\n\x06record\x18\x02 \x01(\x0b\x32\x12.kvstore.v1.Record\"q\n\x11SessionPutRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\r\n\x05value\x18\x04 \x01(\x0c\x12\x0e\n\x06ttl_ms\x18\x05 \x01(\x04\x12\x0f\n\x07replace\x18\x06 \x01(\x08\"D\n\x14SessionDeleteRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\x0c\"\"\n\x11SessionWriteReply\x12\r\n\x05token\x18\x01 \x01(\t\"d\n\x12\x41\x63quireLockRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\x0c\x12\r\n\x05owner\x18\x03 \x01(\x0c\x12\x0e\n\x06ttl_ms\x18\x04 \x01(\x04\x12\x0f\n\x07wait_ms\x18\x05 \x01(\r\"!\n\x10\x41\x63quireLockReply\x12\r\n\x05\x66\x65nce\x18\x01 \x01(\x04\"Q\n\x10RenewLockRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\x0c\x12\r\n\x05owner\x18\x03 \x01(\x0c\x12\x0e\n\x06ttl_ms\x18\x04 \x01(\x04\"\x10\n\x0eRenewLockReply\"C\n\x12ReleaseLockRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\x0c\x12\r\n\x05owner\x18\x03 \x01(\x0c\"$\n\x10ReleaseLockReply\x12\x10\n\x08was_held\x18\x01 \x01(\x08\"G\n\x0c\x42\x65ginRequest\x12\x10\n\x08strategy\x18\x01 \x01(\t\x12\x11\n\tisolation\x18\x02 \x01(\t\x12\x12\n\ntimeout_ms\x18\x03 \x01(\r\"!\n\nBeginReply\x12\x13\n\x0btransaction\x18\x01 \x01(\t\"_\n\x15TransactionGetRequest\x12\x13\n\x0btransaction\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x12\n\nfor_update\x18\x04 \x01(\x08\"F\n\x13TransactionGetReply\x12\x0e\n\x06\x65xists\x18\x01 \x01(\x08\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x10\n\x08siblings\x18\x03 \x03(\x0c\"y\n\x16TransactionScanRequest\x12\x13\n\x0btransaction\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\r\n\x05start\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x12\n\x05limit\x18\x05 \x01(\rH\x00\x88\x01\x01\x42\x08\n\x06_limit\"E\n\x14TransactionScanReply\x12\x1f\n\x05pairs\x18\x01 \x03(\x0b\x32\x10.kvstore.v1.Pair\x12\x0c\n\x04next\x18\x02 \x01(\x0c\"x\n\rCommitRequest\x12\x13\n\x0btransaction\x18\x01 \x01(\t\x12%\n\x04puts\x18\x02 \x03(\x0b\x32\x17.kvstore.v1.TransactPut\x12+\n\x07\x64\x65letes\x18\x03 \x03(\x0b\x32\x1a.kvstore.v1.TransactDelete\"\r\n\x0b\x43ommitReply\"&\n\x0fRollbackRequest\x12\x13\n\x0btransaction\x18\x01 \x01(\t\"\x0f\n\rRollbackReply2\xdd\x01\n\x08Sessions\x12\x41\n\x03Get\x12\x1d.kvstore.v1.SessionGetRequest\x1a\x1b.kvstore.v1.SessionGetReply\x12\x43\n\x03Put\x12\x1d.kvstore.v1.SessionPutRequest\x1a\x1d.kvstore.v1.SessionWriteReply\x12I\n\x06\x44\x65lete\x12 .kvstore.v1.SessionDeleteRequest\x1a\x1d.kvstore.v1.SessionWriteReply2\xdc\x01\n\x05Locks\x12G\n\x07\x41\x63quire\x12\x1e.kvstore.v1.AcquireLockRequest\x1a\x1c.kvstore.v1.AcquireLockReply\x12\x41\n\x05Renew\x12\x1c.kvstore.v1.RenewLockRequest\x1a\x1a.kvstore.v1.RenewLockReply\x12G\n\x07Release\x12\x1e.kvstore.v1.ReleaseLockRequest\x1a\x1c.kvstore.v1.ReleaseLockReply2\xe4\x02\n\x0cTransactions\x12\x39\n\x05\x42\x65gin\x12\x18.kvstore.v1.BeginRequest\x1a\x16.kvstore.v1.BeginReply\x12I\n\x03Get\x12!.kvstore.v1.TransactionGetRequest\x1a\x1f.kvstore.v1.TransactionGetReply\x12L\n\x04Scan\x12\".kvstore.v1.TransactionScanRequest\x1a .kvstore.v1.TransactionScanReply\x12<\n\x06\x43ommit\x12\x19.kvstore.v1.CommitRequest\x1a\x17.kvstore.v1.CommitReply\x12\x42\n\x08Rollback\x12\x1b.kvstore.v1.RollbackRequest\x1a\x19.kvstore.v1.RollbackReplyB\x16Z\x14kvstore/v1;kvstorev1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dkvstore/v1/coordination.proto\x12\nkvstore.v1\x1a\x13kvstore/v1/kv.proto\"A\n\x11SessionGetRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\x0c\"D\n\x0fSessionGetReply\x12\r\n\x05token\x18\x01 \x01(\t\x12\"\n\x06record\x18\x02 \x01(\x0b\x32\x12.kvstore.v1.Record\"q\n\x11SessionPutRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\r\n\x05value\x18\x04 \x01(\x0c\x12\x0e\n\x06ttl_ms\x18\x05 \x01(\x04\x12\x0f\n\x07replace\x18\x06 \x01(\x08\"D\n\x14SessionDeleteRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\x0c\"\"\n\x11SessionWriteReply\x12\r\n\x05token\x18\x01 \x01(\t\"d\n\x12\x41\x63quireLockRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\x0c\x12\r\n\x05owner\x18\x03 \x01(\x0c\x12\x0e\n\x06ttl_ms\x18\x04 \x01(\x04\x12\x0f\n\x07wait_ms\x18\x05 \x01(\r\"!\n\x10\x41\x63quireLockReply\x12\r\n\x05\x66\x65nce\x18\x01 \x01(\x04\"Q\n\x10RenewLockRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\x0c\x12\r\n\x05owner\x18\x03 \x01(\x0c\x12\x0e\n\x06ttl_ms\x18\x04 \x01(\x04\"\x10\n\x0eRenewLockReply\"C\n\x12ReleaseLockRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\x0c\x12\r\n\x05owner\x18\x03 \x01(\x0c\"$\n\x10ReleaseLockReply\x12\x10\n\x08was_held\x18\x01 \x01(\x08\"3\n\x11LockHolderRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\x0c\"/\n\x0fLockHolderReply\x12\x12\n\x05owner\x18\x01 \x01(\x0cH\x00\x88\x01\x01\x42\x08\n\x06_owner\"G\n\x0c\x42\x65ginRequest\x12\x10\n\x08strategy\x18\x01 \x01(\t\x12\x11\n\tisolation\x18\x02 \x01(\t\x12\x12\n\ntimeout_ms\x18\x03 \x01(\r\"!\n\nBeginReply\x12\x13\n\x0btransaction\x18\x01 \x01(\t\"_\n\x15TransactionGetRequest\x12\x13\n\x0btransaction\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x12\n\nfor_update\x18\x04 \x01(\x08\"F\n\x13TransactionGetReply\x12\x0e\n\x06\x65xists\x18\x01 \x01(\x08\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x10\n\x08siblings\x18\x03 \x03(\x0c\"y\n\x16TransactionScanRequest\x12\x13\n\x0btransaction\x18\x01 \x01(\t\x12\x10\n\x08keyspace\x18\x02 \x01(\t\x12\r\n\x05start\x18\x03 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x04 \x01(\x0c\x12\x12\n\x05limit\x18\x05 \x01(\rH\x00\x88\x01\x01\x42\x08\n\x06_limit\"E\n\x14TransactionScanReply\x12\x1f\n\x05pairs\x18\x01 \x03(\x0b\x32\x10.kvstore.v1.Pair\x12\x0c\n\x04next\x18\x02 \x01(\x0c\"x\n\rCommitRequest\x12\x13\n\x0btransaction\x18\x01 \x01(\t\x12%\n\x04puts\x18\x02 \x03(\x0b\x32\x17.kvstore.v1.TransactPut\x12+\n\x07\x64\x65letes\x18\x03 \x03(\x0b\x32\x1a.kvstore.v1.TransactDelete\"\r\n\x0b\x43ommitReply\"&\n\x0fRollbackRequest\x12\x13\n\x0btransaction\x18\x01 \x01(\t\"\x0f\n\rRollbackReply2\xdd\x01\n\x08Sessions\x12\x41\n\x03Get\x12\x1d.kvstore.v1.SessionGetRequest\x1a\x1b.kvstore.v1.SessionGetReply\x12\x43\n\x03Put\x12\x1d.kvstore.v1.SessionPutRequest\x1a\x1d.kvstore.v1.SessionWriteReply\x12I\n\x06\x44\x65lete\x12 .kvstore.v1.SessionDeleteRequest\x1a\x1d.kvstore.v1.SessionWriteReply2\xa2\x02\n\x05Locks\x12G\n\x07\x41\x63quire\x12\x1e.kvstore.v1.AcquireLockRequest\x1a\x1c.kvstore.v1.AcquireLockReply\x12\x41\n\x05Renew\x12\x1c.kvstore.v1.RenewLockRequest\x1a\x1a.kvstore.v1.RenewLockReply\x12G\n\x07Release\x12\x1e.kvstore.v1.ReleaseLockRequest\x1a\x1c.kvstore.v1.ReleaseLockReply\x12\x44\n\x06Holder\x12\x1d.kvstore.v1.LockHolderRequest\x1a\x1b.kvstore.v1.LockHolderReply2\xe4\x02\n\x0cTransactions\x12\x39\n\x05\x42\x65gin\x12\x18.kvstore.v1.BeginRequest\x1a\x16.kvstore.v1.BeginReply\x12I\n\x03Get\x12!.kvstore.v1.TransactionGetRequest\x1a\x1f.kvstore.v1.TransactionGetReply\x12L\n\x04Scan\x12\".kvstore.v1.TransactionScanRequest\x1a .kvstore.v1.TransactionScanReply\x12<\n\x06\x43ommit\x12\x19.kvstore.v1.CommitRequest\x1a\x17.kvstore.v1.CommitReply\x12\x42\n\x08Rollback\x12\x1b.kvstore.v1.RollbackRequest\x1a\x19.kvstore.v1.RollbackReplyB\x16Z\x14kvstore/v1;kvstorev1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -56,30 +56,34 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RELEASELOCKREQUEST']._serialized_end=729
   _globals['_RELEASELOCKREPLY']._serialized_start=731
   _globals['_RELEASELOCKREPLY']._serialized_end=767
-  _globals['_BEGINREQUEST']._serialized_start=769
-  _globals['_BEGINREQUEST']._serialized_end=840
-  _globals['_BEGINREPLY']._serialized_start=842
-  _globals['_BEGINREPLY']._serialized_end=875
-  _globals['_TRANSACTIONGETREQUEST']._serialized_start=877
-  _globals['_TRANSACTIONGETREQUEST']._serialized_end=972
-  _globals['_TRANSACTIONGETREPLY']._serialized_start=974
-  _globals['_TRANSACTIONGETREPLY']._serialized_end=1044
-  _globals['_TRANSACTIONSCANREQUEST']._serialized_start=1046
-  _globals['_TRANSACTIONSCANREQUEST']._serialized_end=1167
-  _globals['_TRANSACTIONSCANREPLY']._serialized_start=1169
-  _globals['_TRANSACTIONSCANREPLY']._serialized_end=1238
-  _globals['_COMMITREQUEST']._serialized_start=1240
-  _globals['_COMMITREQUEST']._serialized_end=1360
-  _globals['_COMMITREPLY']._serialized_start=1362
-  _globals['_COMMITREPLY']._serialized_end=1375
-  _globals['_ROLLBACKREQUEST']._serialized_start=1377
-  _globals['_ROLLBACKREQUEST']._serialized_end=1415
-  _globals['_ROLLBACKREPLY']._serialized_start=1417
-  _globals['_ROLLBACKREPLY']._serialized_end=1432
-  _globals['_SESSIONS']._serialized_start=1435
-  _globals['_SESSIONS']._serialized_end=1656
-  _globals['_LOCKS']._serialized_start=1659
-  _globals['_LOCKS']._serialized_end=1879
-  _globals['_TRANSACTIONS']._serialized_start=1882
-  _globals['_TRANSACTIONS']._serialized_end=2238
+  _globals['_LOCKHOLDERREQUEST']._serialized_start=769
+  _globals['_LOCKHOLDERREQUEST']._serialized_end=820
+  _globals['_LOCKHOLDERREPLY']._serialized_start=822
+  _globals['_LOCKHOLDERREPLY']._serialized_end=869
+  _globals['_BEGINREQUEST']._serialized_start=871
+  _globals['_BEGINREQUEST']._serialized_end=942
+  _globals['_BEGINREPLY']._serialized_start=944
+  _globals['_BEGINREPLY']._serialized_end=977
+  _globals['_TRANSACTIONGETREQUEST']._serialized_start=979
+  _globals['_TRANSACTIONGETREQUEST']._serialized_end=1074
+  _globals['_TRANSACTIONGETREPLY']._serialized_start=1076
+  _globals['_TRANSACTIONGETREPLY']._serialized_end=1146
+  _globals['_TRANSACTIONSCANREQUEST']._serialized_start=1148
+  _globals['_TRANSACTIONSCANREQUEST']._serialized_end=1269
+  _globals['_TRANSACTIONSCANREPLY']._serialized_start=1271
+  _globals['_TRANSACTIONSCANREPLY']._serialized_end=1340
+  _globals['_COMMITREQUEST']._serialized_start=1342
+  _globals['_COMMITREQUEST']._serialized_end=1462
+  _globals['_COMMITREPLY']._serialized_start=1464
+  _globals['_COMMITREPLY']._serialized_end=1477
+  _globals['_ROLLBACKREQUEST']._serialized_start=1479
+  _globals['_ROLLBACKREQUEST']._serialized_end=1517
+  _globals['_ROLLBACKREPLY']._serialized_start=1519
+  _globals['_ROLLBACKREPLY']._serialized_end=1534
+  _globals['_SESSIONS']._serialized_start=1537
+  _globals['_SESSIONS']._serialized_end=1758
+  _globals['_LOCKS']._serialized_start=1761
+  _globals['_LOCKS']._serialized_end=2051
+  _globals['_TRANSACTIONS']._serialized_start=2054
+  _globals['_TRANSACTIONS']._serialized_end=2410
 # @@protoc_insertion_point(module_scope)

@@ -109,6 +109,20 @@ class ReleaseLockReply(_message.Message):
     was_held: bool
     def __init__(self, was_held: _Optional[bool] = ...) -> None: ...
 
+class LockHolderRequest(_message.Message):
+    __slots__ = ("keyspace", "name")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    name: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[bytes] = ...) -> None: ...
+
+class LockHolderReply(_message.Message):
+    __slots__ = ("owner",)
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    owner: bytes
+    def __init__(self, owner: _Optional[bytes] = ...) -> None: ...
+
 class BeginRequest(_message.Message):
     __slots__ = ("strategy", "isolation", "timeout_ms")
     STRATEGY_FIELD_NUMBER: _ClassVar[int]

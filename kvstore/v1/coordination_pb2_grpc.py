@@ -194,8 +194,8 @@ class Sessions:
 
 
 class LocksStub:
-    """Locks with a time limit, in keyspaces with a leader. A lock is the key `name` with the value `owner`. Any node serves
-    any call, and each call may be repeated.
+    """Locks with a time limit, in keyspaces with a leader. A lock occupies the key `name`, whose reads and writes in
+    the service Kv fail with WRONG_TYPE meanwhile. Any node serves any call, and each call may be repeated.
     """
 
     def __init__(self, channel):
@@ -219,11 +219,16 @@ class LocksStub:
                 request_serializer=kvstore_dot_v1_dot_coordination__pb2.ReleaseLockRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_coordination__pb2.ReleaseLockReply.FromString,
                 _registered_method=True)
+        self.Holder = channel.unary_unary(
+                '/kvstore.v1.Locks/Holder',
+                request_serializer=kvstore_dot_v1_dot_coordination__pb2.LockHolderRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_coordination__pb2.LockHolderReply.FromString,
+                _registered_method=True)
 
 
 class LocksServicer:
-    """Locks with a time limit, in keyspaces with a leader. A lock is the key `name` with the value `owner`. Any node serves
-    any call, and each call may be repeated.
+    """Locks with a time limit, in keyspaces with a leader. A lock occupies the key `name`, whose reads and writes in
+    the service Kv fail with WRONG_TYPE meanwhile. Any node serves any call, and each call may be repeated.
     """
 
     def Acquire(self, request, context):
@@ -246,6 +251,13 @@ class LocksServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Holder(self, request, context):
+        """to end a stuck lock, pass its owner to Release
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_LocksServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -264,6 +276,11 @@ def add_LocksServicer_to_server(servicer, server):
                     request_deserializer=kvstore_dot_v1_dot_coordination__pb2.ReleaseLockRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_coordination__pb2.ReleaseLockReply.SerializeToString,
             ),
+            'Holder': grpc.unary_unary_rpc_method_handler(
+                    servicer.Holder,
+                    request_deserializer=kvstore_dot_v1_dot_coordination__pb2.LockHolderRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_coordination__pb2.LockHolderReply.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'kvstore.v1.Locks', rpc_method_handlers)
@@ -273,8 +290,8 @@ def add_LocksServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Locks:
-    """Locks with a time limit, in keyspaces with a leader. A lock is the key `name` with the value `owner`. Any node serves
-    any call, and each call may be repeated.
+    """Locks with a time limit, in keyspaces with a leader. A lock occupies the key `name`, whose reads and writes in
+    the service Kv fail with WRONG_TYPE meanwhile. Any node serves any call, and each call may be repeated.
     """
 
     @staticmethod
@@ -348,6 +365,33 @@ class Locks:
             '/kvstore.v1.Locks/Release',
             kvstore_dot_v1_dot_coordination__pb2.ReleaseLockRequest.SerializeToString,
             kvstore_dot_v1_dot_coordination__pb2.ReleaseLockReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Holder(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Locks/Holder',
+            kvstore_dot_v1_dot_coordination__pb2.LockHolderRequest.SerializeToString,
+            kvstore_dot_v1_dot_coordination__pb2.LockHolderReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -120,8 +120,9 @@ class AsyncSpace(AsyncDataSpace[V]):
         which suits "at most once an hour". `renew=True` renews that one, too. `renew=False` renews none, not even in a
         `with` block, so a holder that hangs loses the lock.
 
-        The lock is stored under the key `name`, where `get` shows the `value`, by default a text that names the holder.
-        It needs a keyspace with a leader. See `AsyncLock` for the use of `fence`.
+        The lock occupies the key `name`, whose reads and writes raise WrongType meanwhile. `holder` returns the
+        `value`, by default a text that names the process. It needs a keyspace with a leader. See `AsyncLock` for the
+        use of `fence`.
         """
         return AsyncLock(Foundation(self._view).durable("locks"), name, ttl, timeout, renew=renew, value=value)
 
@@ -142,7 +143,7 @@ class AsyncSpace(AsyncDataSpace[V]):
             async with db.election("scheduler") as election:
                 token = await election.campaign(b"10.0.0.1:80")
 
-        The election is stored as JSON under the key `name`. It needs a keyspace with a leader.
+        Like a lock, the election occupies the key `name`. It needs a keyspace with a leader.
         """
         return AsyncElection(Foundation(self._view).durable("elections"), name, ttl)
 

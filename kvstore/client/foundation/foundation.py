@@ -29,9 +29,9 @@ lazy from kvstore.client.foundation.turn import Turn
 class Foundation[V]:
     """The keys of a layer's object, with transactions, watches, time, ids, and tasks that end with the client."""
 
-    def __init__(self, view: KeyspaceView[V]) -> None:
+    def __init__(self, view: KeyspaceView[V], *, row_codec: Codec[bytes] = codecs.raw) -> None:
         # Renewals and calls with `tx=` are allowed inside a transaction. The others call `check_plain_call`.
-        self._view = view.unguarded().with_codec(codecs.raw)
+        self._view = view.unguarded().with_codec(row_codec)
         self._runtime = view.runtime
 
         self.keyspace = view.keyspace
@@ -56,6 +56,10 @@ class Foundation[V]:
 
     def with_codec[W](self, codec: Codec[W]) -> "Foundation[W]":
         return Foundation(self._view.with_codec(codec))
+
+    def as_stored(self) -> "Foundation[V]":
+        """Return a foundation whose `keys` and watches have the values in their stored form, as locks need them."""
+        return Foundation(self._view.with_codec(self.codec), row_codec=codecs.stored)
 
     def of_keyspace(self, name: str, timeout_s: float = TIMEOUT_DEFAULT_S) -> "Foundation[bytes]":
         """Return all keys of a keyspace, without the application's codec, session and other options."""

@@ -50,6 +50,8 @@ class _VisibleSiblings(KeyspaceView[bytes]):
     def record(self, route: Route, stored: bytes, row: Row | None, receipt: Receipt | None = None) -> Record[bytes]:
         if isinstance(row, Versions):
             row = visible(row, self.options.resolver)
+        elif row is not None and self.hides(row.value):
+            row = None  # a lock has taken the place of a value that has expired
         record = super().record(route, stored, row, receipt)
         if isinstance(row, Versions) and record.version is not None:
             # The version of a read leaves out hidden values, so it would look older than the event of their put.

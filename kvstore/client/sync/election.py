@@ -26,7 +26,7 @@ class Election[V](Handle):
 
     The client renews the leadership in the background, and resigns at the end of the block. If the process dies or the
     client is closed, another candidate takes over after the ttl. The notes of `Lock` on forks, waiters and renewals
-    apply here, too. The key holds JSON, so keep it out of prefixes that you scan with another codec.
+    apply here, too. `force_release` of a lock with the same name ends a leadership.
     """
 
     _inner: AsyncElection[V]

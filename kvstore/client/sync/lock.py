@@ -3,7 +3,7 @@
 from contextlib import suppress
 from math import inf
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from kvstore.client.basics.callers import current_caller
 from kvstore.client.basics.deadlines import Duration
@@ -24,12 +24,10 @@ class Lock(Handle):
 
     Closing the client does not release the lock, and a forked child does not hold it, so release it first. Waiters are
     not always served in order, and a paused one delays the next by up to two seconds. A wait without a time limit can
-    still raise errors such as PermissionDenied and UnknownKeyspace. The key holds text, so keep it out of prefixes that
-    you scan with another codec.
+    still raise errors such as PermissionDenied and UnknownKeyspace.
 
-    If someone deletes or overwrites the key, the holder notices only at its next renewal, so let the resource check
-    `fence`. A call into C that keeps the GIL delays renewals, so choose a longer `ttl` than such calls take. A watch
-    reports each renewal as a put, whereas a mirror shows only changes.
+    After `force_release` the holder notices only at its next renewal, so let the resource check `fence`. A call into C
+    that keeps the GIL delays renewals, so choose a longer `ttl` than such calls take.
     """
 
     _inner: AsyncLock
@@ -80,6 +78,18 @@ class Lock(Handle):
         the background; another call waits for that.
         """
         self._thread.run(self._inner.release(timeout=timeout))
+
+    def holder(self, *, timeout: Duration | None = None) -> Any:
+        """Return the `value` of whoever holds the lock, decoded by the space's codec; None if the lock is free."""
+        return self._thread.run(self._inner.holder(timeout=timeout))
+
+    def force_release(self, *, timeout: Duration | None = None) -> bool:
+        """End the lock or leadership of whoever holds it, and return whether this call has ended one.
+
+        Another client can then acquire it, before the former holder notices at its next renewal. Raises WrongType if
+        the key holds a plain value, such as the lock of `SET NX` or of a client of 1.0, which `delete` removes.
+        """
+        return self._thread.run(self._inner.force_release(timeout=timeout))
 
     def __enter__(self) -> Self:
         caller = current_caller()

@@ -5,6 +5,7 @@ commit detects added, changed and removed keys. That record does not depend on h
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from kvstore.client.arguments.options import Options
@@ -16,6 +17,7 @@ from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.transactions.read_write_set import KeyRow, ScannedRange, merge_own_writes
 from kvstore.core.errors import HistoryGone, TransactionConflict, WrongPartition
 from kvstore.data_model.commands import Kind, StoredValue
+from kvstore.data_model.typed_values import is_lock
 
 if TYPE_CHECKING:
     from kvstore.client.transactions.attempt import Attempt
@@ -47,6 +49,9 @@ class _CommittedRows(ScanCursor):
 class TransactionScan(_CommittedRows):
     """A scan that includes the writes which the transaction made before it began, but no later ones."""
 
+    hides_locks = False
+    """Whether it leaves out locks and elections. Unlike a plain scan it has to read them, for the commit's check."""
+
     def __init__(
         self, attempt: "Attempt", route: Route, what: Range, mode: ReadMode, until: Callable[[], float]
     ) -> None:
@@ -76,10 +81,15 @@ class TransactionScan(_CommittedRows):
                     f"keys from {self._range.start!r} on changed, and the snapshot is no longer available; nothing "
                     "was written"
                 ) from None
+            locks = sum(is_lock(row.value) for _, row in found) if self.hides_locks else 0
+            if locks and self._limit is not None:
+                self._raise_limit(locks, found[-1][0])
             if not self._is_recorded:
                 self._record(found)
 
             rows = self._merge_own_writes(found)
+            if locks:
+                rows = [(key, row) for key, row in rows if not is_lock(row.value)]
             if self._limit is not None:
                 rows = rows[: self._limit]
                 self._limit -= len(rows)
@@ -87,6 +97,13 @@ class TransactionScan(_CommittedRows):
                 return list(rows)
         self.close()
         return []
+
+    def _raise_limit(self, count: int, last_key: bytes) -> None:
+        """Let the nodes return this many more rows. If the limit has closed the scan, it begins again after the key."""
+        if not self._left:
+            self._range = replace(self._range, start=last_key + b"\0", limit=count)
+            self._merger = None
+        self._left += count
 
     def _record(self, found: list[KeyRow]) -> None:
         """Extend the recorded range to the last of these rows, or to the end if the range has no further key."""

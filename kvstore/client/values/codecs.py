@@ -76,8 +76,8 @@ class Raw:
 
 
 class AsStored(Raw):
-    """Like `raw`, but CRDTs, hashes and sets are returned in their stored form, not as JSON. Putting these bytes
-    restores the value.
+    """Like `raw`, but CRDTs, hashes and sets are returned in their stored form, not as JSON. So are locks and
+    elections, which other codecs do not read. Putting these bytes restores the value.
     """
 
     name = "stored"

@@ -15,7 +15,7 @@ from kvstore.client.api.space import AsyncSpace
 from kvstore.client.arguments.keys import replacing
 from kvstore.client.values import codecs, records
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
-from kvstore.data_model.typed_values import ValueType, escape, to_plain_value, type_of
+from kvstore.data_model.typed_values import ValueType, escape, is_lock, to_plain_value, type_of
 from kvstore.gateway.console.replicas import Key
 from kvstore.gateway.http.routing import Call
 from kvstore.gateway.http.schema import Data, KeyspaceName, Record, bytes_of
@@ -25,7 +25,7 @@ class OpenedKey(msgspec.Struct, frozen=True):
     """A record with the type of its value. Only a string can be saved again: the other types are rendered as JSON."""
 
     record: Record
-    type: ValueType
+    type: ValueType | Literal["lock"]
     clock: str
     """The vector clock of the key, as text; empty in leader mode."""
     state: str
@@ -36,7 +36,7 @@ class OpenedKey(msgspec.Struct, frozen=True):
         types = (type_of(each.value) for each in stored.siblings)
         kind: ValueType = next((each for each in types if each != "string"), "string")
         record = Record.of(stored.decoded(to_plain_value, stored.key))
-        return cls(record, kind, str(stored.clock or ""), _state_of(stored))
+        return cls(record, "lock" if is_lock(stored.content) else kind, str(stored.clock or ""), _state_of(stored))
 
 
 class Change(Key):

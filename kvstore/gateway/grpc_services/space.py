@@ -62,7 +62,7 @@ class CallSpace(AsyncSpace[bytes]):
         route = await self._view.route(self._view.deadline(None))
         pages = history_pages(self._runtime, route, self._modes.reads, key, limit, lambda: self._view.deadline(None))
         async for page in pages:
-            yield [self._view.old_record(route, key, version) for version in page]
+            yield [self._view.old_record(route, key, each) for each in page if not self._view.hides(each.value)]
 
     async def write_all(self, writes: list[BulkWrite], *, atomic: bool, replace: bool = False) -> list[Ended]:
         """Like a batch, but a key may occur several times, and each write has its own result."""

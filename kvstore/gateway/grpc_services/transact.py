@@ -25,7 +25,7 @@ from kvstore.core.text_format import quoted
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import Command, Kind, Result, encode
 from kvstore.data_model.refusals import CommitRefusal
-from kvstore.data_model.typed_values import escape_marked
+from kvstore.data_model.typed_values import escape_marked, lock_error
 from kvstore.gateway.grpc_services import causal
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.fingerprints import fingerprint_for
@@ -125,6 +125,8 @@ class _Transaction:
             self.call, _commit_of(branches), repeatable=repeatable, rebuild=rebuild
         )
         primary, first = branches[0]
+        if result.status == Status.HOLDS_LOCK:
+            raise lock_error(CommitRefusal.of(result, first.key_at if len(branches) == 1 else None).key)
         if result.status != Status.WRITTEN:
             otherwise = leaderless.mismatch or await self._find_mismatch(result, first)
             return pb.TransactReply(otherwise=otherwise, receipt=receipt)

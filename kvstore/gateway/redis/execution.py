@@ -13,7 +13,7 @@ from kvstore.core.errors import KvError, PermissionDenied, TransactionConflict, 
 from kvstore.core.ids import PartitionId
 from kvstore.data_model.commands import StoredValue
 from kvstore.gateway.redis.keys import FetchedKeys, Keys, NoKeys, TransactionKeys
-from kvstore.gateway.redis.replies import WRONG_TYPE, RedisError, Reply
+from kvstore.gateway.redis.replies import RedisError, Reply, wrong_type_reply
 from kvstore.gateway.redis.session import Session
 from kvstore.gateway.redis.table import Call, Command, Flag, find_command
 from kvstore.server.access.audit import client_address
@@ -132,8 +132,8 @@ async def run_nested(call: Call, words: list[bytes]) -> Reply:
         return await command.run(call, *words[command.name_words :])
     except RedisError as error:
         return error
-    except WrongType:
-        return RedisError(WRONG_TYPE)
+    except WrongType as error:
+        return wrong_type_reply(error)
 
 
 def is_blind_write(command: Command, words: list[bytes]) -> bool:

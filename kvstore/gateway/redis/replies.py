@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from kvstore.core import errors
 from kvstore.core.errors import KvError
+from kvstore.data_model.typed_values import HOLDS_LOCK
 
 Reply = Any
 OK: Final = "OK"
@@ -97,6 +98,11 @@ def shown(word: bytes) -> str:
     return word[:128].decode(errors="replace")
 
 
+def wrong_type_reply(error: errors.WrongType) -> RedisError:
+    """Return the text of Redis, except for a lock: there it would not say what to do."""
+    return RedisError(f"WRONGTYPE {error}" if HOLDS_LOCK in str(error) else WRONG_TYPE)
+
+
 def error_reply(error: KvError, command: str, writes: bool) -> RedisError:
     """Convert an error of the store. `writes`: the command can change data."""
     match error:
@@ -107,7 +113,7 @@ def error_reply(error: KvError, command: str, writes: bool) -> RedisError:
         case errors.PermissionDenied():
             return RedisError(f"NOPERM {error}")
         case errors.WrongType():
-            return RedisError(WRONG_TYPE)
+            return wrong_type_reply(error)
         case errors.WrongMode() | errors.NotYetAvailable():
             return RedisError(f"ERR '{command}' is refused: {error}")
         case errors.ConflictError():

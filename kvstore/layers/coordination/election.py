@@ -23,6 +23,7 @@ from kvstore.client.foundation.retries import Retries
 from kvstore.client.values import codecs
 from kvstore.client.values.results import EventKind
 from kvstore.core.errors import InvalidRequest, KvError, LockLost
+from kvstore.data_model.typed_values import to_plain_value
 from kvstore.layers.coordination.lock import AsyncLock, check_mode
 
 PROGRESS_S: Final = 0.25
@@ -48,7 +49,7 @@ class _Announcement(msgspec.Struct):
 
 def _announcement_in(data: bytes | None) -> _Announcement | None:
     try:
-        return msgspec.json.decode(data or b"", type=_Announcement)
+        return msgspec.json.decode(to_plain_value(data or b""), type=_Announcement)
     except msgspec.DecodeError:  # the lock is free, or its holder has not announced itself yet
         return None
 
@@ -119,11 +120,11 @@ class AsyncElection[V]:
 
     The client renews the leadership in the background, and resigns at the end of the block. If the process dies or the
     client is closed, another candidate takes over after the ttl. The notes of `Lock` on forks, waiters and renewals
-    apply here, too. The key holds JSON, so keep it out of prefixes that you scan with another codec.
+    apply here, too. `force_release` of a lock with the same name ends a leadership.
     """
 
     def __init__(self, base: Foundation[V], name: Key, ttl: Ttl) -> None:
-        self._base = base
+        self._base = base.as_stored()
         self._codec = base.codec
         self._name = encode_key(name)
         self._lock = AsyncLock(base.with_codec(codecs.json), name, ttl, None, renew=True)

@@ -5,6 +5,9 @@ the lock after the ttl. It may not notice and continue. Therefore the protected 
 each request, and reject any that is lower than the highest it has seen (Kleppmann, "How to do distributed locking",
 2016).
 
+Its value has a stored form of its own (`data_model/typed_values.py`), so that no other call takes it for data. Any
+other value in the key counts as a holder, too: that of `SET NX`, or the lock of a client of 1.0.
+
 Waiting clients get the lock in the order of their arrival (`client/foundation/turn.py`).
 
 `_attempt` has the steps of acquiring. Threads or tasks may share one lock object, so each call of `acquire` has its own
@@ -40,7 +43,10 @@ from kvstore.core.errors import (
     PreconditionFailed,
     UnknownKeyspace,
     WrongMode,
+    WrongType,
 )
+from kvstore.core.text_format import quoted
+from kvstore.data_model.typed_values import as_lock, is_lock, to_plain_value
 from kvstore.layers.coordination.acquisition import Acquisition
 from kvstore.layers.coordination.owned_key import OwnedKey
 
@@ -70,7 +76,7 @@ def check_mode(info: KeyspaceInfo) -> None:
 
 
 def held_error(holder: Record[bytes]) -> LockHeld:
-    held_by = f" by {holder.value.decode(errors='replace')}" if holder.value else ""
+    held_by = f" by {to_plain_value(holder.value).decode(errors='replace')}" if holder.value else ""
     return LockHeld(f"{holder.key!r} is held{held_by}", key=holder.key)
 
 
@@ -86,12 +92,10 @@ class AsyncLock:
 
     Closing the client does not release the lock, and a forked child does not hold it, so release it first. Waiters are
     not always served in order, and a paused one delays the next by up to two seconds. A wait without a time limit can
-    still raise errors such as PermissionDenied and UnknownKeyspace. The key holds text, so keep it out of prefixes that
-    you scan with another codec.
+    still raise errors such as PermissionDenied and UnknownKeyspace.
 
-    If someone deletes or overwrites the key, the holder notices only at its next renewal, so let the resource check
-    `fence`. A call into C that keeps the GIL delays renewals, so choose a longer `ttl` than such calls take. A watch
-    reports each renewal as a put, whereas a mirror shows only changes.
+    After `force_release` the holder notices only at its next renewal, so let the resource check `fence`. A call into C
+    that keeps the GIL delays renewals, so choose a longer `ttl` than such calls take.
     """
 
     def __init__(
@@ -104,8 +108,8 @@ class AsyncLock:
         renew: bool | None = None,
         value: Any = None,
     ) -> None:
-        self._base = base
-        self._keys = base.keys
+        self._base = base.as_stored()
+        self._keys = self._base.keys
         self._clock = base.clock
 
         self._name = encode_key(name)
@@ -115,7 +119,7 @@ class AsyncLock:
         self._renews = renew
         """None: it is renewed, unless `acquire` is called with a chosen ttl outside a `with` block."""
         self._codec = base.codec
-        self._value = None if value is None else self._codec.encode(value)
+        self._value = None if value is None else as_lock(self._codec.encode(value))
 
         self._entering: set[Caller] = set()
         """The callers that wait to enter a `with` block."""
@@ -196,7 +200,7 @@ class AsyncLock:
         if isinstance(self._codec, Structured):
             with suppress(CodecError):  # its type admits no text
                 value = self._codec.encode(owner)
-        return OwnedKey(self._base, self._name, value, self._ttl_s, is_unique=True)
+        return OwnedKey(self._base, self._name, as_lock(value), self._ttl_s, is_unique=True)
 
     async def _acquire(
         self,
@@ -297,7 +301,7 @@ class AsyncLock:
         try:
             fence = (await key.create(self._base.seconds_until(deadline))).stamp
             if value_for is not None:
-                key.value = value_for(fence)
+                key.value = as_lock(value_for(fence))
                 await key.renew(max(deadline - self._clock(), REQUEST_S_MIN))
             await self._renew_if_late(own, deadline)
             if self._base.is_closed:
@@ -403,6 +407,36 @@ class AsyncLock:
         finally:
             own.leave_queue()
         own.is_release_unconfirmed = False
+
+    async def holder(self, *, timeout: Duration | None = None) -> Any:
+        """Return the `value` of whoever holds the lock, decoded by the space's codec; None if the lock is free."""
+        stored = (await self._read(self._base.deadline(timeout))).value
+        return None if stored is None else self._codec.decode(to_plain_value(stored))
+
+    async def force_release(self, *, timeout: Duration | None = None) -> bool:
+        """End the lock or leadership of whoever holds it, and return whether this call has ended one.
+
+        Another client can then acquire it, before the former holder notices at its next renewal. Raises WrongType if
+        the key holds a plain value, such as the lock of `SET NX` or of a client of 1.0, which `delete` removes.
+        """
+        deadline = self._base.deadline(timeout)
+        found = current = await self._read(deadline)
+        if found.exists and not is_lock(found.value):
+            message = f"{quoted(self._name)} holds a plain value, not a lock; nothing was done: delete the key instead"
+            raise WrongType(message, key=self._name)
+
+        while current.exists and current.value == found.value:  # another value is that of a successor
+            with suppress(PreconditionFailed):  # the holder has renewed it
+                return await self._keys.delete(
+                    self._name, if_version=current, timeout=self._base.seconds_until(deadline)
+                )
+            current = await self._read(deadline)
+        return False
+
+    async def _read(self, deadline: float) -> Record[bytes]:
+        self._base.check_plain_call()
+        check_mode(await self._base.info(self._base.seconds_until(deadline)))
+        return await self._keys.read(self._name, timeout=self._base.seconds_until(deadline))
 
     def _check_held(self, own: Acquisition) -> None:
         if own.renewal is not None and (error := own.renewal.error) is not None:

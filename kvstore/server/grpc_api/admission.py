@@ -42,7 +42,7 @@ _CHECKED_BY_SERVICE: Final = {
         "Get Put Delete DeleteRange Update Increment Expire GetMany PutMany Transact Scan History Watch Outcome Session"
     ),
     "Sessions": "Get Put Delete",
-    "Locks": "Acquire Renew Release",
+    "Locks": "Acquire Renew Release Holder",
     "Transactions": "Begin Get Scan Commit Rollback",
     "Sync": "Lead",
     "Admin": " ".join(RULES),

@@ -6,7 +6,7 @@ from chaos.migration.writer import WRITING_REVISION
 from chaos.mixed_versions.package import Package
 from chaos.mutations.patching import replaced
 from kvstore.client.routes import routing
-from kvstore.core.errors import VersionSkew
+from kvstore.core.errors import VersionSkew, WrongType
 from kvstore.core.format_levels import NEWEST_LEVEL, SERVED_LEVEL, Feature
 from kvstore.testing import SimCluster
 from tests.support.releases import SimulatedVersions, released_tree
@@ -65,6 +65,21 @@ def test_a_cluster_that_the_release_has_held_goes_back_with_what_the_new_version
 
         versions.downgrade(cluster, *NODES)
         check_keyspaces(db)
+
+
+def test_a_lock_is_held_through_an_upgrade_and_protected_after_it(versions):
+    with SimCluster() as cluster:
+        db, other = cluster.client(timeout=30), cluster.client(timeout=30)
+        with db.lock("report", ttl="1h", value=b"ada") as lock:
+            for node in NODES:
+                assert not other.lock("report").acquire(blocking=False) and other.lock("report").holder() == b"ada"
+                versions.upgrade(cluster, node)
+                lock.renew()
+
+            cluster.sleep(10)
+            assert formats(cluster) == {NEWEST_LEVEL}
+            with pytest.raises(WrongType):
+                other.delete("report")
 
 
 @pytest.mark.detects("level-waits-for-all-nodes")

@@ -55,6 +55,25 @@ def assert_same(old, copy, space):
         )
 
 
+def test_holders_of_both_releases_exclude_and_see_each_other(old, db):
+    old.run("held = db.lock('report', ttl='1h', value=b'old')", "held.acquire()")
+    assert not db.lock("report").acquire(blocking=False) and db.lock("report").holder() == b"old"
+    old.run("held.renew()", "held.release()")
+
+    with db.lock("report", ttl="1h", value=b"new"), db.election("scheduler", ttl="1h") as election:
+        election.campaign(b"new")
+        old.run(
+            "assert not db.lock('report').acquire(blocking=False) and db.get('report') == b'new'",
+            "assert db.election('scheduler').leader().value == b'new'",
+        )
+        assert old.error_of("db.delete('report')").startswith("OutcomeUnknown")
+        assert old.error_of("db.run_transaction(lambda tx: tx.delete('report'))").startswith("OutcomeUnknown")
+
+    old.run("election = db.election('scheduler', ttl='1h')", "election.campaign(b'old')")
+    assert db.election("scheduler").leader().value == b"old"
+    old.run("election.resign()")
+
+
 def test_a_client_of_the_last_release_shares_keys_versions_and_cursors(old, db, cluster):
     for mode in MODES:
         old.run(f"db.create_keyspace({mode!r}, mode={mode!r})", f"space = db.keyspace({mode!r})")

@@ -53,7 +53,7 @@ def watch_from_the_future():
 def renewal_after_the_revocation():
     with SimCluster(nodes=1) as cluster:
         db = cluster.client()
-        for revoke in (lambda: db.delete("lock"), lambda: cluster.sleep(2)):
+        for revoke in (lambda: db.lock("lock").force_release(), lambda: cluster.sleep(2)):
             lock = db.lock("lock", ttl=1)
             lock.acquire()
             revoke()

@@ -71,6 +71,16 @@ def test_crdts_never_add_up_and_can_be_updated_afterwards(db, modes):
     assert target.increment("hits", 4) == target.counter("hits").value() == 20
 
 
+def test_a_copy_follows_a_lock_if_the_target_can_have_one(db):
+    source, target, leaderless = create(db), create(db), create(db, "leaderless")
+    for holder in (b"ada", b"bob"):
+        with source.lock("report", ttl="1h", value=holder):
+            assert copy(db, source, target, "--yes").code == copy(db, source, leaderless).code == 0
+        assert target.lock("report").holder() == holder and not leaderless.exists("report")
+
+    assert copy(db, source, target, "--yes").code == 0 and not target.exists("report")
+
+
 def test_keys_pass_through_all_modes_with_three_replicas():
     with SimCluster(3) as cluster:
         db = cluster.client()

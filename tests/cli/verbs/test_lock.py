@@ -58,7 +58,7 @@ def test_the_lock_is_renewed_and_the_command_is_ended_when_that_fails(
     def steal() -> None:
         while not (tmp_path / "begun").exists():
             sleep(0.01)
-        db.delete("jobs")
+        db.lock("jobs").force_release()
 
     competitor = Thread(target=steal)
     competitor.start()
@@ -70,3 +70,20 @@ def test_the_lock_is_renewed_and_the_command_is_ended_when_that_fails(
 def test_a_signal_ends_the_command_and_releases_the_lock(line: CommandLine, db: kvstore.Client) -> None:
     run = line("lock", "jobs", *PYTHON, "import os, time; os.kill(os.getppid(), 15); time.sleep(60)")
     assert run.code == 128 + 15 and not db.exists("jobs")
+
+
+def test_an_operator_finds_the_holder_and_ends_a_stuck_lock(line: CommandLine, db: kvstore.Client) -> None:
+    db.lock("stuck", ttl="1h", value=b"worker-1").acquire()
+    for words in (["get", "stuck"], ["delete", "stuck"]):
+        run = line(*words)
+        assert run.code == 2 and "--holder" in run.err and "--force-release" in run.err
+    assert line("lock", "stuck", "--holder").out.strip() == b"worker-1"
+    assert b"stuck" not in line("export").out
+
+    assert line("lock", "stuck", "--force-release").code == 0
+    assert line("lock", "stuck", "--holder").code == 1
+
+
+@pytest.mark.parametrize("words", [[], ["--force-release", "--", "true"], ["--holder", "--force-release"]])
+def test_the_command_does_exactly_one_thing(line: CommandLine, words: list[str]) -> None:
+    assert line("lock", "jobs", *words).code == 2

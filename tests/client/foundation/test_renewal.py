@@ -85,7 +85,7 @@ def test_a_block_reports_a_loss_in_the_background_and_the_lock_is_usable_again(c
     db = cluster.client()
     lock = db.lock("a", 3, renew=True)
     with pytest.raises(LockLost), lock:
-        db.delete("a")
+        db.lock("a").force_release()
         cluster.sleep(2)
     with lock:
         cluster.sleep(5)
@@ -116,9 +116,8 @@ def test_the_codec_of_a_space_reads_its_locks(cluster):
     db = cluster.client().space(codec=codecs.json)
     with db.lock("a"), db.lock("b", 1, renew=True, value={"port": 1}):
         cluster.sleep(2)
-        found = dict(db.scan())
-    assert isinstance(found[b"a"], str)
-    assert found[b"b"] == {"port": 1}
+        assert isinstance(db.lock("a").holder(), str)
+        assert db.lock("b").holder() == {"port": 1}
 
 
 HOLDER = """
@@ -147,7 +146,7 @@ def test_a_real_process_forks_sleeps_and_is_paused():
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as holder:
             try:
                 assert holder.stdout.readline() == "0 False False True\n"
-                assert len(list(db.scan())) == 3
+                assert len(list(db.space(codec=codecs.stored).scan())) == 3
                 os.kill(holder.pid, signal.SIGSTOP)
                 for name in ("api", "lock", "boss"):
                     db.lock(name).acquire(timeout=60)

@@ -69,7 +69,7 @@ async def test_a_lock_has_one_owner_among_all_clients(cluster, db):
     async with refused(errors.LockLost, Status.FAILED_PRECONDITION):
         await other.Renew(pb.RenewLockRequest(**bob, ttl_ms=60_000))
     assert not (await other.Release(pb.ReleaseLockRequest(**bob))).was_held
-    assert await db.get("lock") == b"ada"
+    assert await db.lock("lock").holder() == b"ada"
 
     await other.Renew(pb.RenewLockRequest(**ada, ttl_ms=50))
     async with db.lock("lock") as python:  # after the expiry
@@ -79,6 +79,38 @@ async def test_a_lock_has_one_owner_among_all_clients(cluster, db):
         assert not waiting.done()
     assert first.fence <= repeated.fence < python.fence < (await waiting).fence
     assert (await other.Release(pb.ReleaseLockRequest(**bob))).was_held
+
+
+async def test_a_lock_is_no_data_for_the_service_kv(cluster, db):
+    locks, kv = stubs.LocksStub(cluster.channel()), cluster.kv()
+    name = b"held/report"
+    await locks.Acquire(pb.AcquireLockRequest(name=name, owner=b"ada", ttl_ms=600_000))
+
+    for method, request in [
+        (kv.Get, kv_pb2.GetRequest(key=name)),
+        (kv.Get, kv_pb2.GetRequest(key=name)),  # the second read of a caller takes a shorter way
+        (kv.Put, kv_pb2.PutRequest(key=name, value=b"data")),
+        (kv.Delete, kv_pb2.DeleteRequest(key=name)),
+        (kv.Expire, kv_pb2.ExpireRequest(key=name, ttl_ms=1)),
+        (kv.Transact, kv_pb2.TransactRequest(deletes=[{"key": name}])),
+    ]:
+        async with refused(errors.WrongType, Status.INVALID_ARGUMENT):
+            await method(request)
+    assert (await kv.DeleteRange(kv_pb2.DeleteRangeRequest(prefix=b"held/"))).deleted == 0
+
+    owner = (await locks.Holder(pb.LockHolderRequest(name=name))).owner
+    assert (await locks.Release(pb.ReleaseLockRequest(name=name, owner=owner))).was_held and owner == b"ada"
+    assert not (await locks.Holder(pb.LockHolderRequest(name=name))).HasField("owner")
+
+
+async def test_an_owner_keeps_the_lock_that_a_node_of_the_last_release_has_written(cluster, db):
+    locks, ada = stubs.LocksStub(cluster.channel()), {"name": b"upgraded", "owner": b"ada"}
+    await db.put("upgraded", b"ada", ttl=600)
+
+    async with refused(errors.LockHeld, Status.FAILED_PRECONDITION):
+        await locks.Acquire(pb.AcquireLockRequest(name=b"upgraded", owner=b"bob", ttl_ms=600_000))
+    await locks.Renew(pb.RenewLockRequest(**ada, ttl_ms=600_000))
+    assert (await locks.Release(pb.ReleaseLockRequest(**ada))).was_held
 
 
 async def test_waiting_owners_get_the_lock_in_turn(cluster, db):

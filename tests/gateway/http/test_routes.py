@@ -41,6 +41,15 @@ async def test_the_python_client_and_http_share_binary_keys_and_values(api, keys
     assert (await api.get(path)).problem == (404, "NotFound")
 
 
+async def test_a_held_lock_is_no_data(api):
+    path = "default/keys/held/report"
+    async with api.db.lock("held/report"):
+        for response in (await api.get(path), await api.put(path, b"data"), await api.delete(path)):
+            assert response.problem[1] == "WrongType"
+        assert (await api.get("default/keys?prefix=held/")).json == {"records": []}
+        assert (await api.delete("default/keys?prefix=held/")).json["deleted"] == 0
+
+
 async def test_only_the_json_form_is_decoded(api):
     body = b'{"value": {"b64": "/w=="}}'
     for content_type, stored in (("application/json", body), (JSON_FORM, b"\xff")):

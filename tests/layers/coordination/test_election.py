@@ -55,7 +55,7 @@ def test_a_deposed_leader_campaigns_through_an_outage(cluster):
             assert await campaign > token
             assert not await election.wait_lost(5)
             assert await election.leader() == Leader({"port": 2}, election.token)
-            assert [key async for key, _ in db.scan()] == [b"boss"]
+            assert [key async for key, _ in db.space(codec=codecs.stored).scan()] == [b"boss"]
         assert not await db.exists("boss")
 
     cluster.run(scenario())

@@ -89,12 +89,12 @@ def test_one_at_a_time_and_the_fence_grows(db: kvstore.Client) -> None:
 @pytest.mark.detects("renewals-are-conditional")
 def test_a_lock_lost_in_a_block_raises_unless_the_block_raises(db: kvstore.Client) -> None:
     with pytest.raises(LockLost), db.lock("lost") as lock:
-        db.delete("lost")
+        db.lock("lost").force_release()
     with pytest.raises(KeyError), db.lock("lost") as lock:
-        db.delete("lost")
+        db.lock("lost").force_release()
         raise KeyError("its own")
     with db.lock("lost") as lock:
-        db.delete("lost")
+        db.lock("lost").force_release()
         with pytest.raises(LockLost):
             lock.renew()
         with pytest.raises(LockLost, match="acquire it first"):

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvstore import codecs
 from kvstore.client.foundation.turn import Turn
 from kvstore.core.errors import LockHeld
 from kvstore.testing import SimCluster
@@ -151,4 +152,4 @@ def test_a_waiter_behind_others_names_the_holder_at_its_timeout(cluster, timeout
 def test_the_queue_writes_no_key_and_allows_the_longest_name(cluster):
     db = cluster.client()
     with db.lock("jobs"), db.lock("j" * 480):
-        assert set(db.scan(keys_only=True)) == {b"jobs", b"j" * 480}
+        assert set(db.space(codec=codecs.stored).scan(keys_only=True)) == {b"jobs", b"j" * 480}

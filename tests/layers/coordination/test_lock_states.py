@@ -192,7 +192,7 @@ def test_callers_that_share_a_lock_object_never_release_the_lock_of_another(clus
             if first_holder == "releases early":
                 await lock.release()
             elif first_holder == "loses it":
-                await db.delete("report")
+                await db.lock("report").force_release()
                 with pytest.raises(LockLost):
                     await lock.renew()
             await asyncio.sleep(2)
@@ -218,7 +218,7 @@ def test_the_task_that_renews_a_lock_for_its_holder_can_acquire_it_again(cluster
     lock = db.lock("report", ttl=5)
 
     async def keep_alive():
-        await db.delete("report")
+        await db.lock("report").force_release()
         with pytest.raises(LockLost):
             await lock.renew()
         await lock.acquire()

@@ -10,7 +10,7 @@ import { button, notice, sentence, toast } from "./widgets.js";
 
 /** In base64, a larger file would exceed the size of a request. */
 const FILE_BYTES_MAX = 11 << 20;
-const TYPES = { string: "Value", hash: "Hash, as JSON", set: "Set, as JSON", crdt: "CRDT, as JSON" };
+const TYPES = { string: "Value", hash: "Hash, as JSON", set: "Set, as JSON", crdt: "CRDT, as JSON", lock: "Lock holder" };
 const dialog = byId("editor");
 /** Counts the attempts to open something, so that only the last one is shown. */
 let openings = 0;

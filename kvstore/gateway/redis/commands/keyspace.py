@@ -3,7 +3,7 @@
 from kvstore.access.rights import Right
 from kvstore.core.errors import KvError, OutcomeUnknown, UnknownKeyspace, reason_of
 from kvstore.data_model.commands import StoredValue
-from kvstore.data_model.typed_values import type_of
+from kvstore.data_model.typed_values import is_lock, type_of
 from kvstore.gateway.redis.execution import count_existing, prefetch
 from kvstore.gateway.redis.keys import DATABASES, NUMBERED, Keys, TransactionKeys
 from kvstore.gateway.redis.replies import OK, SYNTAX, RedisError, Reply, shown
@@ -52,7 +52,9 @@ async def _move(keys: Keys, key: bytes, new_key: bytes, *, replaces: bool) -> bo
 
 def type_name(row: StoredValue | None) -> str:
     """Return the type as Redis names it. GET returns a CRDT as JSON, so that is a string."""
-    return "none" if row is None else type_of(row.value).replace("crdt", "string")
+    if row is None:
+        return "none"
+    return "lock" if is_lock(row.value) else type_of(row.value).replace("crdt", "string")
 
 
 @command("TYPE", Flag.READ)

@@ -9,7 +9,7 @@ from kvstore.core.errors import NotANumber, NumberOutOfRange, WrongType
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.data_model.commands import StoredValue
 from kvstore.data_model.edits import Append, Assign, Expire, Increment, IncrementFloat, Take, parse_integer
-from kvstore.data_model.typed_values import escape, string_of
+from kvstore.data_model.typed_values import escape, is_lock, lock_error, string_of
 from kvstore.gateway.redis.commands.expiry import UNITS_MS, Expiry, expiry_of
 from kvstore.gateway.redis.execution import count_existing, read_all
 from kvstore.gateway.redis.keys import Database, within_limit
@@ -20,6 +20,8 @@ from kvstore.gateway.redis.table import ALL_KEYS, Call, Flag, Shortcut, arity_er
 
 
 def _string_in(row: StoredValue | None) -> bytes | None:
+    if row is not None and is_lock(row.value):
+        raise lock_error(None)
     return None if row is None else string_of(row.value)
 
 

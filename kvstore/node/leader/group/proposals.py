@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX, HybridClock, Timestamp, wall_of
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
+from kvstore.core.format_levels import SPARED_LOCKS
 from kvstore.core.ids import Index, Instant, Millis, PartitionId, Term
 from kvstore.core.ranges import KeyRange, KeySet
 from kvstore.data_model.commands import TimestampRun
@@ -28,6 +29,7 @@ from kvstore.data_model.log_entries import ControlCommand, Entry, LogPosition
 from kvstore.node.leader.group.apply_budget import ApplyBudget
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.serving.expiry_dates import with_converted_dates
+from kvstore.node.leader.serving.held_locks import locks_written, sparing_locks
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import ON_PROPOSAL, QueuedWrite, refuse
 from kvstore.node.peers.peer_clocks import PeerClocks
@@ -73,12 +75,14 @@ class AppliedWrite(NamedTuple):
 class ProposedEntry:
     """The writes of one log entry that is not applied yet."""
 
-    __slots__ = ("_keys", "_partition_keys", "answers_early", "first_timestamp", "term", "writes")
+    __slots__ = ("_keys", "_partition_keys", "answers_early", "first_timestamp", "locks", "term", "writes")
 
-    def __init__(self, term: Term, writes: list[QueuedWrite], first_timestamp: int) -> None:
+    def __init__(self, term: Term, writes: list[QueuedWrite], first_timestamp: int, locks: set[bytes]) -> None:
         self.term = term
         self.writes = writes
         self.first_timestamp = first_timestamp
+        self.locks = locks
+        """The keys in which it puts locks or elections."""
         self.answers_early = _LEADER in [write.acks for write in writes]
         """Whether a write is answered as soon as this disk has it."""
         self._keys: dict[int, frozenset[bytes]] = {}
@@ -203,6 +207,8 @@ class Proposals:
         count = sum([write.timestamps for write in writes])
         if out.leader_ahead_ms:
             writes = [with_converted_dates(out, group, write) for write in writes]
+        locks = locks_written(writes)
+        writes = self._sparing_locks(writes, locks)
 
         # The timestamps must follow those of earlier leaders, whose clocks may have been ahead of this one.
         if (state := group.state) is not None:
@@ -219,7 +225,7 @@ class Proposals:
 
         if effects.accepted is not None:
             term, index = effects.accepted
-            self.entries[index] = ProposedEntry(term, writes, first)
+            self.entries[index] = ProposedEntry(term, writes, first, locks)
             self.time = wall_of(first)
             self._clock_offset = out.now.wall - out.now.monotonic
             if ON_PROPOSAL in acks:
@@ -233,6 +239,15 @@ class Proposals:
         else:
             refuse(out, writes)
         return False
+
+    def _sparing_locks(self, writes: list[QueuedWrite], new_locks: set[bytes]) -> list[QueuedWrite]:
+        """Return the writes of an entry, with marks on those that may hit a lock."""
+        group = self._group
+        in_progress = new_locks.union(*[proposed.locks for proposed in self.entries.values()])
+        may_have_locks = in_progress or (group.state is not None and group.state.is_expiring)
+        if not (may_have_locks and SPARED_LOCKS.is_at(group.changes.metadata.level)):
+            return writes
+        return [sparing_locks(group, write, in_progress) for write in writes]
 
     def is_clock_steady(self, now: Instant) -> bool:
         """Return whether this process has timestamped an entry, and the wall clock has not jumped ahead since."""

@@ -26,6 +26,7 @@ from kvstore.crdt.state import Refusal
 from kvstore.crdt.updates import keeps_expiry
 from kvstore.data_model.commands import Command, Kind, PutBatch, command_for
 from kvstore.data_model.log_entries import AlterPartition
+from kvstore.data_model.typed_values import LOCK_WITHOUT_HOLDER, is_lock
 from kvstore.node.leader.rows.expiry import TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.rows.flat_merge import check_first_values, newest_versions_of
 from kvstore.node.leader.rows.flush import Flush
@@ -257,6 +258,16 @@ class PartitionRows:
             self._large_timestamps[key] = current[TIMESTAMP]
         return current[TIMESTAMP]
 
+    def holds_lock(self, key: bytes) -> bool:
+        """Return whether a key holds a lock or an election. Raises Corruption if another replica can repair its row."""
+        try:
+            current = self.read(key)
+        except Corruption:
+            if not self.is_single_replica:
+                raise
+            return False
+        return current is not None and is_lock(current[VALUE])
+
     def lasting_timestamp(self, key: bytes) -> int | None:
         """Return `timestamp_of` if it does not depend on the time; None if the value expires or its row is damaged."""
         try:
@@ -342,7 +353,8 @@ class PartitionRows:
             size += row_size
             if keys_only:
                 self.unused_bytes += len(row[PAGE_VALUE])
-                row = (row[PAGE_KEY], row[PAGE_TIMESTAMP], b"", *row[PAGE_EXPIRES:])  # type: ignore[assignment]
+                value = LOCK_WITHOUT_HOLDER if len(row) > PAGE_EXPIRES and is_lock(row[PAGE_VALUE]) else b""
+                row = (row[PAGE_KEY], row[PAGE_TIMESTAMP], value, *row[PAGE_EXPIRES:])  # type: ignore[assignment]
             rows.append(row)
         return rows, b""
 

@@ -22,7 +22,7 @@ new shortcut has to gain 10 % end to end.
 
 from kvstore.core.ids import Index
 from kvstore.core.write_status import Status
-from kvstore.data_model.commands import SEQUENCE_MAX, Command, Condition, Kind, PutBatch, TimestampRun
+from kvstore.data_model.commands import SEQUENCE_MAX, SPARES_LOCK, Command, Condition, Kind, PutBatch, TimestampRun
 from kvstore.node.leader.rows.mvcc_store import SORTED_RUN_WRITES
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.put_buffer import BufferedPuts, columns_of
@@ -88,7 +88,7 @@ def as_puts(state: PartitionState, client: int, commands: list[Command]) -> PutB
     first = commands[0].sequence
     values = {}
     for command in commands:
-        if command.kind != _PUT or command.ttl_ms:
+        if command.kind != _PUT or command.ttl_ms or command.condition & SPARES_LOCK:
             return None
         if command.condition:
             # no version has the timestamp 0
@@ -113,7 +113,7 @@ def has_valid_puts(state: PartitionState, branch: PrepareRequest) -> bool:
     if branch.sequence <= state.client_table.window(branch.client).sequence_max:
         return False
     for command in branch.commands:
-        if command.kind != _PUT or command.ttl_ms:
+        if command.kind != _PUT or command.ttl_ms or command.condition:
             return False
     for check in branch.checks:  # noqa: SIM110  # a generator costs more than the check
         if state.rows.lasting_timestamp(check.key) != check.timestamp:

@@ -26,7 +26,7 @@ writes may be in the rows. A write is repeated if the row is older.
 """
 
 from kvstore.core.write_status import Status
-from kvstore.data_model.commands import Command, fingerprints_differ
+from kvstore.data_model.commands import SPARES_LOCK, Command, fingerprints_differ
 from kvstore.node.leader.state.open_transactions import Decided
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import DECIDED, STATUS, CommandAnswer
@@ -93,6 +93,10 @@ def validated_writes(
     failure = find_conflict(branch, state.open.locks, state.rows)
     if failure is not None:
         return failure
+
+    for position, command in enumerate(branch.commands, len(branch.checks) + len(branch.ranges)):
+        if command.condition & SPARES_LOCK and state.rows.holds_lock(command.key):
+            return ValidationFailure(Status.HOLDS_LOCK.value, position)
     return writes_of(branch, state.rows, timestamp, range(len(branch.commands)))
 
 

@@ -9,7 +9,7 @@ detail, and the command's timestamp. Status 0 is `Status.WRITTEN`.
 
 from kvstore.core.write_status import Status
 from kvstore.crdt.state import Refusal
-from kvstore.data_model.commands import Command, Condition, Kind, PutBatch, WriteBatch
+from kvstore.data_model.commands import SPARES_LOCK, Command, Condition, Kind, PutBatch, WriteBatch
 from kvstore.node.leader.state.edit_commands import apply_edit, redo_edit, with_reply
 from kvstore.node.leader.state.fast_paths import apply_put_batch
 from kvstore.node.leader.state.partition_state import PartitionState
@@ -133,12 +133,17 @@ def _apply_command(state: PartitionState, command: Command, timestamp: int) -> C
 
 def _refusal(state: PartitionState, command: Command, timestamp: int) -> CommandAnswer | None:
     """Return the answer to a command whose condition fails; None if it may be executed."""
-    if not command.condition:
-        return None
-    found = state.rows.timestamp_of(command.key)
-    is_absent = found == 0
-    holds = is_absent if command.condition == _ABSENT else (not is_absent and found == command.timestamp)
-    return None if holds else (Status.FAILED_CONDITION.value, found, timestamp)
+    if condition := command.condition & ~SPARES_LOCK:
+        found = state.rows.timestamp_of(command.key)
+        is_absent = found == 0
+        holds = is_absent if condition == _ABSENT else (not is_absent and found == command.timestamp)
+        if not holds:
+            return (Status.FAILED_CONDITION.value, found, timestamp)
+
+    # This comes second, so that a writer whose key has expired and become a lock learns that it has lost it.
+    if command.condition & SPARES_LOCK and state.rows.holds_lock(command.key):
+        return (Status.HOLDS_LOCK.value, 0, timestamp)
+    return None
 
 
 def _write(state: PartitionState, command: Command, timestamp: int, committed: int = 0) -> CommandAnswer:
