@@ -12,7 +12,7 @@ from kvstore.layers.mirrors.mirror_state import MirrorState
 from kvstore.layers.queues import dead_letters, queue
 from kvstore.layers.queues.dead_notes import DeadNotes, _encode_note
 from kvstore.layers.queues.held_job import HeldJob
-from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobStore
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, JobStore, TakenJob
 from kvstore.layers.queues.layout import DEAD, JobEntry
 
 Method = Callable[..., Any]
@@ -38,7 +38,7 @@ def _waiting_for_locks(fill: Method) -> Method:
     return broken
 
 
-async def _claim_without_transaction(self: JobStore, entry: JobEntry) -> Claim | None:
+async def _take_without_transaction(self: JobStore, entry: JobEntry) -> TakenJob | None:
     data = await self.keys.get(entry.key)
     if data is None:
         return None
@@ -46,7 +46,7 @@ async def _claim_without_transaction(self: JobStore, entry: JobEntry) -> Claim |
     taken = JobEntry(now + self.visibility, entry.id, entry.attempts + 1, is_running=True)
     await self.keys.put(taken.key, data)
     await self.keys.delete(entry.key)
-    return Claim(taken, data, now, entry.due)
+    return TakenJob(taken, data, now, entry.due)
 
 
 async def _requeue_without_transaction(store: JobStore, ids: list[str]) -> int:
@@ -61,9 +61,9 @@ async def _insist_on_note(self: DeadNotes, attempts: int, error: str, move_job: 
     await move_job(_encode_note(attempts, error, (await self._keys.info()).value_bytes_max))
 
 
-def _expiring_with_visibility(claim: Method) -> Method:
+def _expiring_with_visibility(take: Method) -> Method:
     async def broken(self: JobStore, entry: JobEntry) -> Any:
-        if taken := await claim(self, entry):
+        if taken := await take(self, entry):
             await self.keys.expire(taken.entry.key, 0.9 * self.visibility / TIMESTAMPS_PER_S)
         return taken
 
@@ -92,7 +92,7 @@ RULES = (
     Rule(
         "jobs-are-taken-atomically",
         "A worker reads and renames the key of a job in one transaction.",
-        replace_with(JobStore, "claim", _claim_without_transaction),
+        replace_with(JobStore, "take", _take_without_transaction),
     ),
     Rule(
         "taking-a-job-never-waits",
@@ -102,7 +102,7 @@ RULES = (
     Rule(
         "taken-jobs-stay-stored",
         "The key of a job outlasts the worker that has taken it.",
-        wrap_with(JobStore, "claim", _expiring_with_visibility),
+        wrap_with(JobStore, "take", _expiring_with_visibility),
     ),
     Rule(
         "letters-return-once",

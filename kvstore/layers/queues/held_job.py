@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.core.errors import LockLost, TransactionConflict
-from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobStore
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, JobStore, TakenJob
 from kvstore.layers.queues.layout import JobEntry
 from kvstore.transactions.messages import DURATION_MS_MAX
 
@@ -21,16 +21,16 @@ TRANSACTION_MAX: Final = DURATION_MS_MAX * TIMESTAMPS_PER_S // 1000
 class HeldJob:
     """A taken job. Its writes take turns, because the application and the renewal both write. They raise LockLost."""
 
-    def __init__(self, store: JobStore, claim: Claim) -> None:
+    def __init__(self, store: JobStore, taken: TakenJob) -> None:
         self._store = store
-        self._claim = claim
+        self._taken = taken
         self._client = store.base.client_id
         self._mutex = asyncio.Lock()
-        self._keys = [claim.entry.key]
+        self._keys = [taken.entry.key]
         """The keys that the job may have, oldest first. There are several if the outcome of a renewal is unknown."""
-        self._due = claim.entry.due
+        self._due = taken.entry.due
         """When other workers may take the job, by the latest confirmed write."""
-        self._limit = None if store.time_limit is None else claim.taken_at + store.time_limit
+        self._limit = None if store.time_limit is None else taken.taken_at + store.time_limit
         """When the time limit of this attempt ends."""
         self._finishing: AsyncTransactionSpace[Any] | None = None
         """The application's latest transaction that deletes the job."""
@@ -72,7 +72,7 @@ class HeldJob:
             raise LockLost("it has exceeded the queue's time_limit")
 
     async def _hide_until(self, due: int) -> None:
-        key = self._claim.entry._replace(due=due).key
+        key = self._taken.entry._replace(due=due).key
         if key not in self._keys:
             self._keys.append(key)  # the write may take effect although it raises an error
 
@@ -99,23 +99,23 @@ class HeldJob:
 
     async def retry(self, delay: int) -> None:
         """Return the job to the queue, due after this delay."""
-        entry = self._claim.entry
+        entry = self._taken.entry
         async with self._exclusive():
             due = await self._store.now() + delay
             await self._rename(JobEntry(due, entry.id, entry.attempts).key)
 
     async def release(self, *, keeps_place: bool) -> None:
         """Return the job to the queue without counting this attempt."""
-        entry = self._claim.entry
+        entry = self._taken.entry
         async with self._exclusive():
-            due = self._claim.former_due if keeps_place else await self._store.now()
+            due = self._taken.former_due if keeps_place else await self._store.now()
             await self._rename(JobEntry(due, entry.id, entry.attempts - 1).key)
 
     async def reject(self, error: str) -> None:
         """Make the job a dead letter with this error."""
         async with self._exclusive():
-            await self._store.notes.write(self._claim.entry.attempts, error, self._set_aside)
-        self._store.log_dead_letter(self._claim.entry)
+            await self._store.notes.write(self._taken.entry.attempts, error, self._set_aside)
+        self._store.log_dead_letter(self._taken.entry)
 
     # --- transactions -------------------------------------------------------------------------------------------------
 
@@ -123,7 +123,7 @@ class HeldJob:
         async def rename(tx: AsyncTransactionSpace[bytes]) -> None:
             if not await self._remove(tx):
                 raise self._lost()
-            await tx.put(key, self._claim.data, ttl=await self._store.ttl())
+            await tx.put(key, self._taken.data, ttl=await self._store.ttl())
 
         await self._store.keys.run_transaction(rename, strategy="optimistic")
 
@@ -131,7 +131,7 @@ class HeldJob:
         async def set_aside(tx: AsyncTransactionSpace[bytes]) -> None:
             if not await self._remove(tx):
                 raise self._lost()
-            await self._store.put_dead_letter(tx, self._claim.entry.id, self._claim.data, note)
+            await self._store.put_dead_letter(tx, self._taken.entry.id, self._taken.data, note)
 
         await self._store.keys.run_transaction(set_aside, strategy="optimistic")
 
@@ -155,12 +155,12 @@ class HeldJob:
             # Without a pause of the renewals, each repetition of a long transaction would fail in the same way.
             await self._hide_for_at_least(self._store.visibility + TRANSACTION_MAX)
             raise TransactionConflict(
-                f"job {self._claim.entry.id} was renewed after the snapshot of the transaction; nothing was written: "
+                f"job {self._taken.entry.id} was renewed after the snapshot of the transaction; nothing was written: "
                 'run it again, or use level="serializable"'
             )
 
     def _lost(self) -> LockLost:
         return LockLost(
-            f"job {self._claim.entry.id} has already ended, or another worker has taken it; nothing was written: "
+            f"job {self._taken.entry.id} has already ended, or another worker has taken it; nothing was written: "
             "do long work inside `with job:`, which renews the job until the queue's time_limit"
         )

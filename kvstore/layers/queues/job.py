@@ -16,7 +16,7 @@ from kvstore.client.values.codecs import Codec
 from kvstore.core.errors import ClientClosed, KvError, LockLost, Unavailable, UnknownKeyspace
 from kvstore.layers.queues.dead_notes import error_text
 from kvstore.layers.queues.held_job import HeldJob
-from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, Claim, JobStore, delay_of, log, timestamps_of
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, JobStore, TakenJob, delay_of, log, timestamps_of
 
 DOUBLINGS_MAX: Final = 10
 _SHUTDOWN_STATUSES: Final = (None, 0, 130, 143)
@@ -42,16 +42,16 @@ class AsyncJob[V]:
     its visibility timeout.
     """
 
-    def __init__(self, store: JobStore, codec: Codec[V], claim: Claim) -> None:
-        self.id: str = claim.entry.id
+    def __init__(self, store: JobStore, codec: Codec[V], taken: TakenJob) -> None:
+        self.id: str = taken.entry.id
         """The id that `put` has returned."""
-        self.attempt: int = claim.entry.attempts
+        self.attempt: int = taken.entry.attempts
         """The number of this attempt, from 1. Those that a shutdown has interrupted do not count."""
         self._store = store
         self._base = store.base
         self._codec = codec
-        self._data = claim.data
-        self._held = HeldJob(store, claim)
+        self._data = taken.data
+        self._held = HeldJob(store, taken)
         self._keyspace = MissingKeyspace(store.base)
 
         self._taken_at = self._base.clock()

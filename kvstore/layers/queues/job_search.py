@@ -16,7 +16,7 @@ from kvstore.client.foundation.retries import Retries
 from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.layers.queues.due_watch import DueWatch
 from kvstore.layers.queues.held_job import HeldJob
-from kvstore.layers.queues.job_store import Claim, JobStore
+from kvstore.layers.queues.job_store import JobStore, TakenJob
 from kvstore.layers.queues.layout import JobEntry
 
 SCAN_KEYS: Final = 128
@@ -34,29 +34,29 @@ class Delivery:
 
     def __init__(self, store: JobStore) -> None:
         self._store = store
-        self._claiming: asyncio.Task[Claim | None] | None = None
+        self._taking: asyncio.Task[TakenJob | None] | None = None
         self._is_closed = False
 
-    async def claim(self, entry: JobEntry) -> Claim | None:
-        """Like `JobStore.claim`. It runs in a task, because a commit may take effect after a cancellation."""
+    async def take(self, entry: JobEntry) -> TakenJob | None:
+        """Like `JobStore.take`. It runs in a task, because a commit may take effect after a cancellation."""
         if self._is_closed:  # a blocking caller was interrupted before its call began on the event loop
             raise asyncio.CancelledError
 
-        self._claiming = asyncio.create_task(self._store.claim(entry))
-        await asyncio.wait([self._claiming])
-        return self._claiming.result()
+        self._taking = asyncio.create_task(self._store.take(entry))
+        await asyncio.wait([self._taking])
+        return self._taking.result()
 
     def close(self) -> None:
         """Return the job in the background, if one was or is being taken."""
-        if self._claiming is not None and not self._is_closed:
+        if self._taking is not None and not self._is_closed:
             self._store.base.tasks.start_last_call(self._give_back)
         self._is_closed = True
 
     async def _give_back(self) -> None:
-        assert self._claiming is not None, "`close` has checked it"
+        assert self._taking is not None, "`close` has checked it"
         with suppress(KvError):  # the job is due again after its visibility timeout
-            if claim := await self._claiming:
-                await HeldJob(self._store, claim).release(keeps_place=True)
+            if taken := await self._taking:
+                await HeldJob(self._store, taken).release(keeps_place=True)
 
 
 class JobSearch:
@@ -87,7 +87,7 @@ class JobSearch:
         while self._searches:
             self._searches.pop().reschedule(self._loop.time())
 
-    async def take(self, delivery: Delivery, wait_s: float) -> Claim | None:
+    async def take(self, delivery: Delivery, wait_s: float) -> TakenJob | None:
         """Return the next job; None after `wait_s` or a stop."""
         if self._due_watch.generation is not self._base.generation:
             # The waiting workers belong to the parent of this forked process, or to an earlier simulation.
@@ -111,7 +111,7 @@ class JobSearch:
         finally:
             self._searches.discard(search)
 
-    async def _take_with_retries(self, delivery: Delivery, wait_s: float) -> Claim | None:
+    async def _take_with_retries(self, delivery: Delivery, wait_s: float) -> TakenJob | None:
         if not wait_s:
             # A caller that does not wait concludes from None that the queue is empty, so it gets each error.
             return await self._take_due(delivery)
@@ -125,36 +125,36 @@ class JobSearch:
             if self._clock() >= deadline:
                 return None
 
-    async def _take_until(self, delivery: Delivery, deadline: float) -> Claim | None:
-        claim = await self._take_due(delivery)
-        while claim is None and self._clock() < deadline:
+    async def _take_until(self, delivery: Delivery, deadline: float) -> TakenJob | None:
+        taken = await self._take_due(delivery)
+        while taken is None and self._clock() < deadline:
             is_due = await self._due_watch.wait(min(deadline, block_deadline.get()))
             if not is_due and self._clock() >= deadline:
                 return None
 
             # If a surrounding `kvstore.timeout` has ended the wait, this raises DeadlineExceeded.
-            claim = await self._take_due(delivery)
-            if claim is None:
+            taken = await self._take_due(delivery)
+            if taken is None:
                 self._due_watch.on_race_lost()
             else:
                 self._due_watch.on_race_won()
-        return claim
+        return taken
 
-    async def _take_due(self, delivery: Delivery) -> Claim | None:
+    async def _take_due(self, delivery: Delivery) -> TakenJob | None:
         """Take a job; None if none is due. Each is tried once, because a dead worker's transaction may lock it."""
         tried: set[JobEntry] = set()
         if not self._candidates or self._clock() > self._scanned_at + SCAN_VALID_S:
             is_slow = self._clock() > self._taken_at + SCAN_VALID_S
             await self._scan(tried, SHORT_SCAN_KEYS if is_slow else SCAN_KEYS, is_contended=False)
 
-        claim = None
+        taken = None
         jumps = 0
         has_met_lock = False
         while self._candidates:
             entry = self._candidates.popleft()
             with suppress(TransactionConflict):
-                claim = await delivery.claim(entry)
-            if claim is not None:
+                taken = await delivery.take(entry)
+            if taken is not None:
                 self._taken_at = self._clock()
                 break
 
@@ -172,7 +172,7 @@ class JobSearch:
                 has_met_lock = await self._scan(tried, SCAN_KEYS, is_contended)
 
         self._retries.on_success()
-        return claim
+        return taken
 
     async def _scan(self, tried: set[JobEntry], limit: int, is_contended: bool) -> bool:
         """Find the candidates. Return whether a job that was tried is still there, as it is if it is locked."""

@@ -32,7 +32,7 @@ NO_ATTEMPT_LEFT: Final = "the job was waiting for another attempt, but the next 
 log = logging.getLogger("kvstore.client")
 
 
-class Claim(NamedTuple):
+class TakenJob(NamedTuple):
     """A job that a worker has taken."""
 
     entry: JobEntry
@@ -130,7 +130,7 @@ class JobStore:
             now = await self.now()
         return [entry for entry in entries if entry.due <= now]
 
-    async def claim(self, entry: JobEntry) -> Claim | None:
+    async def take(self, entry: JobEntry) -> TakenJob | None:
         """Take a due job; None if it is gone or had no attempt left.
 
         Raises TransactionConflict if another worker takes it at the same time, or has locked it.
@@ -146,9 +146,9 @@ class JobStore:
                 return None
 
             now = snapshot_time(tx)
-            taken = JobEntry(now + self.visibility, entry.id, entry.attempts + 1, is_running=True)
-            await tx.put(taken.key, data, ttl=await self.ttl())
-            return Claim(taken, data, taken_at=now, former_due=entry.due)
+            running = JobEntry(now + self.visibility, entry.id, entry.attempts + 1, is_running=True)
+            await tx.put(running.key, data, ttl=await self.ttl())
+            return TakenJob(running, data, taken_at=now, former_due=entry.due)
 
     async def _set_aside(self, entry: JobEntry, note: bytes | None) -> None:
         async with self.transaction() as tx:

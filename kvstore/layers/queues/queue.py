@@ -96,8 +96,8 @@ class AsyncQueue[V]:
         wait_s = inf if timeout in (None, inf) else delay_of(timeout or 0, "timeout") / TIMESTAMPS_PER_S
         delivery = Delivery(self._store)
         try:
-            claim = await self._search.take(delivery, wait_s)
-            return None if claim is None else AsyncJob(self._store, self._codec, claim)
+            taken = await self._search.take(delivery, wait_s)
+            return None if taken is None else AsyncJob(self._store, self._codec, taken)
         except BaseException:
             delivery.close()
             raise

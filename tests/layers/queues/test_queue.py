@@ -188,7 +188,7 @@ def test_an_idle_worker_does_not_poll_and_ignores_its_wall_clock(cluster, monkey
 
 @pytest.mark.parametrize("is_shared", [False, True])
 def test_eight_workers_seldom_compete_for_a_job(cluster, monkeypatch, is_shared):
-    claims = count_calls(monkeypatch, "claim")
+    tries = count_calls(monkeypatch, "take")
     taken = []
 
     async def work(queue):
@@ -203,7 +203,7 @@ def test_eight_workers_seldom_compete_for_a_job(cluster, monkeypatch, is_shared)
         assert sorted(taken) == ids
 
     cluster.run(scenario())
-    assert len(claims) < 350
+    assert len(tries) < 350
 
 
 def test_a_worker_outlasts_an_outage_unless_it_tries_only_once(cluster, db, caplog):
