@@ -235,10 +235,13 @@ class DueWatch:
                 return
             raise  # DeadlineExceeded of the watch
 
+        entry = JobEntry.parse(event.key)
+        if entry is None:
+            return
+
         if event.kind is EventKind.PUT:
-            self._add(JobEntry.parse(event.key))
+            self._add(entry)
         elif event.kind is EventKind.DELETE:
-            entry = JobEntry.parse(event.key)
             self._wake_at.pop(entry, None)
             if not entry.is_running:
                 self._on_job_taken()

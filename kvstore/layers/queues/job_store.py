@@ -26,6 +26,7 @@ from kvstore.layers.queues.dead_notes import DeadNotes
 from kvstore.layers.queues.layout import ATTEMPTS_MAX, DUE, DeadEntry, JobEntry
 
 TIMESTAMPS_PER_S: Final = 1000 << COUNTER_BITS
+STRAY_PAGE_KEYS: Final = 1_000
 WORKER_LOST: Final = "the worker reported no result: it died, lost its connection or exceeded a time limit"
 NO_ATTEMPT_LEFT: Final = "the job was waiting for another attempt, but the next worker allows fewer attempts"
 
@@ -121,7 +122,18 @@ class JobStore:
     async def first_entries(self, limit: int) -> list[JobEntry]:
         """Return the jobs that are due first, even if that is in the future. Raises WrongMode."""
         await self.check_mode()
-        return [JobEntry.parse(key) async for key in self.keys.scan(DUE, limit=limit, keys_only=True)]
+        entries: list[JobEntry] = []
+        after = None
+        page = limit
+        while True:
+            keys = [key async for key in self.keys.scan(DUE, after=after, limit=page, keys_only=True)]
+            entries += filter(None, map(JobEntry.parse, keys))
+            if len(keys) < page or len(entries) >= limit:
+                return entries[:limit]
+
+            # Stray keys have taken the places of jobs, and there may be many of them.
+            after = keys[-1]
+            page = max(limit, STRAY_PAGE_KEYS)
 
     async def due_among(self, entries: list[JobEntry]) -> list[JobEntry]:
         """Return those of the sorted entries that are due. In a full queue that needs no request."""

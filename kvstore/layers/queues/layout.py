@@ -41,11 +41,11 @@ class JobEntry(NamedTuple):
         return f"{DUE}{self.due:016x}/{self.id}/{self.attempts:06}/{'running' if self.is_running else 'waiting'}"
 
     @classmethod
-    def parse(cls, key: bytes) -> Self:
-        """Raises WrongType."""
+    def parse(cls, key: bytes) -> Self | None:
+        """Return None for a stray key, which a program may have written before the queue had claimed its prefix."""
         parts = _JOB_KEY.fullmatch(key)
         if parts is None:
-            raise WrongType(f"the key {key!r} below the queue's name is not a job: delete it, or use another name")
+            return None
         return cls(int(parts[1], 16), parts[2].decode(), int(parts[3]), parts[4] == b"running")
 
 
@@ -64,7 +64,7 @@ class DeadEntry(NamedTuple):
 
     @classmethod
     def parse(cls, key: bytes) -> Self:
-        """Raises WrongType for another key, which as a job would stop all workers."""
+        """Raises WrongType for another key, which as a job no worker would take."""
         job_id = key[len(DEAD) :].decode(errors="replace")
         if not JOB_ID.fullmatch(job_id):
             raise WrongType(f"the key {quoted(key)} below the queue's name is not a dead letter: delete it")

@@ -175,6 +175,8 @@ class AsyncQueue[V]:
         states: Counter[str] = Counter()
         async for key in self._store.keys.scan(DUE, keys_only=True):
             entry = JobEntry.parse(key)
+            if entry is None:
+                continue
             if entry.due <= now:
                 states["ready"] += 1
             else:

@@ -254,9 +254,17 @@ def test_mistakes_are_named(db):
     for name, value in (("delay", -1), ("tx", db), ("tx", True)):
         with pytest.raises(errors.InvalidRequest, match=name):
             db.queue("q").put(1, **{name: value})
-    db.put("q/due/tomorrow", 1)
-    with pytest.raises(errors.WrongType, match="not a job"):
-        db.queue("q").take()
+
+
+@pytest.mark.parametrize("strays", [1, 1_200])
+def test_stray_keys_block_neither_workers_nor_counts(db, strays):
+    db.put_many({f"q/due/0/{number}": 1 for number in range(strays)} | {"q/due/tomorrow": 1})
+    queue = db.queue("q")
+    queue.put("now")
+    queue.put("later", delay=1)
+    assert queue.counts() == JobCounts(ready=1, delayed=1)
+    assert drain(queue, timeout=2) == ["now", "later"]
+    assert len(list(db.scan("q/"))) == strays + 1
 
 
 @pytest.mark.parametrize("value", ["ada", b"ada", {"to": "ada"}])
