@@ -5,10 +5,12 @@ This layer maintains documents and their indexes (`layout.py`) with transactions
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from typing import Any
 
 from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.aio.edits import ExpiryCondition, expire_of
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.arguments.kept_expiry import keeps_expiry
 from kvstore.client.arguments.keys import Key, encode_key, list_of_keys
@@ -21,10 +23,12 @@ from kvstore.client.foundation.transactions import all_or_nothing, keyspace_of, 
 from kvstore.client.values import codecs
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed
 from kvstore.data_model.commands import StoredValue
+from kvstore.data_model.edits import Expire
 from kvstore.layers.documents import document_format as form
 from kvstore.layers.documents import indexes as document_indexes
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.checks import check_time_zones, check_undeclared_text
+from kvstore.layers.documents.clearing import clear_in_steps
 from kvstore.layers.documents.entries import read_catalog, read_documents, update_entries
 from kvstore.layers.documents.index_format import ID_BYTES, Index, name_of
 from kvstore.layers.documents.layout import DocumentKey, key_bytes_below, sorted_bytes_below
@@ -96,7 +100,7 @@ class AsyncDocuments[V]:
             await self._write(encoded, ttl, _ANY)
             return
 
-        def work(tx: Tx, names: Sequence[bytes]) -> Awaitable[bool]:
+        def work(tx: Tx, names: Sequence[bytes]) -> Awaitable[int]:
             return self._replace(tx, {name: encoded[name] for name in names}, ttl, _ANY, False)
 
         if failed := await run_in_batches(self._space, work, list(encoded), stops_early=False):
@@ -132,7 +136,45 @@ class AsyncDocuments[V]:
 
     async def delete(self, key: Key) -> bool:
         """Delete a document and its index entries. Returns whether it existed."""
-        return await self._write({encode_key(key): None}, None, _ANY)
+        return await self._write({encode_key(key): None}, None, _ANY) > 0
+
+    async def clear(self) -> int:
+        """Delete all documents and their index entries, and return the number of documents. The indexes remain.
+
+        It takes many transactions, so readers may see a part of the documents deleted, and one that is created
+        meanwhile may remain. An error after the first deletion is OutcomeUnknown (`.facts["deleted"]` documents at
+        least are deleted): call it again. In a transaction it deletes all or none, within the limits of that.
+        """
+        await self._read(read_catalog)  # a keyspace without a leader is refused also if it is empty
+
+        def delete(tx: Tx, keys: Sequence[bytes]) -> Awaitable[int]:
+            return self._replace(tx, dict.fromkeys(keys), None, _ANY, False)
+
+        if not isinstance(self._space, AsyncTransactionSpace):
+            return await clear_in_steps(self._space, delete)
+
+        scan = self._space.scan(DocumentKey.PREFIX, keys_only=True)
+        return await self._write({DocumentKey.decode(stored).key: None async for stored in scan}, None, _ANY)
+
+    async def expire(
+        self,
+        key: Key,
+        ttl: Ttl | None = None,
+        *,
+        at: datetime | float | str | None = None,
+        only: ExpiryCondition | None = None,
+    ) -> bool:
+        """Let a document expire after `ttl`, or `at` a time. Returns False if it does not exist or `only` is not met.
+
+            await sessions.expire("17", "30m")
+
+        The arguments are those of the `expire` of a key, so a time in the past deletes the document.
+        """
+        return await self._change_expiry(encode_key(key), expire_of(ttl, at, only))
+
+    async def persist(self, key: Key) -> bool:
+        """Remove the expiry of a document and of its index entries. Returns whether it had one."""
+        return await self._change_expiry(encode_key(key), Expire())
 
     async def find(self, /, **fields: Any) -> dict[bytes, V]:
         """Return the documents that have all these values, by key, as of one instant.
@@ -283,7 +325,7 @@ class AsyncDocuments[V]:
 
     async def _write(
         self, documents: Mapping[bytes, bytes | None], ttl: Ttl | None, expected: object, keep_ttl: bool = False
-    ) -> bool:
+    ) -> int:
         if not isinstance(self._space, AsyncTransactionSpace):
             return await self._space.run_transaction(self._replace, documents, ttl, expected, keep_ttl)
 
@@ -292,8 +334,8 @@ class AsyncDocuments[V]:
 
     async def _replace(
         self, tx: Tx, documents: Mapping[bytes, bytes | None], ttl: Ttl | None, expected: object, keep_ttl: bool
-    ) -> bool:
-        """Write documents, or delete those whose data is None, with their index entries. Return whether any existed.
+    ) -> int:
+        """Write documents, or delete those whose data is None, with their index entries. Return how many existed.
 
         Raises PreconditionFailed unless the stored data is `expected`, which may be None or `_ANY`.
         """
@@ -317,13 +359,31 @@ class AsyncDocuments[V]:
                 after[key] = await _put_document(tx, key, data, ttl, keep_ttl)
 
         await update_entries(tx, catalog.values(), before, after)
-        return bool(before)
+        return len(before)
+
+    async def _change_expiry(self, key: bytes, edit: Expire) -> bool:
+        if not isinstance(self._space, AsyncTransactionSpace):
+            return await self._space.run_transaction(_edit_expiry, key, edit)
+
+        async with all_or_nothing(self._space, "the change of a document's expiry", refusal=PreconditionFailed):
+            return await _edit_expiry(self._space, key, edit)
 
     def _plain_space(self) -> AsyncDataSpace[bytes]:
         """Return the space for a call that runs its own transactions. Only calls on indexes have no other way."""
         if isinstance(self._space, AsyncTransactionSpace):
             raise InvalidRequest("indexes cannot be created or dropped in a transaction: do it outside")
         return self._space
+
+
+async def _edit_expiry(tx: Tx, key: bytes, edit: Expire) -> bool:
+    """Change the expiry of a document and of its entries. Return whether it has changed."""
+    catalog = await read_catalog(tx, for_write=True)
+    before = await read_documents(tx, [key])
+
+    result = await tx.edit(DocumentKey(key).encode(), edit)
+    if result.changed:
+        await update_entries(tx, catalog.values(), before, await read_documents(tx, [key]))
+    return result.changed
 
 
 async def _put_document(tx: Tx, key: bytes, data: bytes, ttl: Ttl | None, keep_ttl: bool) -> StoredValue:
