@@ -10,4 +10,5 @@
 `layout`               all kinds of stored keys
 `document_format`, `index_format`, `index_terms`  the stored forms of a document, an index, and a value in an entry
 `field_types`, `field_forms`                      how the values of a field compare; their forms in JSON
+`json_documents`, `json_schema`, `json_values`    the same calls for callers that have JSON text and no type
 """

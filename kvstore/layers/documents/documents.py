@@ -183,12 +183,8 @@ class AsyncDocuments[V]:
         is that of the field, and passes through its validators and its serializer. One that the field's type
         cannot have raises InvalidRequest.
         """
-        if not fields:
-            raise InvalidRequest("find needs a field that has an index (create_index): to list all documents, use page")
-
         self._schema.check_keywords(fields)
-        matches, _ = await self._search(self._schema.query(fields, None, None, None))
-        return {key: self._decode(key, data) for _, key, data in sorted(matches, key=lambda match: match.key)}
+        return await self._find(fields)
 
     async def page(
         self,
@@ -279,6 +275,13 @@ class AsyncDocuments[V]:
             return self._codec.decode(data)
         except CodecError as error:
             raise codecs.unreadable_value(key, error) from None
+
+    async def _find(self, fields: Mapping[str, Any]) -> dict[bytes, V]:
+        if not fields:
+            raise InvalidRequest("find needs a field that has an index (create_index): to list all documents, use page")
+
+        matches, _ = await self._search(self._schema.query(fields, None, None, None))
+        return {key: self._decode(key, data) for _, key, data in sorted(matches, key=lambda match: match.key)}
 
     async def _search(
         self,

@@ -48,5 +48,6 @@ def operator_error(name: str) -> InvalidRequest:
 def undeclared_error(path: str, consequence: str) -> InvalidRequest:
     return InvalidRequest(
         f"{path!r} has no declared type, or a union that JSON does not tell apart, {consequence}: declare one type "
-        "(datetime, Decimal, str, ...), for plain dicts in a TypedDict, and pass that class to documents()"
+        "(datetime, Decimal, str, ...), for plain dicts in a TypedDict, and pass that class to documents(). Without "
+        'Python, name it in kinds: "datetime", "decimal", or "plain" for mere text'
     )
