@@ -30,7 +30,8 @@ Import names from `kvstore` and `kvstore.testing`, faults from `kvstore.faults`,
 Other modules are internal."""
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 ALIASES = {
-    "client.aio.edits": "Data ExpiryCondition Timeout",
+    "client.aio.edits": "Data Timeout",
+    "client.arguments.expiry_changes": "ExpiryCondition",
     "client.backup.results": "Location ProgressCallback",
     "client.basics.deadlines": "Duration",
     "client.arguments.keys": "Key Token",

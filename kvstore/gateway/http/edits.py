@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from kvstore.client.aio.edits import ExpiryCondition
+from kvstore.client.arguments.expiry_changes import ExpiryCondition
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import (
     INTEGER_MAX,

@@ -1,14 +1,17 @@
 """Deletes all documents of a collection, in transactions that keep its indexes right for the writers beside them."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.range_delete import STEP_KEYS, raise_after_deleting
+from kvstore.client.basics.failed_keys import raise_after_deleting
 from kvstore.core.errors import KvError
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.layout import DocumentKey
 from kvstore.layers.documents.search import Tx
 
+STEP_KEYS: Final = 1_000
+"""The number of keys that one scan lists."""
 Delete = Callable[[Tx, Sequence[bytes]], Awaitable[int]]
 """Deletes documents with their entries, and returns the number of those that existed."""
 

@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.client.aio.edits import ExpiryCondition, expire_of
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
+from kvstore.client.arguments.expiry_changes import ExpiryCondition, expire_of
 from kvstore.client.arguments.kept_expiry import keeps_expiry
 from kvstore.client.arguments.keys import Key, encode_key, list_of_keys
 from kvstore.client.arguments.times import Ttl, ttl_ms_of
