@@ -18,6 +18,8 @@ from kvstore.layers.documents.index_format import Index
 from kvstore.layers.documents.layout import CATALOG, DROPPED, DocumentKey, IndexEntry
 from kvstore.layers.documents.search import Tx
 
+DELETED_ENTRIES_MAX: Final = 1_000
+"""The entries of a dropped index that one transaction deletes."""
 _IDS_CODEC: Final = codecs.typed_json(set[str])
 
 
@@ -134,9 +136,28 @@ async def _change_catalog[T](
     result, dropped = await space.run_transaction(work)
 
     for index_id in sorted(dropped):
-        await space.delete_range(IndexEntry.prefix_of(index_id))
-        await space.run_transaction(partial(_change_dropped, removed={index_id}))
+        start: bytes | None = b""
+        while start is not None:
+            start = await space.run_transaction(_delete_entries, index_id, start)
     return result
+
+
+async def _delete_entries(tx: Tx, index_id: str, start: bytes) -> bytes | None:
+    """Delete some entries of a dropped index from `start` on. Return the next start; None at the end."""
+    if index_id not in await _change_dropped(tx):  # another client has finished, or a restore has brought it back
+        return None
+
+    scan = tx.scan(IndexEntry.prefix_of(index_id), after=start or None, keys_only=True, limit=DELETED_ENTRIES_MAX)
+    names: list[bytes] = [name async for name in scan]
+    for name in names:
+        await tx.delete(name)
+
+    if len(names) == DELETED_ENTRIES_MAX:
+        return names[-1]
+    if start:  # a restore may have brought earlier entries back
+        return b""
+    await _change_dropped(tx, removed={index_id})
+    return None
 
 
 def _ids_in(catalog: IndexCatalog) -> set[str]:

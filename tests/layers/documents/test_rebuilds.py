@@ -149,7 +149,7 @@ def test_the_next_call_deletes_the_entries_that_an_interrupted_one_has_left(db, 
         raise errors.Unavailable("the nodes are down")
 
     with monkeypatch.context() as patch, pytest.raises(errors.Unavailable):
-        patch.setattr(AsyncDataSpace, "delete_range", fail)
+        patch.setattr(document_indexes, "_delete_entries", fail)
         getattr(orders, interrupted)("customer")
     assert list(db.scan(old_entries))
 
@@ -224,6 +224,40 @@ def test_a_backfill_does_not_finish_the_index_that_a_restore_has_brought_back(cl
 
     cluster.run(orders.create_index("customer"))
     assert list(cluster.run(orders.page(order_by="customer"))) == [b"a"]
+
+
+def test_a_drop_spares_the_index_that_a_restore_has_brought_back(cluster, monkeypatch, tmp_path):
+    admin = cluster.async_client()
+    cluster.run(admin.create_keyspace("returned", partitions=1))
+    orders = admin.keyspace("returned").documents("", Order)
+    cluster.run(orders.create_index("customer", unique=True))
+    cluster.run(orders.put("a", Order("ada")))
+    cluster.run(admin.backup(tmp_path, keyspaces=["returned"]))
+    plain = AsyncDataSpace.run_transaction
+
+    async def undone_by_a_restore(*arguments, **options):
+        monkeypatch.undo()
+        result = await plain(*arguments, **options)
+        await admin.restore(tmp_path, replace=True)
+        return result
+
+    monkeypatch.setattr(AsyncDataSpace, "run_transaction", undone_by_a_restore)
+    cluster.run(orders.drop_index("customer"))
+
+    assert list(cluster.run(orders.find(customer="ada"))) == [b"a"]
+    with pytest.raises(errors.DuplicateValue):
+        cluster.run(orders.put("b", Order("ada")))
+
+
+@pytest.mark.parametrize("size", [4, 5])
+def test_a_drop_deletes_more_entries_than_fit_a_transaction(db, monkeypatch, size):
+    monkeypatch.setattr(document_indexes, "DELETED_ENTRIES_MAX", 2)
+    orders = db.documents("", Order)
+    orders.create_index("customer")
+    orders.put_many({str(number): Order("ada") for number in range(size)})
+
+    orders.drop_index("customer")
+    assert not list(db.scan("index/")) and db.get("dropped") is None
 
 
 def test_a_backfill_outlasts_a_split(cluster, monkeypatch):
