@@ -2,6 +2,7 @@
 
 ids.py                ids, terms, indexes and instants, each of its own type
 ranges.py             key ranges
+claims.py             the prefixes whose keys only a layer may write
 limits.py             limits that nodes and clients share
 format_levels.py      which rows and log entries a cluster may write; installers of past releases import this path
 errors.py             all errors, and whether the write may have happened

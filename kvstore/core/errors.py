@@ -27,6 +27,7 @@ status of the command line.
     ├── InvalidRequest                  (also ValueError)
     │   ├── KeyTooLarge · EmptyKey · ValueTooLarge · RequestTooLarge · ConsistencyNotSupported
     │   ├── UnknownKeyspace · KeyspaceExists · WrongMode · NotYetAvailable · WrongType · UnknownMergeFunction
+    │   ├── KeyClaimed
     │   ├── NotANumber · NumberOutOfRange                      increments of decimal text, sums of vectors
     │   ├── WrongCluster · WrongTimeline · OperationExpired · OperationReused · MalformedFrame
     │   ├── DivergedLeader                                     an offline leader has writes that the cluster lost
@@ -335,6 +336,10 @@ class NotYetAvailable(InvalidRequest, definite=True, exit_code=2):
 
 class WrongType(InvalidRequest, definite=True, exit_code=2):
     """The key holds a value of another type than the request expects; nothing was written."""
+
+
+class KeyClaimed(InvalidRequest, definite=True, exit_code=2):
+    """The key belongs to a collection of documents or a queue; nothing was written. Use the calls of that owner."""
 
 
 class NotANumber(InvalidRequest, definite=True, exit_code=2):

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kvstore.core.claims import Claims
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.feed_retention import FEED_BYTES_DEFAULT, FEED_BYTES_LIMIT, FeedHold, Retention
 from kvstore.core.ids import KeyspaceId, NodeId, PartitionId, PartitionNumber, RaftGroupId
@@ -237,6 +238,8 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     """What it was before each of its splits, the oldest first."""
     feed_hold: FeedHold | None = None
     """How far back its consumer groups need its feed; None: it has none. Clients do not know it."""
+    claims: Claims = ()
+    """The prefixes that only layers may write (`core/claims.py`). The ring of a client does not have them."""
 
     @property
     def feed_retention(self) -> Retention | None:

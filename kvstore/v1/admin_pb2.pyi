@@ -174,6 +174,48 @@ class HoldFeedReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class Claim(_message.Message):
+    __slots__ = ("prefix", "layer", "is_checked")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    LAYER_FIELD_NUMBER: _ClassVar[int]
+    IS_CHECKED_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    layer: str
+    is_checked: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., layer: _Optional[str] = ..., is_checked: _Optional[bool] = ...) -> None: ...
+
+class ListClaimsRequest(_message.Message):
+    __slots__ = ("keyspace", "start", "end")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    start: bytes
+    end: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ...) -> None: ...
+
+class ListClaimsReply(_message.Message):
+    __slots__ = ("claims",)
+    CLAIMS_FIELD_NUMBER: _ClassVar[int]
+    claims: _containers.RepeatedCompositeFieldContainer[Claim]
+    def __init__(self, claims: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ...) -> None: ...
+
+class ChangeClaimsRequest(_message.Message):
+    __slots__ = ("keyspace", "added", "removed", "expires_at")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    ADDED_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    added: _containers.RepeatedCompositeFieldContainer[Claim]
+    removed: _containers.RepeatedCompositeFieldContainer[Claim]
+    expires_at: int
+    def __init__(self, keyspace: _Optional[str] = ..., added: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ..., expires_at: _Optional[int] = ...) -> None: ...
+
+class ChangeClaimsReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class SwitchKeyspacesRequest(_message.Message):
     __slots__ = ("switches",)
     SWITCHES_FIELD_NUMBER: _ClassVar[int]

@@ -81,6 +81,16 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.HoldFeedRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.HoldFeedReply.FromString,
                 _registered_method=True)
+        self.ListClaims = channel.unary_unary(
+                '/kvstore.v1.Admin/ListClaims',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.ListClaimsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.ListClaimsReply.FromString,
+                _registered_method=True)
+        self.ChangeClaims = channel.unary_unary(
+                '/kvstore.v1.Admin/ChangeClaims',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.ChangeClaimsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.ChangeClaimsReply.FromString,
+                _registered_method=True)
         self.DropKeyspace = channel.unary_unary(
                 '/kvstore.v1.Admin/DropKeyspace',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.DropKeyspaceRequest.SerializeToString,
@@ -270,6 +280,18 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def HoldFeed(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListClaims(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ChangeClaims(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -484,6 +506,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.HoldFeed,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.HoldFeedRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.HoldFeedReply.SerializeToString,
+            ),
+            'ListClaims': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListClaims,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.ListClaimsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.ListClaimsReply.SerializeToString,
+            ),
+            'ChangeClaims': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeClaims,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.ChangeClaimsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.ChangeClaimsReply.SerializeToString,
             ),
             'DropKeyspace': grpc.unary_unary_rpc_method_handler(
                     servicer.DropKeyspace,
@@ -864,6 +896,60 @@ class Admin:
             '/kvstore.v1.Admin/HoldFeed',
             kvstore_dot_v1_dot_admin__pb2.HoldFeedRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.HoldFeedReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListClaims(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/ListClaims',
+            kvstore_dot_v1_dot_admin__pb2.ListClaimsRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.ListClaimsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeClaims(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/ChangeClaims',
+            kvstore_dot_v1_dot_admin__pb2.ChangeClaimsRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.ChangeClaimsReply.FromString,
             options,
             channel_credentials,
             insecure,

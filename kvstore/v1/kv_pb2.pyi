@@ -632,7 +632,7 @@ class SessionRequest(_message.Message):
     def __init__(self, hello: _Optional[_Union[SessionHello, _Mapping]] = ..., calls: _Optional[_Iterable[_Union[Call, _Mapping]]] = ..., moves: _Optional[bool] = ...) -> None: ...
 
 class SessionHello(_message.Message):
-    __slots__ = ("client", "cluster", "timeline", "software", "wants_framed", "wants_ring_deltas", "level")
+    __slots__ = ("client", "cluster", "timeline", "software", "wants_framed", "wants_ring_deltas", "level", "marks_layers")
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
@@ -640,6 +640,7 @@ class SessionHello(_message.Message):
     WANTS_FRAMED_FIELD_NUMBER: _ClassVar[int]
     WANTS_RING_DELTAS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    MARKS_LAYERS_FIELD_NUMBER: _ClassVar[int]
     client: int
     cluster: str
     timeline: int
@@ -647,7 +648,8 @@ class SessionHello(_message.Message):
     wants_framed: bool
     wants_ring_deltas: bool
     level: int
-    def __init__(self, client: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., software: _Optional[str] = ..., wants_framed: _Optional[bool] = ..., wants_ring_deltas: _Optional[bool] = ..., level: _Optional[int] = ...) -> None: ...
+    marks_layers: bool
+    def __init__(self, client: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., software: _Optional[str] = ..., wants_framed: _Optional[bool] = ..., wants_ring_deltas: _Optional[bool] = ..., level: _Optional[int] = ..., marks_layers: _Optional[bool] = ...) -> None: ...
 
 class SessionReply(_message.Message):
     __slots__ = ("welcome", "ring", "replies", "refused", "clock_ms", "cut_off_from")
@@ -758,7 +760,7 @@ class AdminCall(_message.Message):
     def __init__(self, method: _Optional[str] = ..., request: _Optional[bytes] = ...) -> None: ...
 
 class Write(_message.Message):
-    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms", "to_first_leader", "quota_exemptions", "bulk_calls", "bulk_keys", "only_node", "never_waits", "caller_wall")
+    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms", "to_first_leader", "quota_exemptions", "bulk_calls", "bulk_keys", "only_node", "never_waits", "caller_wall", "ignores_claims")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     ACKS_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
@@ -775,6 +777,7 @@ class Write(_message.Message):
     ONLY_NODE_FIELD_NUMBER: _ClassVar[int]
     NEVER_WAITS_FIELD_NUMBER: _ClassVar[int]
     CALLER_WALL_FIELD_NUMBER: _ClassVar[int]
+    IGNORES_CLAIMS_FIELD_NUMBER: _ClassVar[int]
     commands: bytes
     acks: Acks
     write_quorum: int
@@ -791,7 +794,8 @@ class Write(_message.Message):
     only_node: str
     never_waits: bool
     caller_wall: int
-    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ..., to_first_leader: _Optional[bool] = ..., quota_exemptions: _Optional[_Iterable[str]] = ..., bulk_calls: _Optional[int] = ..., bulk_keys: _Optional[int] = ..., only_node: _Optional[str] = ..., never_waits: _Optional[bool] = ..., caller_wall: _Optional[int] = ...) -> None: ...
+    ignores_claims: bool
+    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ..., to_first_leader: _Optional[bool] = ..., quota_exemptions: _Optional[_Iterable[str]] = ..., bulk_calls: _Optional[int] = ..., bulk_keys: _Optional[int] = ..., only_node: _Optional[str] = ..., never_waits: _Optional[bool] = ..., caller_wall: _Optional[int] = ..., ignores_claims: _Optional[bool] = ...) -> None: ...
 
 class Read(_message.Message):
     __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible", "to_first_leader", "digests", "is_validated", "caller_wall")

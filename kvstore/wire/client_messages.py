@@ -55,6 +55,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 write.only_node,
                 write.never_waits,
                 write.caller_wall,
+                write.ignores_claims,
             )
 
         case "read":
@@ -142,6 +143,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.bulk_keys = request.bulk_keys
             call.write.never_waits = request.never_waits
             call.write.caller_wall = request.caller_wall
+            call.write.ignores_claims = request.ignores_claims
 
         case ReadRequest():
             call.read.SetInParent()

@@ -44,6 +44,7 @@ class ShortWrite(_Array):
     bulk_calls: ClassVar = 0
     bulk_keys: ClassVar = 0
     never_waits: ClassVar = False
+    ignores_claims: ClassVar = False
 
 
 class ShortRead(_Array):

@@ -29,6 +29,7 @@ GUIDES = {
     "guides/coordination.md#renewal-and-loss": ["LockLost"],
     "guides/documents.md#how-values-compare": ["DuplicateValue"],
     "guides/edits.md": ["NotANumber", "NumberOutOfRange"],
+    "guides/documents.md#stored-keys": ["KeyClaimed"],
     "guides/edits.md#hashes-and-sets": ["WrongType"],
     "guides/grpc.md#what-a-client-must-do": ["OperationReused"],
     "guides/offline.md": ["OutsidePrefix"],

@@ -8,6 +8,7 @@
 `causal_edits`, `crdt_edits`    expiry and increments in the modes leaderless and multileader
 `expiry_decision`               what `expire` does to siblings
 `edits`, `range_delete`         atomic edits of one key, hashes and sets; deleting many keys
+`claims`                        the prefixes that only documents or a queue may write
 `transaction`, `joined_call`    transactions; the block in which a joined function runs
 `causal_transaction`            transactions at the level `causal`
 `locked_update`                 the attempts of `update` that are transactions

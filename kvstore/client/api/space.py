@@ -160,7 +160,7 @@ class AsyncSpace(AsyncDataSpace[V]):
         """
         jobs = self._view.below(encode_key(name) + b"/", self._view.codec)
         return AsyncQueue(
-            AsyncSpace(jobs), Foundation(jobs).durable("queues"), visibility, attempts, backoff, time_limit
+            AsyncSpace(jobs), Foundation(jobs).durable("queues").as_layer(), visibility, attempts, backoff, time_limit
         )
 
     async def parameters(

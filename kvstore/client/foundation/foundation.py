@@ -5,6 +5,7 @@ from math import inf
 from random import Random
 from typing import Any
 
+from kvstore.client.aio.claims import keep_claimed, known_claim
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.aio.view import KeyspaceView, view_of
@@ -13,12 +14,15 @@ from kvstore.client.arguments.keys import Key
 from kvstore.client.arguments.options import TIMEOUT_DEFAULT_S, Options
 from kvstore.client.basics.deadlines import Duration
 from kvstore.client.basics.tasks import TaskScope
+from kvstore.client.foundation.transactions import as_layer
+from kvstore.client.routes.known_claims import KnownClaim
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.scopes import check_plain_call
 from kvstore.client.values import codecs
 from kvstore.client.values.codecs import Codec
 from kvstore.client.values.records import KeyspaceInfo
 from kvstore.clocks.versions import Version
+from kvstore.core.claims import Claim, Layer
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import ClientId
 from kvstore.core.staged_names import final_name
@@ -80,7 +84,8 @@ class Foundation[V]:
         """Return `keys` in the application's transaction, which may have begun in any space."""
         if not isinstance(tx, AsyncTransactionSpace):
             raise InvalidRequest(f"tx must be a transaction, got {tx!r}")
-        return tx.keyspace(self.keyspace).space(self.prefix)
+        keys = tx.keyspace(self.keyspace).space(self.prefix)
+        return as_layer(keys) if self._view.options.is_of_layer else keys
 
     def check_plain_call(self, corrected: str = "") -> None:
         """Raise InvalidRequest inside a transaction. `corrected` is the call with `tx`, if there is one."""
@@ -103,6 +108,23 @@ class Foundation[V]:
         """Return whether a version names the key's present partition. A restored keyspace has new partition ids."""
         route = self._runtime.cluster_map.used_routes.get(self.keyspace)
         return route is not None and route.version_id_of(self.prefix + key) == version.group
+
+    # --- claims -------------------------------------------------------------------------------------------------------
+
+    def as_layer(self) -> "Foundation[V]":
+        """Return the same keys, for writes that may change claimed keys."""
+        return Foundation(self._view.of_layer().with_codec(self.codec))
+
+    async def claim(self, layer: Layer, *, is_checked: bool = False, asks_now: bool = False) -> Claim | None:
+        """Let the nodes refuse other writes to the layer's keys. Call it before each write; it usually sends nothing.
+
+        Returns None while the metadata is unavailable or a node runs 1.0. Raises InvalidRequest at the limits.
+        """
+        return await keep_claimed(self._view, layer, is_checked=is_checked, asks_now=asks_now)
+
+    async def known_claim(self, layer: Layer) -> KnownClaim:
+        """Return what all objects of this client remember of the layer at this prefix."""
+        return await known_claim(self._view, layer)
 
     # --- waiting ------------------------------------------------------------------------------------------------------
 

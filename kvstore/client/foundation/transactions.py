@@ -2,8 +2,9 @@
 
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any
+from typing import Any, cast
 
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.transaction import AsyncTransactionSpace, attempt_of
 from kvstore.client.aio.view import view_of
 from kvstore.client.values.records import KeyspaceInfo
@@ -45,6 +46,16 @@ def snapshot_time(tx: AsyncTransactionSpace[Any]) -> int:
 # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+def as_layer[S: AsyncDataSpace[bytes] | AsyncTransactionSpace[bytes]](keys: S) -> S:
+    """Return the same keys of a space or a transaction, for writes that may change claimed keys."""
+    view = view_of(keys).of_layer()
+    if view is view_of(keys):
+        return keys
+    if isinstance(keys, AsyncTransactionSpace):
+        return cast(S, AsyncTransactionSpace(view, attempt_of(keys)))
+    return cast(S, AsyncDataSpace(view))
+
+
 def never_wait(tx: AsyncTransactionSpace[Any]) -> None:
     """Let the commit raise TransactionConflict if another transaction has locked one of its keys."""
     attempt_of(tx).never_waits = True
@@ -61,7 +72,7 @@ async def put_until[V](tx: AsyncTransactionSpace[V], key: bytes, value: V, expir
 
     stored = view.stored_key(key)
     data = view.encode_checked(value, stored, route)
-    await attempt_of(tx).write(route, Command(0, Kind.PUT_UNTIL, stored, data, ttl_ms=expires), deadline)
+    await attempt_of(tx).write(route, view.marked(Command(0, Kind.PUT_UNTIL, stored, data, ttl_ms=expires)), deadline)
 
 
 # ── calls that belong together ───────────────────────────────────────────────────────────────────────────────────────

@@ -20,6 +20,7 @@ from typing import Final
 import msgspec
 
 from kvstore.client.routes.discovery import RunningCluster
+from kvstore.client.routes.known_claims import KnownClaims
 from kvstore.client.values.records import WRITE_ACKS, KeyspaceInfo, Partition
 from kvstore.clocks.vector_clocks import NO_NAMES, ActorNames
 from kvstore.core.errors import (
@@ -306,6 +307,7 @@ class ClusterMap:
         self._too_distant: dict[str, frozenset[str]] = {}
         self.local: RunningCluster | None = None
         """The local cluster, if the client found the endpoints in its registration."""
+        self.claims = KnownClaims()
         self._next_keyspace = 0
         self.restriction: ring_pb2.RingRestriction | None = None
         """Set if the ring has only the keyspaces in which the user has rights."""

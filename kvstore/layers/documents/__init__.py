@@ -3,6 +3,7 @@
 `documents`, `search`  the calls; the rounds of `find`, `page` and `count`
 `entries`              the index entries that a write changes
 `indexes`              creating, rebuilding and dropping an index
+`claiming`             the claim of a collection, and the check of indexes that were built without one
 `batches`, `clearing`  many documents in each transaction, for `put_many` and a backfill; the steps of `clear`
 `checks`, `refusals`   the mistakes in queries that only stored values show
 `schema`, `query`      from arguments to a query; the indexes that can answer it

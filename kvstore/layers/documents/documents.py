@@ -1,6 +1,6 @@
 """AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/guides/documents.md` has the rules.
 
-This layer maintains documents and their indexes (`layout.py`) with transactions. The nodes know nothing of either.
+This layer maintains documents and their indexes (`layout.py`) with transactions. The nodes only know its claim.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -19,7 +19,7 @@ from kvstore.client.basics.argument_checks import check_limit
 from kvstore.client.basics.callers import independent
 from kvstore.client.basics.failed_keys import error_of_some
 from kvstore.client.foundation.foundation import Foundation
-from kvstore.client.foundation.transactions import all_or_nothing, keyspace_of, undivided
+from kvstore.client.foundation.transactions import all_or_nothing, as_layer, keyspace_of, undivided
 from kvstore.client.values import codecs
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed
 from kvstore.data_model.commands import StoredValue
@@ -28,6 +28,7 @@ from kvstore.layers.documents import document_format as form
 from kvstore.layers.documents import indexes as document_indexes
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.checks import check_time_zones, check_undeclared_text
+from kvstore.layers.documents.claiming import before_write
 from kvstore.layers.documents.clearing import clear_in_steps
 from kvstore.layers.documents.entries import read_catalog, read_documents, update_entries
 from kvstore.layers.documents.index_format import ID_BYTES, Index, name_of
@@ -52,6 +53,7 @@ class AsyncDocuments[V]:
 
     def __init__(self, space: AsyncDataSpace[bytes] | Tx, kind: type[V]) -> None:
         """`space` has the keys of the collection: in the application's transaction, or outside of any."""
+        space = as_layer(space)
         self._base = Foundation.of(space)
         if self._base.reads_the_past:
             raise InvalidRequest("documents cannot be used with as_of: use a view without it")
@@ -343,6 +345,9 @@ class AsyncDocuments[V]:
         Raises PreconditionFailed unless the stored data is `expected`, which may be None or `_ANY`.
         """
         catalog = await read_catalog(tx, for_write=True)
+        if any(data is not None for data in documents.values()):
+            await before_write(self._base, tx, catalog)
+
         before = await read_documents(tx, documents)
         for key in documents if expected is not _ANY else ():
             if (before[key].value if key in before else None) != expected:

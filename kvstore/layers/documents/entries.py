@@ -120,6 +120,24 @@ async def _write_entries(
             await put_until(tx, name, entry.key, entry.expires)
 
 
+async def delete_stale_entries(tx: Tx, names: Sequence[bytes]) -> None:
+    """Delete those of these entries that the document which they name does not have."""
+    indexes = (await read_catalog(tx)).values()
+    entries = await _read_for_update(tx, {name: name for name in names})
+    documents = await read_documents(tx, {row.value for row in entries.values()})
+
+    valid: set[bytes] = set()
+    for key, row in documents.items():
+        document = parsed(row.value)
+        for index in indexes:
+            own = _entries_of(index, key, index.combinations(document))
+            valid.update(name for name in own if name in entries and entries[name].value == key)
+
+    for name in entries:
+        if name not in valid:
+            await tx.delete(name)
+
+
 def _entries_of(index: Index, key: bytes, combinations: list[Terms]) -> dict[bytes, bool]:
     """Return the stored keys of a document's entries with these combinations, and whether each is unique."""
     entries = {}

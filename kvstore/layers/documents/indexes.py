@@ -9,10 +9,12 @@ from functools import partial
 from typing import Final
 
 from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.foundation.transactions import is_in_keyspace, keyspace_of, put_until
 from kvstore.client.values import codecs
 from kvstore.core.errors import InvalidRequest, TransactionTooLarge
 from kvstore.layers.documents.batches import run_in_batches
+from kvstore.layers.documents.claiming import mend_indexes, remember
 from kvstore.layers.documents.entries import IndexCatalog, read_catalog, read_documents, update_entries
 from kvstore.layers.documents.index_format import Index
 from kvstore.layers.documents.layout import CATALOG, DROPPED, DocumentKey, IndexEntry
@@ -24,7 +26,19 @@ _IDS_CODEC: Final = codecs.typed_json(set[str])
 
 
 async def create_index(space: AsyncDataSpace[bytes], new: Index, rebuild: bool) -> None:
-    """Add an index unless the catalog has one with its columns, and finish it."""
+    """Add an index unless the catalog has one with its columns, and finish it. The collection is claimed first."""
+    base = Foundation.of(space)
+    is_new = not await space.run_transaction(read_catalog)
+    claim = await base.claim("documents", is_checked=is_new, asks_now=True)
+
+    await _build(space, new, rebuild)
+
+    if claim is not None and not claim.is_checked:  # until now, plain writes could go around its indexes
+        await mend_indexes(space)
+        await base.claim("documents", is_checked=True, asks_now=True)
+
+
+async def _build(space: AsyncDataSpace[bytes], new: Index, rebuild: bool) -> None:
     index = await _change_catalog(space, partial(_begin, new, rebuild))
 
     while not index.ready:  # it repeats only if another client has begun a rebuild meanwhile
@@ -121,7 +135,7 @@ async def _change_catalog[T](
     `backfilled_id` is the id of the keyspace whose backfill the change relies on.
     """
 
-    async def work(tx: Tx) -> tuple[T, set[str]]:
+    async def work(tx: Tx) -> tuple[T, IndexCatalog, set[str]]:
         catalog = await read_catalog(tx)
         if backfilled_id is not None:
             await _check_not_replaced(tx, backfilled_id)
@@ -129,11 +143,13 @@ async def _change_catalog[T](
         before, ids = codecs.json.encode(catalog), _ids_in(catalog)
         result = change(catalog)
 
-        if (after := codecs.json.encode(catalog)) != before:
+        # An empty catalog is stored, because a missing one means that the collection was removed (`claiming.py`).
+        if (after := codecs.json.encode(catalog)) != before or not catalog:
             await put_until(tx, CATALOG, after, 0)
-        return result, await _change_dropped(tx, added=ids - _ids_in(catalog))
+        return result, catalog, await _change_dropped(tx, added=ids - _ids_in(catalog))
 
-    result, dropped = await space.run_transaction(work)
+    result, catalog, dropped = await space.run_transaction(work)
+    await remember(Foundation.of(space), catalog)
 
     for index_id in sorted(dropped):
         start: bytes | None = b""

@@ -70,7 +70,10 @@ class AsyncQueue[V]:
             self._store.base.check_plain_call("queue.put(…, tx=tx)")
         entry = JobEntry(delay_of(delay) + await self._store.now(), self._store.base.new_id())
         keys = self._store.keys if tx is None else self._store.base.keys_in(tx)
-        await keys.put(entry.key, self._codec.encode(value), ttl=await self._store.ttl())
+        data = self._codec.encode(value)
+
+        await self._store.base.claim("queue")
+        await keys.put(entry.key, data, ttl=await self._store.ttl())
         return entry.id
 
     async def put_many(self, values: Iterable[V], *, delay: Ttl = 0) -> list[str]:
@@ -80,6 +83,7 @@ class AsyncQueue[V]:
         jobs = {self._store.base.new_id(): self._codec.encode(value) for value in list_of_values(values)}
 
         rows = {JobEntry(due, job_id).key: data for job_id, data in jobs.items()}
+        await self._store.base.claim("queue")
         await self._store.keys.put_many(rows, ttl=await self._store.ttl())
         return list(jobs)
 

@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from kvstore.core.claims import Claims
 from kvstore.core.errors import KvError, NotLeader, error_from_wire
 from kvstore.core.ids import METADATA_GROUP, KeyspaceId, NodeId, PartitionId, RaftGroupId
 from kvstore.core.text_format import shortened
@@ -125,6 +126,8 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     """Whether a transaction in one partition is aborted if it would have to wait for a lock."""
     caller_wall: int = 0
     """The time on its caller's clock (`leader/serving/expiry_dates.py`, `peers/jump_evidence.py`); 0: the node's."""
+    ignores_claims: bool = False
+    """Whether it is from a client of 1.0, whose layers do not mark their writes (`requests/claim_checks.py`)."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):
@@ -291,6 +294,15 @@ class HoldFeedRequest(msgspec.Struct, frozen=True, gc=False):
     group: RaftGroupId = METADATA_GROUP
 
 
+class ChangeClaimsRequest(msgspec.Struct, frozen=True, gc=False):
+    """Add and remove claims of a keyspace."""
+
+    keyspace: KeyspaceId
+    added: Claims
+    removed: Claims
+    group: RaftGroupId = METADATA_GROUP
+
+
 class ChangeHomeRequest(msgspec.Struct, frozen=True, gc=False):
     """Record, in an embedded database, the home cluster of a keyspace that it leads."""
 
@@ -437,6 +449,7 @@ ChangeRequest = (
     | ForgetRequest
     | ChangeHomeRequest
     | HoldFeedRequest
+    | ChangeClaimsRequest
 )
 """Changes that group 0 decides."""
 AdminRequest = (

@@ -27,7 +27,7 @@ ADMIN = Right.ADMIN
 CREATE_WATCH_GROUPS: Final = pb.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
 WITH_KNOWN_RIGHTS: Final = frozenset(
     {"get_ring", "status", "why_not_gc", "read_replica", "list_conflicts", "count_conflicts", "list_access", "who_am_i"}
-    | {"show_split"}
+    | {"show_split", "list_claims"}
 )
 """Calls that only show something, and are checked like reads of keys. The others need the latest metadata."""
 WITHOUT_METADATA_LEADER: Final = frozenset(
@@ -96,6 +96,16 @@ def _hold_feed(caller: Caller, node: Node, request: pb.HoldFeedRequest) -> None:
     may_use_group = keyspace is not None and caller.may_use_group(name, request.consumer_group.encode())
     if not (may_use_group or caller.allows(Right.WRITE, WATCH_GROUPS)):
         raise caller.denied(f"read on the prefix {quoted(request.consumer_group)} of the watched keyspace")
+
+
+def _list_claims(caller: Caller, node: Node, request: pb.ListClaimsRequest) -> None:
+    if not caller.sees(final_name(request.keyspace)):
+        caller.require(READ, final_name(request.keyspace))
+
+
+def _change_claims(caller: Caller, node: Node, request: pb.ChangeClaimsRequest) -> None:
+    for prefix in [claim.prefix for claim in (*request.added, *request.removed)] or [b""]:
+        caller.require(Right.WRITE, final_name(request.keyspace), prefix)
 
 
 def _show_split(caller: Caller, node: Node, request: pb.ShowSplitRequest) -> None:
@@ -219,6 +229,8 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "AcceptKeyspace": _keyspace_admin,
     "SwitchKeyspaces": _switch_keyspaces,
     "HoldFeed": _hold_feed,
+    "ListClaims": _list_claims,
+    "ChangeClaims": _change_claims,
     "DropKeyspace": _drop_keyspace,
     "Repair": _repair,
     "WhyNotGc": _read_key,

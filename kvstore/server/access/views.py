@@ -10,7 +10,9 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from kvstore.access.rights import METRICS, NO_RIGHTS, Right
+from kvstore.core.claims import Claim
 from kvstore.core.errors import UnknownKeyspace
+from kvstore.core.staged_names import final_name
 from kvstore.core.text_format import quoted
 from kvstore.data_model.watch_groups import WATCH_GROUPS
 from kvstore.server.access.caller import Caller
@@ -127,6 +129,14 @@ def metrics_for(caller: Caller, metrics: Metrics) -> bytes:
     if caller.sees_all or caller.allows(Right.READ, METRICS):
         return metrics.text()
     return generate_latest(_VisibleMetrics(caller, metrics.registry))
+
+
+def visible_claims(caller: Caller | None, keyspace: str, claims: list[Claim]) -> list[Claim]:
+    """Return the claims whose prefixes the caller may read or write."""
+    name = final_name(keyspace)
+    if caller is None or caller.allows(Right.READ, name):
+        return claims
+    return [each for each in claims if any(caller.allows(it, name, each.prefix) for it in (Right.READ, Right.WRITE))]
 
 
 def unknown_keyspace_for(caller: Caller, error: UnknownKeyspace) -> UnknownKeyspace:

@@ -105,6 +105,7 @@ _STATUS: Final[Mapping[type, HTTPStatus]] = {  # the nearest base class counts
     errors.KeyspaceExists: HTTPStatus.CONFLICT,
     errors.SplitCancelled: HTTPStatus.CONFLICT,
     errors.WrongType: HTTPStatus.CONFLICT,
+    errors.KeyClaimed: HTTPStatus.CONFLICT,
     errors.HistoryGone: HTTPStatus.GONE,
     errors.OperationExpired: HTTPStatus.GONE,
     errors.PreconditionFailed: HTTPStatus.PRECONDITION_FAILED,

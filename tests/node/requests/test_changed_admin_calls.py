@@ -101,6 +101,8 @@ def changing_calls(cluster, mode, group):
         pb.CancelSplitRequest(name="new", number=1),
         pb.AcceptKeyspaceRequest(name="new"),
         pb.HoldFeedRequest(keyspace_id=staged.id, consumer_group="billing"),
+        pb.ListClaimsRequest(keyspace="new", start=b"a", end=b"b"),
+        pb.ChangeClaimsRequest(keyspace="new", added=[{"prefix": b"mails/", "layer": "queue"}]),
         pb.SwitchKeyspacesRequest(switches=[{"name": "new", "id": staged.id}]),
         pb.DropKeyspaceRequest(name="new"),
         pb.TransferLeaderRequest(group=group, to="n2"),

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.access.actions import AlterRole
 from kvstore.access.rights import Grant, Right
+from kvstore.core.claims import Claim
 from kvstore.core.ids import NodeId
 from kvstore.data_model.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.step import cluster_requests, requests
@@ -157,6 +158,7 @@ ADMIN_REQUESTS = st.one_of(
     drawn(requests.AdmitRequest, before=SESSIONS),
     drawn(requests.ForgetRequest),
     drawn(requests.HoldFeedRequest),
+    st.just(requests.ChangeClaimsRequest(7, (Claim(b"\xff/", "documents", True),), (Claim(b"q/", "queue"),))),
     drawn(requests.ChangeHomeRequest, home=HOMES),
     drawn(requests.DropKeyspaceRequest),
     st.just(cluster_requests.SwitchKeyspacesRequest((cluster_requests.KeyspaceSwitch("orders", 7, 3, 1),))),
@@ -218,6 +220,7 @@ BY_KIND: dict[type, st.SearchStrategy[Any]] = {
         newest_level=st.integers(1, 9),
         needed_level=st.integers(0, 9),
         pause_ms=U32,
+        correction_ms=st.integers(-(1 << 63), (1 << 63) - 1),
         starts=st.lists(st.tuples(U64, U64), max_size=3),
         member_list=st.none() | drawn(MemberList, nodes=st.lists(drawn(ListedNode), max_size=2).map(tuple)),
     ),

@@ -3,6 +3,7 @@
     apply.py            the union of all commands, their encoding, and `apply_command`; start here
     cluster.py          founding, nodes, the format level
     keyspaces.py        creating, altering and dropping keyspaces; creating shared groups
+    claims.py           the prefixes that only layers may write
     feed_holds.py       keeping the feeds that consumer groups have not read
     restores.py         switching to the keyspaces that a restore has filled
     offline_leaders.py  embedded databases that synchronize a multileader keyspace
