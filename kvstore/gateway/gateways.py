@@ -10,6 +10,7 @@ from kvstore.gateway.group_monitor import monitor_groups
 from kvstore.gateway.grpc_services.dispatch import GrpcServices
 from kvstore.gateway.http.api import HttpApi
 from kvstore.gateway.redis.server import RedisServer
+from kvstore.gateway.takers import Takers
 from kvstore.node.config import ListenConfig
 from kvstore.server.http.server import HttpServer
 from kvstore.server.runtime import NodeRuntime
@@ -23,21 +24,25 @@ class Gateways:
         self._listen = listen
         self._http = http
         self.clients = LocalClients(runtime)
+        self.takers = Takers()
         self._backups = BackupScheduler(runtime, self.clients)
         self._group_monitor: asyncio.Task[None] | None = None
         self.redis: RedisServer | None = None
 
     def add_services(self, server: grpc.aio.Server) -> list[str]:
-        return GrpcServices(self._runtime, self.clients).add_to(server)
+        return GrpcServices(self._runtime, self.clients, self.takers).add_to(server)
 
     async def open(self) -> None:
         """Open the gateways. Raises ConfigError naming the port that is taken."""
-        self._http.gateway = HttpApi(self._runtime, self._http, self.clients).respond
+        self._http.gateway = HttpApi(self._runtime, self._http, self.clients, self.takers).respond
         self._backups.start()
         self._group_monitor = asyncio.create_task(monitor_groups(self._runtime, self.clients))
         if self._listen.redis:
             self.redis = RedisServer(self._runtime, self.clients, self._listen.redis)
             await self.redis.open()
+
+    def drain(self) -> None:
+        self.takers.stop()
 
     async def close(self) -> None:
         if self._group_monitor is not None:

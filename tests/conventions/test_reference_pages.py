@@ -13,6 +13,7 @@ from kvstore.cli.file_formats.csv_pairs import CELL_CHARS_MAX
 from kvstore.cli.registry import Availability
 from kvstore.client.rpc import in_flight_limit
 from kvstore.core import errors, limits
+from kvstore.gateway import takers
 from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.node import config
 from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX
@@ -47,6 +48,7 @@ SIZES = {
         f"{in_flight_limit.OPERATIONS_MAX:,}",
         f"{in_flight_limit.BYTES_MAX // MIB} MiB",
     ],
+    "calls of HTTP and gRPC that wait for a job": [f"{takers.TAKERS_MAX:,}", f"{takers.WAIT_S_MAX:.0f} seconds"],
     "connections of clients to a node": [f"{config.LimitsConfig().connections_max:,}"],
     "element of a CRDT set, register in a map": [f"{limits.ELEMENT_BYTES_MAX // KIB} KiB"],
     "siblings of a key": [

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore import JobCounts, codecs
 from kvstore.faults import ClientWeather, NetworkFaults
 from kvstore.testing import LocalCluster
 
@@ -63,6 +64,26 @@ def test_the_example(tmp_path, build):
             cluster.kill(record.receipt.node)
             assert example.stdout.read() == "visits: 500\n"
         assert example.returncode == 0
+
+
+@pytest.mark.parametrize("protocol", ["http", "grpc"])
+def test_the_worker_finishes_the_jobs_of_python_while_its_node_is_killed(tmp_path, protocol):
+    node, example, proto = build_node(tmp_path / "client")
+    with LocalCluster(3) as cluster:
+        mails = cluster.client(timeout=30).space(codec=codecs.json).queue("mails")
+        mails.put_many({"to": f"user{number}"} for number in range(100))
+        addresses = cluster.url.removeprefix("kv://").split(",")
+        http_addresses = [cluster.processes.node(name).http for name in cluster.nodes]
+        arguments = [proto, *addresses] if protocol == "grpc" else http_addresses
+
+        command = [node, example.with_name("worker.js"), protocol, *arguments]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as worker:
+            lines = [worker.stdout.readline() for _ in range(10)]
+            cluster.kill(1)  # the worker's first choice
+            lines += worker.stdout
+        assert worker.returncode == 0
+        assert set(lines) == {f"sent to user{number}\n" for number in range(100)}
+        assert mails.counts() == JobCounts()
 
 
 ADDING_NODE = """

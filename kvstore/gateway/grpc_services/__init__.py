@@ -17,6 +17,7 @@ These calls use the client of the caller:
     sessions.py        reads and writes with a session token
     locks.py           locks with fencing numbers
     transactions.py    interactive transactions
+    queues.py          the job queues of `queues.proto`
 
 The other writes may have an operation id of the caller, for a retry at any other node. A client cannot send
 them: it numbers its own writes, and tells the nodes which results they may forget. So they go to the node directly:

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from kvstore.client.basics.deadlines import timeout
 from kvstore.gateway.clients import LocalClients
-from kvstore.gateway.grpc_services import levels, locks, reads, sessions
+from kvstore.gateway.grpc_services import levels, locks, queues, reads, sessions
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.delete_range import delete_range
 from kvstore.gateway.grpc_services.put_many import put_many
@@ -22,11 +22,12 @@ from kvstore.gateway.grpc_services.unread_replies import UnreadReplies
 from kvstore.gateway.grpc_services.watch import watch
 from kvstore.gateway.grpc_services.wording import rewording_errors
 from kvstore.gateway.grpc_services.writer import Writer
+from kvstore.gateway.takers import Takers
 from kvstore.server.grpc_api.admission import current_call
 from kvstore.server.grpc_api.errors import CallContext, handle_errors
 from kvstore.server.grpc_api.handlers import Serve, add_methods
 from kvstore.server.runtime import NodeRuntime
-from kvstore.v1 import coordination_pb2, kv_pb2
+from kvstore.v1 import coordination_pb2, kv_pb2, queues_pb2
 
 Unary = Callable[[Call, Any], Awaitable[Message]]
 Streaming = Callable[[Call, Any], AsyncGenerator[Message]]
@@ -35,9 +36,10 @@ Streaming = Callable[[Call, Any], AsyncGenerator[Message]]
 class GrpcServices:
     """The services of one node."""
 
-    def __init__(self, runtime: NodeRuntime, clients: LocalClients) -> None:
+    def __init__(self, runtime: NodeRuntime, clients: LocalClients, takers: Takers) -> None:
         self._runtime = runtime
         self._clients = clients
+        self._takers = takers
         self._unread = UnreadReplies(runtime.config.limits.queue_bytes_max)
 
     def add_to(self, server: grpc.aio.Server) -> list[str]:
@@ -48,7 +50,14 @@ class GrpcServices:
         for service in services:
             functions = {name: getattr(owners[service.name], name.lower()) for name in service.methods_by_name}
             self._register(server, service, functions)
-        return [service.full_name for service in services]
+
+        queue_service = queues_pb2.DESCRIPTOR.services_by_name["Queues"]
+        self._register(server, queue_service, self._queue_functions())
+        return [service.full_name for service in (*services, queue_service)]
+
+    def _queue_functions(self) -> dict[str, Unary]:
+        functions = queues.functions(self._takers)
+        return functions | {"ListDeadLetters": partial(self._count_until_read, functions["ListDeadLetters"])}
 
     def _kv_functions(self) -> dict[str, Unary | Streaming]:
         writer = Writer(self._runtime)

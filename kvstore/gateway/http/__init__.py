@@ -11,6 +11,7 @@ and generate the OpenAPI document. Start reading at `keys.py`.
     ranges.py        pages of keys, history
     batches.py       many reads or writes in one request
     transactions.py  conditions and operations that succeed or fail together
+    queues.py        jobs and dead letters
     keyspaces.py     creates, lists and drops keyspaces
     splits.py        gives a keyspace more partitions
     conflicts.py     values that conflicts dropped

@@ -9,10 +9,11 @@ import msgspec
 from kvstore.core.errors import KvError, NotReady
 from kvstore.gateway.clients import LocalClients
 from kvstore.gateway.console.routes import ROUTES as PAGE_ROUTES
-from kvstore.gateway.http import batches, conflicts, edits, keys, keyspaces, ranges, splits, transactions, watch
+from kvstore.gateway.http import batches, conflicts, edits, keys, keyspaces, queues, ranges, splits, transactions, watch
 from kvstore.gateway.http.openapi import openapi_document
 from kvstore.gateway.http.routing import Call, Route, find_route
 from kvstore.gateway.http.schema import ApiProblem
+from kvstore.gateway.takers import Takers
 from kvstore.server.access.audit import client_address
 from kvstore.server.http.messages import JSON, HttpError, Request, Response, problem_response
 from kvstore.server.http.server import HttpServer
@@ -20,7 +21,7 @@ from kvstore.server.runtime import NodeRuntime
 
 API_ROUTES: Final = tuple(
     route
-    for module in (keys, edits, ranges, batches, transactions, watch, conflicts, keyspaces, splits)
+    for module in (keys, edits, ranges, batches, transactions, watch, conflicts, queues, keyspaces, splits)
     for route in module.ROUTES
 )
 _UNSUPPORTED_HEADERS: Final = {
@@ -53,10 +54,11 @@ ROUTES: Final = (
 class HttpApi:
     """Answers the requests that the HTTP server passes to the gateway."""
 
-    def __init__(self, runtime: NodeRuntime, server: HttpServer, clients: LocalClients) -> None:
+    def __init__(self, runtime: NodeRuntime, server: HttpServer, clients: LocalClients, takers: Takers) -> None:
         self._runtime = runtime
         self._server = server
         self._clients = clients
+        self._takers = takers
 
     async def respond(self, request: Request) -> Response:
         """Raises HttpError or KvError if the request is refused before its route runs."""
@@ -81,13 +83,13 @@ class HttpApi:
 
     async def _admit(self, route: Route, request: Request) -> Call:
         if route.public:
-            return Call(request, self._runtime, self._runtime.gate.anonymous, None)
+            return Call(request, self._runtime, self._runtime.gate.anonymous, self._takers, None)
         caller = await self._server.authenticate(request)
         caller.check()
         request.count_for(caller)
         if self._runtime.draining:
             raise NotReady
-        return Call(request, self._runtime, caller, await self._clients.of(caller))
+        return Call(request, self._runtime, caller, self._takers, await self._clients.of(caller))
 
 
 def _check_headers(route: Route, request: Request) -> None:

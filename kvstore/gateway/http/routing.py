@@ -12,6 +12,7 @@ import msgspec
 
 from kvstore.client.api.client import AsyncClient
 from kvstore.core.errors import RequestTooLarge
+from kvstore.gateway.takers import Takers
 from kvstore.server.access.caller import Caller
 from kvstore.server.http.messages import HttpError, Request
 from kvstore.server.runtime import NodeRuntime
@@ -27,6 +28,7 @@ class Call:
     request: Request
     runtime: NodeRuntime
     caller: Caller
+    takers: Takers
     _client: AsyncClient | None
 
     @property

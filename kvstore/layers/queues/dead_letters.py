@@ -2,9 +2,11 @@
 
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from math import inf
 from typing import Final
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
+from kvstore.client.values import codecs
 from kvstore.client.values.codecs import Codec
 from kvstore.core.errors import InvalidRequest, KvError, OutcomeUnknown, reason_of
 from kvstore.layers.queues.dead_notes import parse_note
@@ -47,10 +49,19 @@ def check_id(job_id: str) -> str:
     return job_id
 
 
-async def list_letters[V](store: JobStore, codec: Codec[V], after: str, limit: int) -> list[DeadLetter[V]]:
-    """Return the first letters whose ids come after this one."""
+async def list_letters[V](
+    store: JobStore, codec: Codec[V], after: str, limit: int, bytes_max: float = inf
+) -> list[DeadLetter[V]]:
+    """Return the first letters whose ids come after this one. They end with the value that reaches `bytes_max`."""
     await store.check_mode()
-    records = [each async for each in store.keys.scan_records(DEAD, after=DeadEntry(after).key, limit=limit)]
+    records = []
+    size = 0
+    async for record in store.keys.scan_records(DEAD, after=DeadEntry(after).key, limit=limit):
+        records.append(record)
+        size += len(record.value or b"")
+        if size >= bytes_max:
+            break
+
     entries = [DeadEntry.parse(each.key) for each in records]
     notes = await store.keys.get_many([each.note_key for each in entries])
 
@@ -62,6 +73,15 @@ async def list_letters[V](store: JobStore, codec: Codec[V], after: str, limit: i
         failed_at = datetime.fromtimestamp(record.version.wall / 1000, UTC)
         letters.append(DeadLetter(entry.id, attempts, error, failed_at, data, codec))
     return letters
+
+
+async def page_of_letters(
+    store: JobStore, after: str, limit: int, bytes_max: int
+) -> tuple[list[DeadLetter[bytes]], str | None]:
+    """Like `list_letters`, but also return the `after` of the next page; None if this one is the last."""
+    letters = await list_letters(store, codecs.raw, after and check_id(after), limit, bytes_max)
+    is_full = len(letters) == limit or sum(len(each.value) for each in letters) >= bytes_max
+    return letters, letters[-1].id if is_full else None
 
 
 async def discard(store: JobStore, job_id: str) -> bool:

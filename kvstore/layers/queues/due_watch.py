@@ -89,6 +89,11 @@ class DueWatch:
         if self._line is not None and due_jobs >= BURST_JOBS:
             self._line.open_gate()
 
+    def close(self) -> None:
+        """End the watch, and leave the line. No worker may be waiting."""
+        self._leave_line()
+        self._close()
+
     async def wait(self, deadline: float) -> bool:
         """Wait until a job may be due. Returns False if none is at the deadline."""
         try:

@@ -9,6 +9,7 @@ import asyncio
 from typing import Any, Final
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
+from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.errors import LockLost, TransactionConflict
 from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, JobStore, TakenJob
 from kvstore.layers.queues.layout import JobEntry
@@ -35,6 +36,11 @@ class HeldJob:
         self._finishing: AsyncTransactionSpace[Any] | None = None
         """The application's latest transaction that deletes the job."""
 
+    @property
+    def taken_entry(self) -> JobEntry:
+        """The key of the job before any renewal."""
+        return self._taken.entry
+
     def _exclusive(self) -> asyncio.Lock:
         client = self._store.base.client_id
         if client != self._client:
@@ -49,6 +55,11 @@ class HeldJob:
         """Hide the job for this duration from now on, even beyond the time limit."""
         async with self._exclusive():
             await self._hide_until(await self._store.now() + duration)
+
+    async def hide_until(self, due: int) -> None:
+        """Hide the job until this time of the cluster."""
+        async with self._exclusive():
+            await self._hide_until(due)
 
     async def renew(self) -> None:
         """Start the visibility timeout again, within the time limit.
@@ -101,7 +112,7 @@ class HeldJob:
         """Return the job to the queue, due after this delay."""
         entry = self._taken.entry
         async with self._exclusive():
-            due = await self._store.now() + delay
+            due = min(await self._store.now() + delay, TIMESTAMP_MAX)  # a doubled backoff may not fit into the key
             await self._rename(JobEntry(due, entry.id, entry.attempts).key)
 
     async def release(self, *, keeps_place: bool) -> None:

@@ -83,6 +83,10 @@ class JobSearch:
             with suppress(RuntimeError):  # the event loop was closed
                 self._loop.call_soon_threadsafe(self._interrupt_searches)
 
+    def close(self) -> None:
+        """Give up what idle workers keep between their calls. No search may be running."""
+        self._due_watch.close()
+
     def _interrupt_searches(self) -> None:
         while self._searches:
             self._searches.pop().reschedule(self._loop.time())

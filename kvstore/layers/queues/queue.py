@@ -192,3 +192,13 @@ class AsyncQueue[V]:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._store.name!r}>"
+
+
+def store_of(queue: AsyncQueue[Any]) -> JobStore:
+    """Return the store of a queue, for a part of kvstore that has got only the public object, such as a gateway."""
+    return queue._store  # noqa: SLF001
+
+
+def close_search(queue: AsyncQueue[Any]) -> None:
+    """End the watch of a queue object on which no worker waits, while its client stays open."""
+    queue._search.close()  # noqa: SLF001

@@ -44,6 +44,7 @@ _CHECKED_BY_SERVICE: Final = {
     "Sessions": "Get Put Delete",
     "Locks": "Acquire Renew Release Holder",
     "Transactions": "Begin Get Scan Commit Rollback",
+    "Queues": "Put Take Extend Finish Retry Reject Counts ListDeadLetters Requeue Discard",
     "Sync": "Lead",
     "Admin": " ".join(RULES),
 }

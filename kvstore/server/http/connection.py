@@ -68,7 +68,7 @@ class HttpConnection(web.RequestHandler):
         """The body of the latest request."""
         self._waiting_bytes = 0
         """Bytes that have arrived for later requests."""
-        self._has_input_ended = False
+        self._input_ended = asyncio.Event()
         self._input_check: asyncio.Task[None] | None = None
 
         self._is_serving = False
@@ -102,12 +102,13 @@ class HttpConnection(web.RequestHandler):
         """Stay open if a response is due. TLS cannot close only one side."""
         if self._origin.is_encrypted or self._stream is not None or not (self._is_serving or self._waiting_bytes):
             return False
-        self._has_input_ended = True
+        self._input_ended.set()
         self._check_input_soon()
         return True
 
     def connection_lost(self, exc: BaseException | None) -> None:
         super().connection_lost(exc)
+        self._input_ended.set()
         for task in (self._input_check, self._stream):
             if task is not None:
                 task.cancel()
@@ -152,7 +153,7 @@ class HttpConnection(web.RequestHandler):
 
     async def serve(self, request: web.BaseRequest, respond: Handler) -> web.StreamResponse:
         """Answer a request of this connection."""
-        if self._input_check is not None and not self._has_input_ended:
+        if self._input_check is not None and not self._input_ended.is_set():
             self._input_check.cancel()
             self._input_check = None
         self._body = request.content
@@ -182,6 +183,7 @@ class HttpConnection(web.RequestHandler):
             read_body=bodies.read,
             reserve=bodies.reserve,
             count_for=self._count_for,
+            input_ended=self._input_ended,
         )
 
     def _count_for(self, caller: Caller) -> None:

@@ -1,5 +1,6 @@
 """Requests and responses of the HTTP port, and its errors as problem documents (RFC 9457)."""
 
+import asyncio
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
@@ -40,6 +41,8 @@ class Request:
     """Counts bytes of memory until the response is sent. Raises Overloaded if all requests together have too many."""
     count_for: Callable[[Caller], None]
     """Counts the connection as one of this caller. Raises Overloaded if the user or the node has too many."""
+    input_ended: asyncio.Event
+    """Set when the client has disconnected, or has closed its own side. The node cannot tell the two apart."""
 
     def accepts(self, media_type: str) -> bool:
         """Return whether the header `Accept` names this type. Wildcards and types with `q=0` do not count."""
@@ -106,6 +109,7 @@ _STATUS: Final[Mapping[type, HTTPStatus]] = {  # the nearest base class counts
     errors.SplitCancelled: HTTPStatus.CONFLICT,
     errors.WrongType: HTTPStatus.CONFLICT,
     errors.KeyClaimed: HTTPStatus.CONFLICT,
+    errors.LockLost: HTTPStatus.CONFLICT,
     errors.HistoryGone: HTTPStatus.GONE,
     errors.OperationExpired: HTTPStatus.GONE,
     errors.PreconditionFailed: HTTPStatus.PRECONDITION_FAILED,

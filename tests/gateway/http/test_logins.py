@@ -53,7 +53,7 @@ async def bearer(api, name):
 
 async def test_a_stranger_gets_only_health_and_the_document(api):
     for route in API_ROUTES:
-        path = route.path.format(keyspace="leader", key="theirs:key", id="1-1", operation="1-1")
+        path = route.path.format(keyspace="leader", key="theirs:key", id="1-1", operation="1-1", name="q")
         assert (await api.send(route.method, path)).problem == (401, "Unauthenticated"), path
     for path in ("/metrics", "/api/v1/status"):
         assert (await api.get(path)).headers["WWW-Authenticate"].startswith("Basic ")
@@ -133,7 +133,7 @@ async def test_a_watch_ends_with_its_right_or_its_login(api, monkeypatch, code):
 async def test_a_slow_watch_drops_the_events_that_wait_when_its_right_is_taken_away(api):
     await api.db.keyspace("leader").put_many({f"slow:{i}": bytes(watch.CHUNK_BYTES) for i in range(2)})
     user = await add_user(api.cluster, *may("r"))
-    call = Call(SimpleNamespace(headers={}), api.cluster.one, await user.caller(), await user.client())
+    call = Call(SimpleNamespace(headers={}), api.cluster.one, await user.caller(), None, await user.client())
     chunks = (await watch.watch_keys(call, "leader", watch.WatchQuery(prefix="slow:", snapshot=True))).body
     assert b"progress" in await anext(chunks) and b"slow:0" in await anext(chunks)
     await change(api.cluster, AlterRole(user.name, revoke=may("r")))

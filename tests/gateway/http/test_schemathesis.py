@@ -48,7 +48,8 @@ def test_the_routes_of_keys(cluster, tmp_path, mode):
     with kvstore.Client(cluster.url) as db:
         db.create_keyspace(mode, mode=mode, partitions=2)
     config = f'{CONFIG}"path.keyspace" = "{mode}"\n'
-    check(cluster, tmp_path, config, "--include-path-regex", OF_KEYS, "--exclude-operation-id", "watch_keys")
+    waiting = ("--exclude-operation-id", "watch_keys", "--exclude-operation-id", "take_job")
+    check(cluster, tmp_path, config, "--include-path-regex", OF_KEYS, *waiting)
 
 
 def test_the_routes_of_keyspaces(cluster, tmp_path):

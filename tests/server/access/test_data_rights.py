@@ -39,6 +39,8 @@ from kvstore.transactions.messages import (
 from kvstore.v1 import coordination_pb2 as coordination
 from kvstore.v1 import coordination_pb2_grpc as services
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.v1 import queues_pb2
+from kvstore.v1.queues_pb2_grpc import QueuesStub
 from tests.support.server.locked_cluster import (
     MODES,
     SECRET,
@@ -355,6 +357,30 @@ async def test_the_services_for_other_languages_obey_the_rights_and_keep_transac
     ):
         async with denied():
             await call
+
+
+async def test_a_queue_and_its_tokens_obey_the_rights_of_each_caller(cluster):
+    grants = (may("rw", prefix=b"jobs/"), may("r", prefix=b"jobs/"), may("rw", prefix=b"mine:"))
+    worker, reader, stranger = [(await add_user(cluster, *each)).stub(QueuesStub) for each in grants]
+    queue = {"keyspace": "leader", "queue": "jobs"}
+    for _ in range(2):
+        await worker.Put(queues_pb2.PutJobRequest(**queue))
+    take = queues_pb2.TakeJobRequest(wait_ms=5_000, visibility_ms=3_600_000, **queue)
+    held = queues_pb2.JobTokenRequest(token=(await worker.Take(take)).job.token, **queue)
+
+    for stub in (reader, stranger):
+        for call in (
+            stub.Put(queues_pb2.PutJobRequest(**queue)),
+            stub.Take(take),
+            stub.Extend(held),
+            stub.Finish(held),
+        ):
+            async with denied():
+                await call
+    async with denied():
+        await stranger.ListDeadLetters(queues_pb2.ListDeadLettersRequest(**queue))
+    assert (await reader.Counts(queues_pb2.JobCountsRequest(**queue))).ready == 1
+    assert (await worker.Finish(held)).was_held
 
 
 async def test_the_cursor_of_a_wider_watch_gives_no_further_keys(cluster):

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from kvstore.layers.queues.token_job import TokenJob, token_of
 from tests.support.grid import remedies
 from tests.support.grid.cell import bulk_rows, keys_of
 from tests.support.grid.features import NEEDS_LEADER, NO_LEADER, Feature, Refusal
@@ -10,6 +11,7 @@ WATCHES = Feature("Watches")
 MIRRORS = Feature("Mirrors")
 GROUPS = Feature("Consumer groups")
 QUEUES = Feature("Job queues", (NEEDS_LEADER,))
+TOKEN_QUEUES = Feature("Job queues over HTTP and gRPC", (NEEDS_LEADER,))
 EXPIRY_EVENTS = Feature(
     "Events for expired keys",
     (Refusal(NO_LEADER, "watch without expirations", remedy=remedies.watch_without_expirations),),
@@ -125,3 +127,14 @@ def jobs_outlast_restarts_and_each_goes_to_one_worker(cell):
 
     cell.race(work)
     assert sorted(done) == list(range(10))
+
+
+@TOKEN_QUEUES.scenario()
+def the_token_of_a_job_outlasts_restarts(cell):
+    """A simulated node has no gateway, so this calls the layer as a gateway does."""
+    cell.here.queue("jobs").put(1)
+    (job,) = cell.together(cell.async_space(cell.home).queue("jobs", visibility="1h").take())
+    held = TokenJob(cell.async_space("n2").queue("jobs"), token_of(job))
+    for _ in cell.restart_each_node():
+        cell.together(held.extend())
+    assert cell.together(held.finish()) == [True]
