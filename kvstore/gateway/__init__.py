@@ -7,6 +7,7 @@ retries, transactions and watches from the client, and the node checks its right
     clients.py        the clients inside the node, one for each user
     commit_delay.py   lets the writes of many busy connections share one log entry
     group_monitor.py  keeps the metric of consumer groups current
+    queue_monitor.py  keeps the metrics of job queues current
     takers.py         the calls of HTTP and gRPC that wait for a job
     redis/            the Redis protocol
     http/             the HTTP API

@@ -9,6 +9,7 @@ from kvstore.gateway.clients import LocalClients
 from kvstore.gateway.group_monitor import monitor_groups
 from kvstore.gateway.grpc_services.dispatch import GrpcServices
 from kvstore.gateway.http.api import HttpApi
+from kvstore.gateway.queue_monitor import QueueMonitor
 from kvstore.gateway.redis.server import RedisServer
 from kvstore.gateway.takers import Takers
 from kvstore.node.config import ListenConfig
@@ -26,7 +27,7 @@ class Gateways:
         self.clients = LocalClients(runtime)
         self.takers = Takers()
         self._backups = BackupScheduler(runtime, self.clients)
-        self._group_monitor: asyncio.Task[None] | None = None
+        self._monitors: list[asyncio.Task[None]] = []
         self.redis: RedisServer | None = None
 
     def add_services(self, server: grpc.aio.Server) -> list[str]:
@@ -36,7 +37,10 @@ class Gateways:
         """Open the gateways. Raises ConfigError naming the port that is taken."""
         self._http.gateway = HttpApi(self._runtime, self._http, self.clients, self.takers).respond
         self._backups.start()
-        self._group_monitor = asyncio.create_task(monitor_groups(self._runtime, self.clients))
+        self._monitors = [
+            asyncio.create_task(monitor_groups(self._runtime, self.clients)),
+            asyncio.create_task(QueueMonitor(self._runtime, self.clients).run()),
+        ]
         if self._listen.redis:
             self.redis = RedisServer(self._runtime, self.clients, self._listen.redis)
             await self.redis.open()
@@ -45,8 +49,8 @@ class Gateways:
         self.takers.stop()
 
     async def close(self) -> None:
-        if self._group_monitor is not None:
-            self._group_monitor.cancel()
+        for monitor in self._monitors:
+            monitor.cancel()
         await self._backups.close()
         if self.redis is not None:
             await self.redis.close()

@@ -7,4 +7,5 @@
 `job_search`                  finds the next job
 `due_watch`, `idle_line`      wakes idle workers; parks those of a busy queue
 `dead_letters`, `dead_notes`  the jobs that have failed too often; their errors
+`backlog`                     counts the jobs in each state
 """

@@ -1,6 +1,5 @@
 """AsyncQueue: adds jobs, and hands them to workers. `layout.py` describes the keys."""
 
-from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from math import inf
@@ -12,11 +11,12 @@ from kvstore.client.basics.argument_checks import check_count
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.foundation.retries import Retries
 from kvstore.core.errors import InvalidRequest, KvError
+from kvstore.layers.queues.backlog import measure
 from kvstore.layers.queues.dead_letters import DeadLetter, check_id, discard, list_letters, requeue, requeue_all
 from kvstore.layers.queues.job import AsyncJob
 from kvstore.layers.queues.job_search import Delivery, JobSearch
 from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, JobStore, delay_of, list_of_values
-from kvstore.layers.queues.layout import DEAD, DUE, JobEntry
+from kvstore.layers.queues.layout import DEAD, JobEntry
 lazy from kvstore.client.api.space import AsyncSpace
 
 
@@ -175,20 +175,8 @@ class AsyncQueue[V]:
     async def counts(self) -> JobCounts:
         """Count the jobs by scanning their keys. A job that changes meanwhile may be missed or counted twice."""
         self._store.base.check_plain_call()
-        now = await self._store.now()
-        states: Counter[str] = Counter()
-        async for key in self._store.keys.scan(DUE, keys_only=True):
-            entry = JobEntry.parse(key)
-            if entry is None:
-                continue
-            if entry.due <= now:
-                states["ready"] += 1
-            else:
-                states["running" if entry.is_running else "delayed"] += 1
-
-        async for _ in self._store.keys.scan(DEAD, keys_only=True):
-            states["dead"] += 1
-        return JobCounts(**states)
+        backlog = await measure(self._store)
+        return JobCounts(**backlog.counts)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._store.name!r}>"

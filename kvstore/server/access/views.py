@@ -121,6 +121,8 @@ class _VisibleMetrics(Collector):
     def _is_visible(self, labels: dict[str, str]) -> bool:
         if group := labels.get("consumer_group"):  # its name may begin with the keys of another user
             return self._caller.allows(Right.READ, labels["keyspace"], group.encode())
+        if {"keyspace", "queue"} <= labels.keys():
+            return self._caller.allows(Right.READ, labels["keyspace"], labels["queue"].encode() + b"/")
         return not labels.get("keyspace") or self._caller.sees(labels["keyspace"])
 
 

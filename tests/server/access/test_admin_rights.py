@@ -209,6 +209,15 @@ async def test_the_metrics_name_no_consumer_group_of_another_prefix(cluster):
     assert b"mine:mailer" in text and b"theirs:mailer" not in text
 
 
+async def test_the_metrics_name_no_queue_of_another_prefix(cluster):
+    caller = await (await add_user(cluster, *may("r", prefix=b"my-jobs/"))).caller()
+    for queue in ("my-jobs", "their-jobs"):
+        cluster.one.metrics.queue_jobs.labels("leader", queue, "ready").set(0)
+        cluster.one.metrics.queue_oldest_ready_seconds.labels("leader", queue).set(0)
+    text = views.metrics_for(caller, cluster.one.metrics)
+    assert text.count(b"my-jobs") == 2 and b"their-jobs" not in text
+
+
 async def test_the_conflict_ledger_shows_only_allowed_keys(cluster):
     keys = [b"theirs:lost"] * 101 + [b"mine:lost"] * 101  # one sibling too many for each
     await User(cluster, "root").write(cluster.partition_id_of(b"k", "multileader"), PutBatch(1, 0, 1, keys, keys))
