@@ -90,6 +90,7 @@ nav:
       - reference/expiry.md
       - reference/testing.md
       - reference/http.md
+      - reference/documents.md
       - reference/import.md
       - reference/forks.md
       - reference/redis.md

@@ -4,6 +4,8 @@ import os
 import shutil
 import subprocess
 import sys
+from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -17,6 +19,12 @@ ROOT = Path(__file__).parents[2]
 CLIENTS = ROOT / "docs" / "clients"
 PROTOS = [f"kvstore/v1/{name}.proto" for name in ("kv", "ring", "access", "admin", "coordination")]
 DEBIAN_GOPATH = Path("/usr/share/gocode")
+
+
+@dataclass
+class Photo:
+    owner: str
+    taken: datetime
 
 
 def require(*programs):
@@ -84,6 +92,32 @@ def test_the_worker_finishes_the_jobs_of_python_while_its_node_is_killed(tmp_pat
         assert worker.returncode == 0
         assert set(lines) == {f"sent to user{number}\n" for number in range(100)}
         assert mails.counts() == JobCounts()
+
+
+def test_the_example_of_documents(tmp_path):
+    node, example, proto = build_node(tmp_path / "client")
+    with LocalCluster(3) as cluster:
+        db = cluster.client()
+        users, photos = db.documents("people/", dict), db.documents("photos/", Photo)
+        users.create_index("account_name", unique=True)
+        users.create_index("languages")
+        users.put("2", {"account_name": "ada", "languages": ["en"]})
+        photos.create_index(("owner", "-taken"))
+        for day in range(1, 6):
+            photos.put(f"p{day}", Photo("bob" if day == 3 else "ann", datetime(2030, 5, day, tzinfo=UTC)))
+
+        address = cluster.url.removeprefix("kv://").split(",")[0]
+        command = [node, example.with_name("documents.js"), proto, address, f"http://{cluster.processes.node(2).http}"]
+        assert subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines() == [
+            "http page: p5,p4,p2",
+            "http page: p1",
+            "http: taken by 2",
+            "grpc page: p5,p4,p2",
+            "grpc page: p1",
+            "grpc: taken",
+            "languages: en,fr,it,pt",
+        ]
+        assert list(users.find(languages="it")) == [b"2"]
 
 
 ADDING_NODE = """

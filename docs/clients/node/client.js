@@ -27,7 +27,7 @@ export class Client {
   constructor(addresses, options) {
     this.#addresses = [...addresses];
     this.#options = { credentials: grpc.credentials.createInsecure(), timeoutMs: 20_000, ...options };
-    const files = ["kv", "admin", "coordination", "queues"].map((name) => `kvstore/v1/${name}.proto`);
+    const files = ["kv", "admin", "coordination", "documents", "queues"].map((name) => `kvstore/v1/${name}.proto`);
     // Without keepCase the loader expects ifAbsent, and drops if_absent silently: the put would have no condition.
     const schema = protoLoader.loadSync(files, {
       includeDirs: [options.proto],
@@ -96,6 +96,7 @@ export class Client {
   #isRepeatable(service, method, request) {
     if (service === "Locks" || READ_METHODS.test(method)) return true;
     if (service === "Queues") return method !== "Put";
+    if (service === "Documents") return !["Put", "Delete"].includes(method);
     if (service !== "Kv" || !request.operation) return false;
     if (["Put", "Delete", "Expire", "Transact"].includes(method)) return true;
     if (method === "Update" && !["VALUE_TYPE_COUNTER", 1].includes(request.type)) return true;

@@ -14,6 +14,7 @@ These calls use the client of the caller:
     put_many.py        PutMany
     watch.py           Watch
     unread_replies.py  limits the memory of replies that are not read
+    documents.py       the documents and indexes of `documents.proto`
     sessions.py        reads and writes with a session token
     locks.py           locks with fencing numbers
     transactions.py    interactive transactions

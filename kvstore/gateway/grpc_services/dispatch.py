@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 
 from kvstore.client.basics.deadlines import timeout
 from kvstore.gateway.clients import LocalClients
-from kvstore.gateway.grpc_services import levels, locks, queues, reads, sessions
+from kvstore.gateway.grpc_services import documents, levels, locks, queues, reads, sessions
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.delete_range import delete_range
 from kvstore.gateway.grpc_services.put_many import put_many
@@ -27,7 +27,7 @@ from kvstore.server.grpc_api.admission import current_call
 from kvstore.server.grpc_api.errors import CallContext, handle_errors
 from kvstore.server.grpc_api.handlers import Serve, add_methods
 from kvstore.server.runtime import NodeRuntime
-from kvstore.v1 import coordination_pb2, kv_pb2, queues_pb2
+from kvstore.v1 import coordination_pb2, documents_pb2, kv_pb2, queues_pb2
 
 Unary = Callable[[Call, Any], Awaitable[Message]]
 Streaming = Callable[[Call, Any], AsyncGenerator[Message]]
@@ -51,9 +51,13 @@ class GrpcServices:
             functions = {name: getattr(owners[service.name], name.lower()) for name in service.methods_by_name}
             self._register(server, service, functions)
 
+        document_service = documents_pb2.DESCRIPTOR.services_by_name["Documents"]
+        document_reads = {name: partial(self._count_until_read, read) for name, read in documents.READS.items()}
+        self._register(server, document_service, {**document_reads, **documents.WRITES})
+
         queue_service = queues_pb2.DESCRIPTOR.services_by_name["Queues"]
         self._register(server, queue_service, self._queue_functions())
-        return [service.full_name for service in (*services, queue_service)]
+        return [service.full_name for service in (*services, document_service, queue_service)]
 
     def _queue_functions(self) -> dict[str, Unary]:
         functions = queues.functions(self._takers)

@@ -14,6 +14,7 @@ and generate the OpenAPI document. Start reading at `keys.py`.
     queues.py        jobs and dead letters
     keyspaces.py     creates, lists and drops keyspaces
     splits.py        gives a keyspace more partitions
+    documents.py     documents, their queries and their indexes
     conflicts.py     values that conflicts dropped
     watch.py         changes as server-sent events
 """

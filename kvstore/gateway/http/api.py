@@ -9,7 +9,19 @@ import msgspec
 from kvstore.core.errors import KvError, NotReady
 from kvstore.gateway.clients import LocalClients
 from kvstore.gateway.console.routes import ROUTES as PAGE_ROUTES
-from kvstore.gateway.http import batches, conflicts, edits, keys, keyspaces, queues, ranges, splits, transactions, watch
+from kvstore.gateway.http import (
+    batches,
+    conflicts,
+    documents,
+    edits,
+    keys,
+    keyspaces,
+    queues,
+    ranges,
+    splits,
+    transactions,
+    watch,
+)
 from kvstore.gateway.http.openapi import openapi_document
 from kvstore.gateway.http.routing import Call, Route, find_route
 from kvstore.gateway.http.schema import ApiProblem
@@ -21,7 +33,7 @@ from kvstore.server.runtime import NodeRuntime
 
 API_ROUTES: Final = tuple(
     route
-    for module in (keys, edits, ranges, batches, transactions, watch, conflicts, queues, keyspaces, splits)
+    for module in (keys, edits, ranges, batches, transactions, documents, queues, watch, conflicts, keyspaces, splits)
     for route in module.ROUTES
 )
 _UNSUPPORTED_HEADERS: Final = {

@@ -141,6 +141,11 @@ def _version_headers(version: Version | None) -> dict[str, str]:
     return {} if version is None else {"ETag": f'"{version}"'}
 
 
+def record_headers(record: records.Record[bytes]) -> dict[str, str]:
+    expiry = {} if record.expires is None else {"Kvstore-Expires": msgspec.to_builtins(record.expires)}
+    return _version_headers(record.version) | expiry
+
+
 async def _check_mode(space: AsyncSpace[bytes], conditions: Conditions, query: DeleteQuery) -> None:
     """Refuse conditions that nothing could test atomically: no leader, no transactions, and no `level=causal`."""
     if any(conditions) and not query.level and (info := await space.info()).is_leaderless and not info.has_intents:
@@ -203,10 +208,7 @@ async def get_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: GetQ
         raise NotFound
     conditions.check_match(record)
 
-    headers = _version_headers(record.version)
-    if record.expires is not None:
-        headers["Kvstore-Expires"] = msgspec.to_builtins(record.expires)
-
+    headers = record_headers(record)
     if conditions.is_excluded(record):
         return Response(b"", HTTPStatus.NOT_MODIFIED, headers=headers)
     if query.format == "json" or call.request.accepts(JSON_FORM):

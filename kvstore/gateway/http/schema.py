@@ -12,7 +12,14 @@ from kvstore.client.basics.deadlines import seconds_of
 from kvstore.client.values import records
 from kvstore.client.values.results import Event, record_of_event
 from kvstore.clocks.versions import Version
-from kvstore.core.errors import ConflictError, InvalidRequest, KvError, PreconditionFailed, RequestTooLarge
+from kvstore.core.errors import (
+    ConflictError,
+    DuplicateValue,
+    InvalidRequest,
+    KvError,
+    PreconditionFailed,
+    RequestTooLarge,
+)
 from kvstore.core.limits import KEY_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.gateway.http.routing import Call
 from kvstore.partitioning.keyspaces import NAME
@@ -178,6 +185,7 @@ class ApiProblem(Problem, kw_only=True):
     """An error (RFC 9457). After a failed condition or a conflict, `current` is the state of the key if it is known."""
 
     current: Record | None = None
+    holder: Annotated[Data | None, Meta(description="DuplicateValue: the key of the document with the value.")] = None
 
     @classmethod
     def of(cls, error: KvError | HttpError, *, writes: bool) -> "ApiProblem":
@@ -185,6 +193,8 @@ class ApiProblem(Problem, kw_only=True):
         if isinstance(error, PreconditionFailed | ConflictError):
             current = error.facts.get("current") or error.facts.get("record")
             problem.current = Record.of(current) if isinstance(current, records.Record) else None
+        if isinstance(error, DuplicateValue):
+            problem.holder = optional_data_of(error.key)
         return problem
 
 

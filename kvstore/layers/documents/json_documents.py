@@ -5,7 +5,7 @@ It runs the code of `AsyncDocuments`. A document is stored byte for byte as it w
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
@@ -20,15 +20,17 @@ from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError, InvalidRequest, PreconditionFailed
 from kvstore.layers.documents.documents import _ANY, AsyncDocuments
 from kvstore.layers.documents.entries import read_catalog, read_documents
-from kvstore.layers.documents.index_format import Index
+from kvstore.layers.documents.index_format import Index, name_of
 from kvstore.layers.documents.index_terms import Reading
 from kvstore.layers.documents.json_schema import JsonSchema
 from kvstore.layers.documents.json_values import JsonText, check_kinds
 from kvstore.layers.documents.layout import DocumentKey
 from kvstore.layers.documents.pages import Page
 from kvstore.layers.documents.schema import Fields
-from kvstore.layers.documents.search import Tx
+from kvstore.layers.documents.search import Tx, held_bytes_max
 
+HELD_BYTES_MAX: Final = 64 << 20
+"""The documents that a query may have in memory, which is that of a node."""
 Where = dict[str, Any]
 """Fields and their JSON values. `exact_json` decodes them without rounding."""
 Kinds = Mapping[str, str]
@@ -122,7 +124,7 @@ class JsonDocuments:
 
     async def drop_index(self, fields: Fields) -> bool:
         """Remove the indexes of these fields, or with this `name`. Returns whether there was one."""
-        name = fields if isinstance(fields, str) else ", ".join(fields)
+        name = name_of(JsonSchema((), None).columns(fields))  # a whole name comes out as it went in
         existed = any(index.name == name for index in await self.indexes())
         await self._texts.drop_index(name)
         return existed
@@ -132,7 +134,8 @@ class JsonDocuments:
             schema = JsonSchema((await read_catalog(tx)).values(), kinds)
             return await query(_Texts(tx, schema))
 
-        return await self._texts.in_snapshot(work)
+        with held_bytes_max.set(HELD_BYTES_MAX):
+            return await self._texts.in_snapshot(work)
 
 
 class _Condition(NamedTuple):

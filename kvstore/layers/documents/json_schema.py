@@ -1,7 +1,8 @@
 """The fields of documents for a caller that has no type: the catalog and the call say what a type would (pure)."""
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+import re
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final
 
 from msgspec import inspect
 
@@ -14,6 +15,11 @@ from kvstore.layers.documents.paths import single_values
 from kvstore.layers.documents.query import Query
 from kvstore.layers.documents.refusals import may_be_other_values, undeclared_error
 from kvstore.layers.documents.schema import Fields, Schema
+
+# A node does this work for its callers, and nothing else meanwhile.
+FIELDS_MAX: Final = 64
+NAME_CHARACTERS_MAX: Final = 256
+_NAME: Final = re.compile(r"[^\ud800-\udfff]+")
 
 
 class JsonSchema(Schema):
@@ -28,6 +34,10 @@ class JsonSchema(Schema):
         self._kinds = {path: _reading_of(kind) for path, kind in (kinds or {}).items()}
         self._defaults = defaults or {}
 
+    def columns(self, names: Fields) -> tuple[Column, ...]:
+        _check_fields([names] if isinstance(names, str) else names)
+        return super().columns(names)
+
     def index(self, names: Fields) -> tuple[tuple[Column, ...], bool]:
         columns, is_paired = super().index(names)
         if others := {*self._kinds, *self._defaults} - {column.path for column in columns}:
@@ -36,6 +46,7 @@ class JsonSchema(Schema):
 
     def query(self, where: Mapping[str, Any] | None, order_by: Fields | None, start: Any, end: Any) -> Query:
         if isinstance(where, Mapping):
+            _check_fields(where)
             where = {path: self._wanted_value(path, value) for path, value in where.items()}
         if order_by is not None:
             first = self.columns(order_by)[0]
@@ -73,6 +84,13 @@ class JsonSchema(Schema):
         if not single_values([self._defaults[path]]):
             raise InvalidRequest(f"the default of {path!r} must be a single value, not a list or an object")
         return as_json(typed_value(path, reading, self._defaults[path]))
+
+
+def _check_fields(names: Collection[str]) -> None:
+    if len(names) > FIELDS_MAX or any(len(name) > NAME_CHARACTERS_MAX for name in names):
+        raise InvalidRequest(f"name at most {FIELDS_MAX} fields, each with at most {NAME_CHARACTERS_MAX} characters")
+    if not all(_NAME.fullmatch(name) for name in names):
+        raise InvalidRequest("the name of a field is text in UTF-8 that is not empty")
 
 
 def _reading_of(kind: str) -> Reading:

@@ -4,6 +4,7 @@ One path has the values of all elements of the lists on its way. Paths that lead
 they take their values from one element at a time.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice, product
 from typing import Any, Final, NamedTuple
@@ -47,8 +48,8 @@ def shared_parents(paths: Iterable[str]) -> set[str]:
     >>> sorted(shared_parents(["trip.seats.row", "trip.seats.number", "user.name"]))
     ['trip', 'trip.seats']
     """
-    parents = [path[:at] for path in paths for at, character in enumerate(path) if character == "."]
-    return {parent for parent in parents if parents.count(parent) > 1}
+    parents = Counter(path[:at] for path in paths for at, character in enumerate(path) if character == ".")
+    return {parent for parent, count in parents.items() if count > 1}
 
 
 def paired_terms(document: Any, readers: Sequence[Reader]) -> list[Terms]:

@@ -11,10 +11,14 @@ one round reads them together and sorts them.
 
 from asyncio import gather
 from collections.abc import Sequence
+from contextvars import ContextVar
+from itertools import batched
+from math import inf
 from typing import Final, NamedTuple
 
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.foundation.foundation import Foundation
+from kvstore.core.errors import RequestTooLarge
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.ranges import range_after
 from kvstore.layers.documents.index_format import parsed
@@ -25,6 +29,10 @@ Tx = AsyncTransactionSpace[bytes]
 ROUND_KEYS: Final = 1_000
 """The number of entries up to which rounds grow, unless one makes no progress."""
 GROWTH: Final = 4
+READ_KEYS: Final = 256
+"""The number of documents that are read together, and so before their size is known."""
+held_bytes_max: Final = ContextVar("held_bytes_max", default=inf)
+"""The size that the documents of one round may have, and also those that a search has found."""
 
 
 class Match(NamedTuple):
@@ -60,6 +68,7 @@ async def search(
             if position is not None and low <= position and (horizon is None or position < horizon):
                 matches.append(Match(position, key, data if keeps_data else b""))
         found += sorted(matches)
+        _check_size(sum(len(match.data) for match in found[:limit]))
 
         if limit is not None and len(found) >= limit:
             return found[:limit], found[limit].position if len(found) > limit else horizon
@@ -99,7 +108,10 @@ async def _read_round(
             return {DocumentKey.decode(stored).key: data for stored, data in listed}, horizon
         keys = [key for _, key in listed]
 
-    documents = await tx.get_many(dict.fromkeys(DocumentKey(key).encode() for key in keys))
+    documents: dict[bytes, bytes] = {}
+    for some in batched(dict.fromkeys(DocumentKey(key).encode() for key in keys), READ_KEYS, strict=False):
+        documents |= await tx.get_many(some)
+        _check_size(sum(map(len, documents.values())))
     return {DocumentKey.decode(stored).key: data for stored, data in documents.items()}, horizon
 
 
@@ -113,7 +125,21 @@ async def _list_entries(
 
 
 async def _scan(tx: Tx, what: _Range, limit: int) -> list[tuple[bytes, bytes]]:
-    return [row async for row in tx.scan(start=what.start, end=what.end, limit=limit)]
+    rows = []
+    size = 0
+    async for key, value in tx.scan(start=what.start, end=what.end, limit=limit):
+        rows.append((key, value))
+        size += len(value)
+        _check_size(size)
+    return rows
+
+
+def _check_size(size: int) -> None:
+    if size > (limit := held_bytes_max.get()):
+        raise RequestTooLarge(
+            f"the query reads more than {limit:,} bytes of documents at once: ask for pages with a lower limit, from "
+            "an index that has all fields of the query"
+        )
 
 
 async def _most_selective(tx: Tx, sources: Sequence[Source], low: bytes, high: bytes, limit: int) -> Source:

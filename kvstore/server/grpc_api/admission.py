@@ -41,6 +41,7 @@ _CHECKED_BY_SERVICE: Final = {
     "Kv": (
         "Get Put Delete DeleteRange Update Increment Expire GetMany PutMany Transact Scan History Watch Outcome Session"
     ),
+    "Documents": "Get Put Delete Find Page Count CreateIndex DropIndex ListIndexes",
     "Sessions": "Get Put Delete",
     "Locks": "Acquire Renew Release Holder",
     "Transactions": "Begin Get Scan Commit Rollback",

@@ -51,6 +51,8 @@ _STATUS: tuple[tuple[type[errors.KvError], grpc.StatusCode], ...] = (  # the fir
     (errors.HistoryGone, grpc.StatusCode.OUT_OF_RANGE),
     (errors.UnknownKeyspace, grpc.StatusCode.NOT_FOUND),
     (errors.KeyspaceExists, grpc.StatusCode.ALREADY_EXISTS),
+    (errors.DuplicateValue, grpc.StatusCode.ALREADY_EXISTS),
+    (errors.CodecError, grpc.StatusCode.FAILED_PRECONDITION),  # a stored document is no JSON object
     (errors.NotYetAvailable, grpc.StatusCode.UNIMPLEMENTED),
     (errors.InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT),
     (errors.PreconditionFailed, grpc.StatusCode.FAILED_PRECONDITION),

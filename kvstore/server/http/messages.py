@@ -104,6 +104,8 @@ _STATUS: Final[Mapping[type, HTTPStatus]] = {  # the nearest base class counts
     errors.UnknownKeyspace: HTTPStatus.NOT_FOUND,
     errors.ConflictError: HTTPStatus.CONFLICT,
     errors.SiblingsExceeded: HTTPStatus.CONFLICT,
+    errors.DuplicateValue: HTTPStatus.CONFLICT,
+    errors.CodecError: HTTPStatus.CONFLICT,  # a stored document is no JSON object
     errors.TransactionError: HTTPStatus.CONFLICT,
     errors.KeyspaceExists: HTTPStatus.CONFLICT,
     errors.SplitCancelled: HTTPStatus.CONFLICT,

@@ -4,6 +4,7 @@ import asyncio
 import os
 import ssl
 from base64 import b64encode
+from collections import defaultdict
 from types import SimpleNamespace
 
 import aiohttp
@@ -53,7 +54,7 @@ async def bearer(api, name):
 
 async def test_a_stranger_gets_only_health_and_the_document(api):
     for route in API_ROUTES:
-        path = route.path.format(keyspace="leader", key="theirs:key", id="1-1", operation="1-1", name="q")
+        path = route.path.format_map(defaultdict(lambda: "1-1", keyspace="leader", key="theirs:key"))
         assert (await api.send(route.method, path)).problem == (401, "Unauthenticated"), path
     for path in ("/metrics", "/api/v1/status"):
         assert (await api.get(path)).headers["WWW-Authenticate"].startswith("Basic ")
@@ -106,6 +107,29 @@ async def test_no_route_leads_beyond_the_prefix_of_a_user(api, mode):
     assert await api.db.keyspace(mode).get("theirs:key") == b"secret"
     for path in ("/v1/keyspaces", "/metrics", "/api/v1/status"):
         assert SECRET.encode() not in (await api.get(path, headers=login)).body
+
+
+async def test_documents_have_the_rights_of_their_caller(api):
+    owner = basic((await add_user(api.cluster, *may("rw", "leader", b"team/"))).name)
+    reader = basic((await add_user(api.cluster, *may("r", "leader", b"team/"))).name)
+    other = basic((await add_user(api.cluster, *may("rw", "leader", b"mine:"))).name)
+    writer = basic((await add_user(api.cluster, *may("w", "leader", b"team/"))).name)
+    writes = [("PUT", "keys/1", {"name": "secret"}), ("POST", "indexes", {"fields": "name"})]
+    reads = [("GET", "keys/1", None), ("POST", "page", {}), ("POST", "count", {}), ("GET", "indexes", None)]
+    deletes = [("DELETE", "keys/1", None), ("DELETE", "indexes/name", None)]
+
+    async def statuses(login, requests):
+        path = "leader/documents/team"
+        return {
+            (await api.send(verb, f"{path}/{end}", json=body, headers=login)).status for verb, end, body in requests
+        }
+
+    assert await statuses(owner, writes) == {204}
+    assert await statuses(reader, reads) == {200}
+    assert await statuses(reader, [writes[0], ("POST", "indexes", {"fields": "age"}), *deletes]) == {403}
+    for login in (other, writer):
+        assert await statuses(login, writes + reads + deletes) == {403}
+    assert await statuses(owner, deletes) == {200}
 
 
 async def test_a_failed_condition_shows_no_value_to_a_user_who_only_writes(api):

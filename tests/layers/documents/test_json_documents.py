@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from kvstore import errors
+from kvstore.layers.documents import json_documents
 from kvstore.layers.documents.json_documents import IndexInfo, JsonDocuments
 from kvstore.layers.documents.json_values import exact_json
 from kvstore.testing import SimCluster
@@ -222,3 +223,14 @@ def test_a_change_of_a_document_that_expires_says_what_becomes_of_that(texts):
 
     texts.put("1", b'{"n": 2}')
     assert texts.read("1").expires is None
+
+
+@pytest.mark.parametrize("where", [None, {"customer": "ann"}])
+def test_a_query_holds_a_limited_size_of_documents(texts, monkeypatch, where):
+    monkeypatch.setattr(json_documents, "HELD_BYTES_MAX", 1_000)
+    texts.create_index("customer")
+    texts.put_many({str(number): b'{"customer": "ann"}'.ljust(200) for number in range(10)})
+
+    with pytest.raises(errors.RequestTooLarge, match="lower limit"):
+        texts.page(where)
+    assert len(texts.page(where, limit=3)) == 3

@@ -32,7 +32,7 @@ from kvstore.server.access.operation_ids import client_id_of
 from kvstore.server.admin.api import AdminApi
 from kvstore.server.grpc_api import admission
 from kvstore.server.main import _SERVICES
-from kvstore.v1 import access_pb2, coordination_pb2, kv_pb2, peer_pb2, queues_pb2, sync_pb2, testing_pb2
+from kvstore.v1 import access_pb2, coordination_pb2, documents_pb2, kv_pb2, peer_pb2, queues_pb2, sync_pb2, testing_pb2
 from kvstore.v1 import admin_pb2 as pb
 from tests.support.server.locked_cluster import SECRET, User, add_user, change, denied, may, shares_the_loop
 from tests.support.server.offline_requests import lead, refusal_of
@@ -41,7 +41,7 @@ from tests.support.server.real_nodes import refused, until
 pytestmark = shares_the_loop
 OWN_SERVICES = [
     service
-    for module in (kv_pb2, pb, sync_pb2, coordination_pb2, queues_pb2, testing_pb2)
+    for module in (kv_pb2, pb, sync_pb2, coordination_pb2, documents_pb2, queues_pb2, testing_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
 ]
 FOR_ANY_USER = {"GetRing", "Status", "ListAccess", "WhoAmI"}

@@ -38,8 +38,9 @@ from kvstore.transactions.messages import (
 )
 from kvstore.v1 import coordination_pb2 as coordination
 from kvstore.v1 import coordination_pb2_grpc as services
+from kvstore.v1 import documents_pb2, queues_pb2
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.v1 import queues_pb2
+from kvstore.v1.documents_pb2_grpc import DocumentsStub
 from kvstore.v1.queues_pb2_grpc import QueuesStub
 from tests.support.server.locked_cluster import (
     MODES,
@@ -350,7 +351,10 @@ async def test_the_services_for_other_languages_obey_the_rights_and_keep_transac
     async with refused(TransactionExpired, grpc.StatusCode.ABORTED):
         await bob.stub(services.TransactionsStub).Get(read)
     lock = coordination.AcquireLockRequest(keyspace="leader", name=THEIRS, owner=b"ann", ttl_ms=1000)
+    theirs = {"keyspace": "leader", "prefix": b"theirs:"}
     for call in (
+        ann.stub(DocumentsStub).Page(documents_pb2.PageDocumentsRequest(collection=theirs)),
+        ann.stub(DocumentsStub).Put(documents_pb2.PutDocumentRequest(collection=theirs, key=b"1", json="{}")),
         ann.stub(services.TransactionsStub).Get(read),
         ann.stub(services.LocksStub).Acquire(lock),
         ann.stub(services.SessionsStub).Get(coordination.SessionGetRequest(keyspace="leader", key=THEIRS)),

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from kvstore import edits, errors
+from kvstore import codecs, edits, errors
 from kvstore.core.limits import VALUE_BYTES_MAX
+from kvstore.layers.documents.json_documents import JsonDocuments
 from tests.support.grid import remedies
 from tests.support.grid.features import (
     LEADER,
@@ -42,6 +43,7 @@ EXPIRY_CHANGES = Feature("Changing an expiry")
 EXPIRING_COUNTERS = Feature("Counters with a `ttl`", CRDTS.refusals)
 BOUNDED_COUNTERS = Feature("Counters with bounds", (NEEDS_LEADER,))
 DOCUMENTS = Feature("Documents with indexes", (NEEDS_LEADER,))
+JSON_DOCUMENTS = Feature("[Documents over HTTP and gRPC](../guides/documents.md#other-languages)", (NEEDS_LEADER,))
 PARAMETERS = Feature("Parameter server", (NEEDS_LEADER,))
 RANGE_DELETES = Feature("Deleting a range")
 ATOMIC_RANGE_DELETES = Feature(
@@ -203,6 +205,15 @@ def a_document_is_found_by_its_field(cell):
     customers.create_index("city")
     customers.put("ada", Customer("London"))
     assert customers.find(city="London") == {b"ada": Customer("London")}
+
+
+@JSON_DOCUMENTS.scenario()
+def a_document_of_json_text_is_found_by_its_field(cell):
+    """A simulated node has no gateways, so this runs the collection that they serve."""
+    customers = JsonDocuments(cell.async_space(cell.home).space("customers/", codec=codecs.raw))
+    cell.together(customers.create_index("city"))
+    cell.together(customers.put("ada", b'{"city": "London"}'))
+    assert cell.here.documents("customers/", Customer).find(city="London") == {b"ada": Customer("London")}
 
 
 @PARAMETERS.scenario("parameters")
