@@ -234,3 +234,17 @@ class DocumentIndex(_message.Message):
     unique: bool
     ready: bool
     def __init__(self, fields: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Mapping[str, str]] = ..., defaults: _Optional[str] = ..., unique: _Optional[bool] = ..., ready: _Optional[bool] = ...) -> None: ...
+
+class ListCollectionsRequest(_message.Message):
+    __slots__ = ("keyspace", "prefix")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    prefix: bytes
+    def __init__(self, keyspace: _Optional[str] = ..., prefix: _Optional[bytes] = ...) -> None: ...
+
+class ListCollectionsReply(_message.Message):
+    __slots__ = ("prefixes",)
+    PREFIXES_FIELD_NUMBER: _ClassVar[int]
+    prefixes: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, prefixes: _Optional[_Iterable[bytes]] = ...) -> None: ...

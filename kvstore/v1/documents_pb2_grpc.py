@@ -79,6 +79,11 @@ class DocumentsStub:
                 request_serializer=kvstore_dot_v1_dot_documents__pb2.ListIndexesRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_documents__pb2.ListIndexesReply.FromString,
                 _registered_method=True)
+        self.ListCollections = channel.unary_unary(
+                '/kvstore.v1.Documents/ListCollections',
+                request_serializer=kvstore_dot_v1_dot_documents__pb2.ListCollectionsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_documents__pb2.ListCollectionsReply.FromString,
+                _registered_method=True)
 
 
 class DocumentsServicer:
@@ -143,6 +148,13 @@ class DocumentsServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListCollections(self, request, context):
+        """those that have claimed their prefix
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_DocumentsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -190,6 +202,11 @@ def add_DocumentsServicer_to_server(servicer, server):
                     servicer.ListIndexes,
                     request_deserializer=kvstore_dot_v1_dot_documents__pb2.ListIndexesRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_documents__pb2.ListIndexesReply.SerializeToString,
+            ),
+            'ListCollections': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListCollections,
+                    request_deserializer=kvstore_dot_v1_dot_documents__pb2.ListCollectionsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_documents__pb2.ListCollectionsReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -435,6 +452,33 @@ class Documents:
             '/kvstore.v1.Documents/ListIndexes',
             kvstore_dot_v1_dot_documents__pb2.ListIndexesRequest.SerializeToString,
             kvstore_dot_v1_dot_documents__pb2.ListIndexesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListCollections(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Documents/ListCollections',
+            kvstore_dot_v1_dot_documents__pb2.ListCollectionsRequest.SerializeToString,
+            kvstore_dot_v1_dot_documents__pb2.ListCollectionsReply.FromString,
             options,
             channel_credentials,
             insecure,

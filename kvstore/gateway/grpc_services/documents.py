@@ -11,6 +11,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_record
 from kvstore.gateway.grpc_services.sessions import write_once
+from kvstore.gateway.http.documents import collections_below
 from kvstore.gateway.http.schema import ITEMS_MAX, check_result_size
 from kvstore.layers.documents.json_documents import Expected, JsonDocuments, Where
 from kvstore.layers.documents.json_values import exact_json
@@ -86,6 +87,10 @@ async def list_indexes(call: Call, request: pb.ListIndexesRequest) -> pb.ListInd
     return reply
 
 
+async def list_collections(call: Call, request: pb.ListCollectionsRequest) -> pb.ListCollectionsReply:
+    return pb.ListCollectionsReply(prefixes=await collections_below(call.keyspace(request.keyspace), request.prefix))
+
+
 def _documents(call: Call, collection: pb.Collection) -> JsonDocuments:
     if not collection.HasField("prefix"):  # the empty prefix is a collection, too
         raise InvalidRequest('collection.prefix is missing: set it, for example to "people/"')
@@ -120,5 +125,12 @@ def _reply(found: Mapping[bytes, bytes], cursor: str | None = None) -> pb.Docume
 
 
 type _Functions = dict[str, Callable[[Call, Any], Awaitable[Message]]]
-READS: Final[_Functions] = {"Get": get, "Find": find, "Page": page, "Count": count, "ListIndexes": list_indexes}
+READS: Final[_Functions] = {
+    "Get": get,
+    "Find": find,
+    "Page": page,
+    "Count": count,
+    "ListIndexes": list_indexes,
+    "ListCollections": list_collections,
+}
 WRITES: Final[_Functions] = {"Put": put, "Delete": delete, "CreateIndex": create_index, "DropIndex": drop_index}

@@ -16,6 +16,7 @@ from kvstore.gateway.http.routing import Call, Content, Route
 from kvstore.gateway.http.schema import (
     ITEMS_MAX,
     KEYSPACE_PATH,
+    BytesInUrl,
     Data,
     Duration,
     Input,
@@ -125,6 +126,16 @@ class Indexes(Output):
     """Indexes in the order of their names."""
 
     indexes: list[IndexInfo]
+
+
+class CollectionsQuery(Timed):
+    prefix: Annotated[BytesInUrl, Meta(title="Only the collections whose prefix begins so")] = ""
+
+
+class Collections(Output):
+    """The whole prefixes of collections, in their order."""
+
+    prefixes: list[Data]
 
 
 class DroppedIndex(Output):
@@ -264,6 +275,19 @@ async def drop_index(
 # ── collections ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+async def list_collections(call: Call, keyspace: KeyspaceName, query: CollectionsQuery) -> Collections:
+    """List the collections that have claimed their prefix.
+
+    A collection does so with its first index.
+    """
+    prefixes = await collections_below(space_of(call, keyspace, query), bytes_of(query.prefix))
+    return Collections(prefixes=list(map(data_of, prefixes)))
+
+
+async def collections_below(keyspace: AsyncSpace[bytes], prefix: bytes) -> list[bytes]:
+    return [prefix + claim.prefix for claim in await keyspace.space(prefix).claims() if claim.layer == "documents"]
+
+
 def _space(call: Call, keyspace: str, collection: str, query: CollectionQuery) -> AsyncSpace[bytes]:
     prefix = collection if query.exact or collection.endswith("/") else f"{collection}/"
     return space_of(call, keyspace, query).space(bytes_of(prefix))
@@ -282,6 +306,7 @@ _DOCUMENT: Final = _COLLECTION + "/keys/{key}"
 _CONDITIONS: Final = {"If-Match": Tags, "If-None-Match": Tags}
 _OBJECT: Final = {JSON: dict[str, Any]}
 ROUTES: Final = (
+    Route("GET", KEYSPACE_PATH + "/documents", list_collections),
     Route(
         "GET",
         _DOCUMENT,

@@ -41,7 +41,7 @@ _CHECKED_BY_SERVICE: Final = {
     "Kv": (
         "Get Put Delete DeleteRange Update Increment Expire GetMany PutMany Transact Scan History Watch Outcome Session"
     ),
-    "Documents": "Get Put Delete Find Page Count CreateIndex DropIndex ListIndexes",
+    "Documents": "Get Put Delete Find Page Count CreateIndex DropIndex ListIndexes ListCollections",
     "Sessions": "Get Put Delete",
     "Locks": "Acquire Renew Release Holder",
     "Transactions": "Begin Get Scan Commit Rollback",

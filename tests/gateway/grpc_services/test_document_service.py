@@ -108,6 +108,12 @@ async def test_an_index_is_the_one_that_python_makes(call, db, prefix):
     assert [(await call("DropIndex", fields=["-price"])).dropped for _ in range(2)] == [True, False]
 
 
+async def test_a_collection_is_listed_with_its_whole_prefix(cluster, call, prefix):
+    await call("CreateIndex", fields=["shop"])
+    stub = documents_pb2_grpc.DocumentsStub(cluster.channel())
+    assert prefix in (await stub.ListCollections(pb.ListCollectionsRequest(prefix=b"offers"))).prefixes
+
+
 @pytest.mark.parametrize(
     ("method", "fields"),
     [

@@ -32,7 +32,7 @@ def keys_of(answer):
 
 @pytest.fixture
 def name():
-    return f"photos{next(NUMBERS)}"
+    return f"photos{next(NUMBERS):03}"
 
 
 @pytest.fixture
@@ -135,6 +135,14 @@ async def test_an_index_is_the_one_that_python_makes(api, name, path):
 
     for existed in (True, False):
         assert (await api.delete(f"{path}/indexes/owner,%20-price")).json == {"dropped": existed}
+
+
+async def test_the_collections_with_an_index_are_listed(api, name, path, photos):
+    await api.db.queue(f"{name}-jobs").put(b"job")
+    await api.put(f"{path}-plain/keys/1", json={})
+
+    assert f"{name}/" in (await api.get("default/documents")).json["prefixes"]
+    assert (await api.get(f"default/documents?prefix={name}")).json == {"prefixes": [f"{name}/"]}
 
 
 async def test_each_prefix_can_be_named(api, name):
