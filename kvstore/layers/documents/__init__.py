@@ -8,6 +8,7 @@
 `checks`, `refusals`   the mistakes in queries that only stored values show
 `schema`, `query`      from arguments to a query; the indexes that can answer it
 `pages`, `paths`       a page and its cursor; a path through a document
+`stored_rows`          the writes of `import` and the console, which know only stored keys
 `layout`               all kinds of stored keys
 `document_format`, `index_format`, `index_terms`  the stored forms of a document, an index, and a value in an entry
 `field_types`, `field_forms`                      how the values of a field compare; their forms in JSON

@@ -20,7 +20,7 @@ EXPIRY_MARGIN_MS: Final = 120_000
 ENTRIES_MAX: Final = 4_000
 """The entries of one document in all indexes. Deleting one may take a read and a write, and all fit a transaction."""
 IndexCatalog = dict[str, Index]
-_CATALOG_CODEC: Final = codecs.typed_json(IndexCatalog)
+CATALOG_CODEC: Final = codecs.typed_json(IndexCatalog)
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ async def read_catalog(tx: Tx, for_write: bool = False) -> IndexCatalog:
         raise WrongMode(f"keyspace {info.name!r} is {info.mode}, and documents need a keyspace with a leader")
 
     read = tx.get_for_update if for_write and not is_serializable(tx) else tx.get
-    return _CATALOG_CODEC.decode(await read(CATALOG, b"{}"))
+    return CATALOG_CODEC.decode(await read(CATALOG, b"{}"))
 
 
 async def read_documents(tx: Tx, keys: Iterable[bytes]) -> dict[bytes, StoredValue]:

@@ -77,7 +77,7 @@ def test_lines_that_cannot_be_imported_are_named(kvstore: CommandLine) -> None:
 def test_many_lines_go_in_batches(kvstore: CommandLine, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
     write = ImportWriter.write
-    monkeypatch.setattr(ImportWriter, "write", lambda writer, batch: (sizes.append(len(batch)), write(writer, batch)))
+    monkeypatch.setattr(ImportWriter, "write", lambda own, part: (sizes.append(len(part.pairs)), write(own, part)))
     monkeypatch.setattr(import_keys, "BATCH_BYTES", 30_000)
     lines = [b'{"key":"%05d","value":""}\n' % number for number in range(4_500)]
     lines += [b'{"key":"big%d","value":"%s"}\n' % (number, b"x" * 20_000) for number in range(3)]

@@ -1,0 +1,192 @@
+"""For `import`: finds the rows of a file that belong to a collection or a queue, and writes them through that layer.
+
+An export has the catalog of a collection behind its documents. So the rows that may belong to a layer wait in a
+temporary file until the input has ended. All others pass at once.
+"""
+
+import pickle
+import re
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import closing
+from dataclasses import replace
+from tempfile import SpooledTemporaryFile
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvstore.cli.context import CommandRefused
+from kvstore.cli.error_messages import describe_error
+from kvstore.cli.file_formats.expiry import NEVER
+from kvstore.cli.file_formats.pairs import Pair
+from kvstore.client.basics.distinct_keys import DistinctKeys
+from kvstore.client.basics.failed_keys import error_of_some
+from kvstore.client.sync.space import Space
+from kvstore.client.sync.transaction import TransactionSpace
+from kvstore.client.values import codecs
+from kvstore.core.errors import DuplicateValue, InvalidRequest, KvError, TransactionTooLarge
+from kvstore.layers.documents import stored_rows
+from kvstore.layers.documents.entries import IndexCatalog
+from kvstore.layers.documents.layout import CATALOG, DocumentKey
+from kvstore.layers.documents.stored_rows import StoredDocument, catalog_in, possible_prefixes
+from kvstore.layers.queues.layout import DUE, JobEntry
+
+if TYPE_CHECKING:
+    from kvstore.cli.verbs.import_keys import ImportSummary, ImportWriter
+
+_MAY_BE_OF_LAYER: Final = re.compile(rb"doc/|index/|due/|indexes\Z|dropped\Z")
+HELD_BYTES_IN_MEMORY: Final = 1 << 20
+OWN_ENTRIES: Final = "a collection writes its own catalog and index entries, so those of the file are not copied"
+
+
+class Part(NamedTuple):
+    """Pairs that are written in the same way: as plain keys, as documents, or as jobs."""
+
+    pairs: list[Pair]
+    collection: bytes | None = None
+    queue: bytes | None = None
+    """The prefix of the collection or the queue. With one, the pairs are of the same keyspace."""
+
+
+class LayerRows:
+    """Divides the batches of one reading of a file into parts. With `creates_indexes` it also adds missing indexes."""
+
+    def __init__(self, writer: "ImportWriter", summary: "ImportSummary", *, creates_indexes: bool) -> None:
+        self._writer = writer
+        self._summary = summary
+        self._creates_indexes = creates_indexes
+        self.line = 0
+        """The first line of the rows that are being examined."""
+
+    def parts(self, batches: Iterable[list[Pair]]) -> Iterator[Part]:
+        """Raises KvError, or CommandRefused if a collection cannot get an index."""
+        with SpooledTemporaryFile(HELD_BYTES_IN_MEMORY) as held, closing(DistinctKeys()) as catalogs:
+            held_batches = 0
+            for batch in batches:
+                plain, others = self._divided(batch)
+                if plain:
+                    yield Part(plain)
+                if others:
+                    self._take_catalogs(others, catalogs)
+                    pickle.dump(others, held)
+                    held_batches += 1
+
+            held.seek(0)
+            for _ in range(held_batches):
+                batch = pickle.load(held)
+                self.line = batch[0].line
+                for keyspace in dict.fromkeys(pair.keyspace for pair in batch):
+                    yield from self._parts_of([pair for pair in batch if pair.keyspace == keyspace], catalogs)
+
+    def _divided(self, batch: list[Pair]) -> tuple[list[Pair], list[Pair]]:
+        """Return the pairs that are certainly plain keys, and those of the others that pass the writer's check."""
+        self.line = batch[0].line
+        plain: list[Pair] = []
+        others: list[Pair] = []
+        for pair in batch:
+            is_held = _MAY_BE_OF_LAYER.search(pair.key) and self._writer.has_leader(pair.keyspace)
+            (others if is_held else plain).append(pair)
+        return plain, self._writer.check(others)
+
+    def _take_catalogs(self, pairs: list[Pair], catalogs: DistinctKeys) -> None:
+        for pair in pairs:
+            if pair.key.endswith(CATALOG) and (catalog := catalog_in(pair.value)):
+                catalogs.add([(pair.keyspace, pair.key)])
+                if self._creates_indexes:
+                    self._create_indexes(pair, catalog)
+
+    def _create_indexes(self, pair: Pair, catalog: IndexCatalog) -> None:
+        prefix = pair.key.removesuffix(CATALOG)
+        name = self._summary.context.key_text(prefix)
+        space = self._writer.view(pair.keyspace).space(prefix, codec=codecs.raw)
+        try:
+            remarks = space._thread.run(stored_rows.create_missing(space._inner, catalog))  # noqa: SLF001
+        except (DuplicateValue, InvalidRequest, TransactionTooLarge) as error:
+            what = f"line {pair.line}: collection {name} cannot get an index of the file: {describe_error(error)}"
+            remedy = "no document of the file was written: correct that in the collection, and run the import again"
+            raise CommandRefused(what, remedy, error.exit_code) from error
+
+        for remark in remarks:
+            self._summary.context.note(f"collection {name}: {remark}")
+
+    def _parts_of(self, pairs: list[Pair], catalogs: DistinctKeys) -> Iterator[Part]:
+        """Divide pairs of one keyspace."""
+        keyspace = pairs[0].keyspace
+        view = self._writer.view(keyspace)
+        prefixes = {prefix for pair in pairs for prefix in possible_prefixes(pair.key)}
+        collections = {prefix for prefix in prefixes if catalogs.has(keyspace, prefix + CATALOG)}
+        collections |= view._thread.run(stored_rows.collections_among(view._inner, prefixes - collections))  # noqa: SLF001
+
+        groups: dict[tuple[bytes | None, bytes | None], list[Pair]] = {}
+        for pair in pairs:
+            collection = next((prefix for prefix in possible_prefixes(pair.key) if prefix in collections), None)
+            if collection is None:
+                queue = _queue_of(view, pair.key)
+                groups.setdefault((None, queue), []).append(pair if queue is None else replace(pair, expires=NEVER))
+            elif self._is_document(collection, pair):
+                groups.setdefault((collection, None), []).append(pair)
+        return (Part(group, *layer) for layer, group in groups.items())
+
+    def _is_document(self, collection: bytes, pair: Pair) -> bool:
+        """Return whether a row of a collection is to be written, and report why not."""
+        key = pair.key.removeprefix(collection)
+        if key == CATALOG and catalog_in(pair.value) is None:
+            why = f"{self._summary.context.key_text(pair.key)} is the catalog of a collection, but this value is none"
+            self._summary.report_refused(pair.line, f"{why}, or is of a later release", "catalog")
+            return False
+        if not key.startswith(DocumentKey.PREFIX):
+            self._summary.report_note(OWN_ENTRIES)
+            return False
+
+        try:
+            stored_rows.check_document(collection, DocumentKey.decode(key).key, pair.value)
+        except InvalidRequest as error:
+            self._summary.report_refused(pair.line, describe_error(error), f"document {error.code}")
+            return False
+        return True
+
+
+def _queue_of(view: Space[bytes], key: bytes) -> bytes | None:
+    """Return the prefix of the claimed queue whose job a key is. The nodes refuse any other key among its jobs."""
+    claim = view.claim_of(key) if DUE.encode() in key else None
+    if claim is None or claim.layer != "queue" or JobEntry.parse(key.removeprefix(claim.prefix)) is None:
+        return None
+    return claim.prefix
+
+
+def put_documents(view: Space[bytes], collection: bytes, pairs: list[Pair], absent: Collection[bytes]) -> None:
+    """Write documents independently of each other, like `put_pairs`. The error's `failed` has their stored keys."""
+    space = view.space(collection, codec=codecs.raw)
+    start = collection + DocumentKey.PREFIX
+    new_keys = {pair.key.removeprefix(start) for pair in pairs if pair.key in absent}
+
+    work = stored_rows.put_in_batches(space._inner, _documents_of(collection, pairs), new_keys)  # noqa: SLF001
+    if failed := space._thread.run(work):  # noqa: SLF001
+        errors = {start + key: error for key, error in failed.items()}
+        raise error_of_some(errors, len(pairs), has_written=len(failed) < len(pairs))
+
+
+def put_documents_in(tx: TransactionSpace[bytes], collection: bytes, pairs: list[Pair]) -> None:
+    space = tx.space(collection, codec=codecs.raw)
+    work = stored_rows.put_stored(space._inner, _documents_of(collection, pairs), checks_kinds=False)  # noqa: SLF001
+    space._thread.run(work)  # noqa: SLF001
+
+
+def _documents_of(collection: bytes, pairs: list[Pair]) -> dict[bytes, StoredDocument]:
+    start = collection + DocumentKey.PREFIX
+    return {
+        pair.key.removeprefix(start): StoredDocument(
+            pair.value, stored_rows.NEVER if pair.expires == NEVER else pair.expires
+        )
+        for pair in pairs
+    }
+
+
+def put_jobs(view: Space[bytes], queue: bytes, pairs: list[Pair], tx: TransactionSpace[bytes] | None = None) -> None:
+    """Write jobs under their own keys. The error's `failed` has their stored keys."""
+    store = view.queue(queue.removesuffix(b"/"))._inner._store  # noqa: SLF001
+    jobs = {pair.key.removeprefix(queue): pair.value for pair in pairs}
+    try:
+        view._thread.run(store.put_copies(jobs, None if tx is None else tx._inner))  # noqa: SLF001
+    except KvError as error:
+        if not (failed := error.facts.get("failed")):
+            raise
+        errors = {queue + key: each for key, each in failed.items()}
+        raise error_of_some(errors, len(jobs), has_written=len(failed) < len(jobs)) from error

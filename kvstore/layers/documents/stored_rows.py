@@ -1,0 +1,139 @@
+"""Lets the tools that know only stored keys, `import` and the console, write a collection through its layer."""
+
+from asyncio import gather
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from contextlib import suppress
+from datetime import datetime
+from itertools import compress
+from typing import Final, NamedTuple
+
+from kvstore.client.aio.data_space import AsyncDataSpace
+from kvstore.client.arguments.times import Ttl
+from kvstore.client.foundation.foundation import Foundation
+from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, PermissionDenied
+from kvstore.layers.documents.batches import run_in_batches
+from kvstore.layers.documents.documents import AsyncDocuments
+from kvstore.layers.documents.entries import CATALOG_CODEC, IndexCatalog, read_catalog, read_documents
+from kvstore.layers.documents.index_format import ID_BYTES, Index, parsed
+from kvstore.layers.documents.indexes import create_index
+from kvstore.layers.documents.json_documents import JsonDocuments
+from kvstore.layers.documents.json_values import JsonText
+from kvstore.layers.documents.layout import (
+    CATALOG,
+    DROPPED,
+    DocumentKey,
+    IndexEntry,
+    key_bytes_below,
+    sorted_bytes_below,
+)
+from kvstore.layers.documents.search import Tx
+
+NEVER: Final = "never"
+
+
+class StoredDocument(NamedTuple):
+    data: bytes
+    expiry: datetime | Ttl | None
+    """A time, a ttl or NEVER. None: the default ttl of the keyspace applies, if any."""
+
+
+def possible_prefixes(key: bytes) -> list[bytes]:
+    """Return each prefix whose collection would have this stored key, the shortest first."""
+    prefixes = [key.removesuffix(name) for name in (CATALOG, DROPPED) if key.endswith(name)]
+    for part in (DocumentKey.PREFIX, IndexEntry.PREFIX):
+        prefixes += _texts_before(part, key)
+    return sorted(prefixes, key=len)
+
+
+def _texts_before(part: bytes, key: bytes) -> Iterator[bytes]:
+    at = -1
+    while (at := key.find(part, at + 1)) >= 0:
+        yield key[:at]
+
+
+def catalog_in(value: bytes) -> IndexCatalog | None:
+    """Return the indexes in a value; None if it is no catalog."""
+    with suppress(CodecError):
+        return CATALOG_CODEC.decode(value)
+    return None
+
+
+async def collections_among(space: AsyncDataSpace[bytes], prefixes: Collection[bytes]) -> set[bytes]:
+    """Return the prefixes that are claimed for documents, or have indexes of 1.0. The keyspace has a leader."""
+    answers = await gather(*(_is_collection(space, prefix) for prefix in prefixes))  # the reads share their requests
+    return set(compress(prefixes, answers))
+
+
+async def _is_collection(space: AsyncDataSpace[bytes], prefix: bytes) -> bool:
+    with suppress(PermissionDenied, KeyTooLarge):  # whoever cannot read a catalog cannot use its collection either
+        if (claim := await space.claim_of(prefix + CATALOG)) is not None:
+            return (claim.prefix, claim.layer) == (prefix, "documents")
+
+        row = await space.read_stored(prefix + CATALOG)
+        return row is not None and bool(catalog_in(row.value))
+    return False
+
+
+async def create_missing(space: AsyncDataSpace[bytes], indexes: IndexCatalog) -> list[str]:
+    """Create the indexes of another catalog unless their fields have one. Return remarks on those that are left out."""
+    present = {index.name: index for index in await JsonDocuments(space).indexes()}
+    own_space = AsyncDocuments(space, dict)._plain_space()  # noqa: SLF001 - only it may write the catalog
+    base = Foundation.of(space)
+
+    remarks = []
+    for index in indexes.values():
+        own = present.get(index.field)
+        if own is not None and own.unique != index.unique:
+            remarks.append(f"its index of {index.field!r} keeps unique={own.unique}, although that of the file differs")
+        elif not index.ready and not index.was_ready:  # its documents may violate it
+            remarks.append(f"the file's index of {index.field!r} is left out, because it was never finished")
+        elif own is None or not own.ready:
+            random_id = base.rng.getrandbits(4 * ID_BYTES)
+            new = Index.of(index.columns, index.unique, index.is_paired, random_id, sorted_bytes_below(base.prefix))
+            await create_index(own_space, new, rebuild=False)
+    return remarks
+
+
+def check_document(prefix: bytes, key: bytes, data: bytes) -> None:
+    """Raise InvalidRequest if no collection at this prefix could take a document."""
+    limit = key_bytes_below(prefix)
+    if not 0 < len(key) <= limit:
+        raise InvalidRequest(f"the key of a document has 1 to {limit} bytes here, not {len(key)}", key=key)
+    try:
+        JsonText().encode(data)
+    except CodecError as error:
+        raise InvalidRequest(f"the document {key!r} of {prefix!r} is not valid: {error}", key=key) from None
+
+
+async def put_in_batches(
+    space: AsyncDataSpace[bytes], documents: Mapping[bytes, StoredDocument], new_keys: Set[bytes]
+) -> dict[bytes, KvError]:
+    """Copy any number of documents, and return the error of each that has failed. `new_keys` must not exist."""
+
+    async def work(tx: Tx, keys: Sequence[bytes]) -> None:
+        await read_catalog(tx, for_write=True)  # all writers lock the catalog before their documents
+        for key in await read_documents(tx, filter(new_keys.__contains__, keys)):
+            raise InvalidRequest(f"the document {key!r} was created meanwhile, and is kept", key=key)
+        await put_stored(tx, {key: documents[key] for key in keys}, checks_kinds=False)
+
+    return await run_in_batches(space, work, list(documents), stops_early=False)
+
+
+async def put_stored(tx: Tx, documents: Mapping[bytes, StoredDocument], *, checks_kinds: bool) -> None:
+    """Write documents byte for byte, each with its own expiry, into the collection at the prefix of `tx`."""
+    collection = AsyncDocuments(tx, dict)
+    await read_catalog(tx, for_write=True)
+    for key, row in (await read_documents(tx, documents)).items():
+        if parsed(row.value) is None:  # a plain write has left it, and a put would refuse to replace it
+            await collection.delete(key)
+
+    await JsonDocuments(tx, checks_kinds=checks_kinds).put_many({key: each.data for key, each in documents.items()})
+
+    # The transaction has read all that these calls need, so they send nothing.
+    for key, (_, expiry) in documents.items():
+        if expiry == NEVER:
+            await collection.persist(key)
+        elif isinstance(expiry, datetime):
+            await collection.expire(key, at=expiry)
+        elif expiry is not None:
+            await collection.expire(key, expiry)
