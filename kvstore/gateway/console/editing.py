@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.aio.view import view_of
 from kvstore.client.api.space import AsyncSpace
 from kvstore.client.arguments.keys import replacing
@@ -19,6 +20,10 @@ from kvstore.data_model.typed_values import ValueType, escape, is_lock, to_plain
 from kvstore.gateway.console.replicas import Key
 from kvstore.gateway.http.routing import Call
 from kvstore.gateway.http.schema import Data, KeyspaceName, Record, bytes_of
+from kvstore.layers.documents.entries import read_catalog
+from kvstore.layers.documents.json_documents import JsonDocuments
+from kvstore.layers.documents.layout import DocumentKey
+from kvstore.layers.documents.stored_rows import NEVER, StoredDocument, collections_among, possible_prefixes, put_stored
 
 
 class OpenedKey(msgspec.Struct, frozen=True):
@@ -75,6 +80,9 @@ async def save_key(call: Call, keyspace: KeyspaceName, body: Change) -> Saved:
     space = _stored_space(call, keyspace)
     key = bytes_of(body.key)
 
+    if (collection := await _collection_of(space, key)) is not None:
+        return await space.run_transaction(_save_document, collection, body)
+
     # The condition alone checks that a key is new, so that adding one needs no right to read.
     needs_read = body.seen or (await space.info()).mode != "leader"
     record = await space.read(key) if needs_read else records.Record(key, False, None, None)
@@ -85,6 +93,32 @@ async def save_key(call: Call, keyspace: KeyspaceName, body: Change) -> Saved:
         await (space.delete(key, **replacing(record)) if body.op == "delete" else _put(space, record, body))
     except PreconditionFailed:
         return Saved(OpenedKey.of(await space.read(key)))
+    return Saved()
+
+
+async def _collection_of(space: AsyncSpace[bytes], key: bytes) -> bytes | None:
+    """Return the prefix of the collection in which a key is a document."""
+    prefixes = [prefix for prefix in possible_prefixes(key) if key.startswith(prefix + DocumentKey.PREFIX)]
+    if not prefixes or (await space.info()).is_leaderless:
+        return None
+    return min(await collections_among(space, prefixes), key=len, default=None)
+
+
+async def _save_document(tx: AsyncTransaction[bytes], prefix: bytes, change: Change) -> Saved:
+    collection = tx.space(prefix, codec=codecs.raw)
+    await read_catalog(collection, for_write=True)  # all writers lock the catalog before their document
+
+    record = await tx.read(bytes_of(change.key))
+    if _state_of(record) != change.seen:
+        return Saved(OpenedKey.of(record))
+
+    key = record.key.removeprefix(prefix + DocumentKey.PREFIX)
+    if change.op == "delete":
+        await JsonDocuments(collection).delete(key)
+    else:
+        value, expires = _value_and_expiry(record, change)
+        expiry = change.ttl or ((expires or NEVER) if record.exists else None)
+        await put_stored(collection, {key: StoredDocument(value, expiry)}, checks_kinds=True)
     return Saved()
 
 

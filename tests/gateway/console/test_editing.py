@@ -142,3 +142,45 @@ async def test_a_user_saves_only_where_the_rights_allow(tmp_path):
             for route in ("keys", "lost")[: 1 if mode == "leader" else 2]:
                 listed = await api.get(f"/page/keyspaces/{mode}/{route}?prefix=own:", headers=sam)
                 assert listed.status == 200, listed
+
+
+async def people_of(api, prefix):
+    people = api.db.keyspace("leader").documents(prefix, dict)
+    await people.create_index("name", unique=True)
+    await people.put_many({"1": {"name": "marigold"}, "2": {"name": "ada"}})
+    return people
+
+
+async def test_a_document_is_saved_and_deleted_with_its_index_entries(api):
+    people, space, key = await people_of(api, "people/"), api.db.keyspace("leader"), "people/doc/1"
+    first, seen = await space.read(key), await opened(api, "leader", key)
+    assert await saved(api, "leader", key, seen, value='{"name":  "rose"}') is None
+    assert (list(await people.find(name="rose")), await people.find(name="marigold")) == ([b"1"], {})
+    assert (await space.read(key)).expires == first.expires
+
+    current = await saved(api, "leader", key, seen, op="delete")
+    assert current["record"]["value"] == '{"name":  "rose"}'
+    assert await saved(api, "leader", key, current["state"], ttl="never") is None
+    lasting = [each.key async for each in space.scan_records("people/") if each.expires is None]
+    assert len(lasting) == 3 and key.encode() in lasting, "the catalog, the document and its entry"
+
+    assert await saved(api, "leader", key, await opened(api, "leader", key), op="delete") is None
+    assert [name async for _, name in space.scan("people/index/")] == [b"2"]
+    assert await saved(api, "leader", "people/doc/3", "", value='{"name": "rose"}', ttl="30d") is None
+    assert (await space.read("people/doc/3")).expires > datetime.now(UTC) + timedelta(days=29)
+
+
+@pytest.mark.parametrize(
+    ("value", "message"), [('{"name": "ada"}', "must be unique"), ('{"name": ', "is not valid"), ("7", "no object")]
+)
+async def test_a_duplicate_or_broken_json_is_an_error(api, value, message):
+    people = await people_of(api, "refusing/")
+    change = {"key": "refusing/doc/1", "seen": await opened(api, "leader", "refusing/doc/1"), "value": value}
+    answer = await api.post("/page/keyspaces/leader/save", json=change)
+    assert answer.status in (409, 422) and message in answer.json["detail"], answer
+    assert await people.get("1") == {"name": "marigold"}
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_key_outside_any_collection_is_no_document(api, mode):
+    assert await saved(api, mode, "manual/doc/1", "", value="no JSON") is None
