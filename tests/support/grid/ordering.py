@@ -10,7 +10,9 @@ import pytest
 from kvstore import codecs, edits, errors
 from kvstore.core.limits import VALUE_BYTES_MAX
 from kvstore.layers.documents.json_documents import JsonDocuments
+from tests.support.cli.real_client import command_line_on
 from tests.support.grid import remedies
+from tests.support.grid.cell import KEYSPACE
 from tests.support.grid.features import (
     LEADER,
     NEEDS_LEADER,
@@ -44,6 +46,7 @@ EXPIRING_COUNTERS = Feature("Counters with a `ttl`", CRDTS.refusals)
 BOUNDED_COUNTERS = Feature("Counters with bounds", (NEEDS_LEADER,))
 DOCUMENTS = Feature("Documents with indexes", (NEEDS_LEADER,))
 JSON_DOCUMENTS = Feature("[Documents over HTTP and gRPC](../guides/documents.md#other-languages)", (NEEDS_LEADER,))
+DOCUMENT_COMMANDS = Feature("Documents on the command line (`kvstore documents`)", (NEEDS_LEADER,))
 PARAMETERS = Feature("Parameter server", (NEEDS_LEADER,))
 RANGE_DELETES = Feature("Deleting a range")
 ATOMIC_RANGE_DELETES = Feature(
@@ -214,6 +217,15 @@ def a_document_of_json_text_is_found_by_its_field(cell):
     cell.together(customers.create_index("city"))
     cell.together(customers.put("ada", b'{"city": "London"}'))
     assert cell.here.documents("customers/", Customer).find(city="London") == {b"ada": Customer("London")}
+
+
+@DOCUMENT_COMMANDS.scenario()
+def a_command_puts_and_finds_a_document(cell):
+    line = command_line_on(cell.client)
+    put = line("-k", KEYSPACE, "documents", "put", "customers/", "ada", '{"city": "London"}')
+    if put.code == errors.WrongMode.exit_code:
+        raise errors.WrongMode(put.err)
+    assert line("-k", KEYSPACE, "documents", "find", "customers/").text == 'ada\t{"city": "London"}\n'
 
 
 @PARAMETERS.scenario("parameters")
