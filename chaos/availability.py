@@ -16,7 +16,7 @@ from math import inf
 from chaos.history import Operation, Outcome
 from chaos.recording import FaultInterval, Recording
 
-READS = frozenset({"get", "read", "scan", "history", "siblings", "watch", "seen", "gap"})
+READS = frozenset({"get", "read", "scan", "history", "siblings", "watch", "seen", "gap", "audit"})
 TRIED_WITHIN_S = 5.0
 """Seconds. Partitions that were first tried later than this after the healing are ignored. A client that retries
 later than this after giving up was not waiting in between.

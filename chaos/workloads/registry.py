@@ -5,6 +5,7 @@ from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.causal_transactions import CausalTransactions
 from chaos.workloads.consumer_group import ConsumerGroups
 from chaos.workloads.crdt import Carts, Counters, Sets
+from chaos.workloads.documents import Documents
 from chaos.workloads.edits import Edits
 from chaos.workloads.expiry import ExpiringCrdts, Renewals
 from chaos.workloads.leaderless_transactions import Checkouts, LeaderlessAppends
@@ -26,7 +27,7 @@ from chaos.workloads.workload import MODES, Workload
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
     Deletes, Edits, AtomicPairs, ConsumerGroups, CausalTransactions, LeaderlessAppends, Checkouts, Queues, Mirrors,
-    Elections, Seats, LeaderlessSeats, ExpiringCrdts, Renewals, WaitingCalls, Outbox,
+    Elections, Seats, LeaderlessSeats, ExpiringCrdts, Renewals, WaitingCalls, Outbox, Documents,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

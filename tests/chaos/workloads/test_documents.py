@@ -1,0 +1,83 @@
+"""The workload of documents passes under faults, and its checker objects to each kind of damage."""
+
+import json
+
+import pytest
+
+from chaos.checkers import indexes
+from chaos.checkers.indexes import COMPLETE, NO_ORPHANS, QUERIES, UNIQUE, Snapshot
+from chaos.checkers.verdict import Answer
+from chaos.history import Operation, Outcome, to_json_lines
+from chaos.readers import read_history
+from chaos.runner import run
+from chaos.runner.run_config import RunPlan
+from chaos.runner.sim_run import run_simulated
+from chaos.workloads.documents import Documents
+
+ADA = b'{"email": "e1", "tags": ["old"]}'
+EMAIL = b"index/E\ne1\0\0"
+TAG = b"index/T\nold\0\0"
+
+
+def catalog(is_ready=True):
+    email = {"field": "email", "id": "E", "unique": True, "ready": True}
+    tags = {"field": "tags", "id": "T", "unique": False, "ready": is_ready}
+    return json.dumps({"E": email, "T": tags}).encode(), 0
+
+
+SOUND = {b"indexes": catalog(), b"doc/a": (ADA, 0), EMAIL: (b"a", 0), TAG + b"a": (b"a", 0)}
+
+
+def failed_in(changes, *answers):
+    rows = tuple((key, row) for key, row in (SOUND | changes).items() if row is not None)
+    audit = Operation("c1", "audit", "users/", None, Snapshot(rows, answers), 1, 2, Outcome.OK)
+    recorded = read_history("\n".join(to_json_lines([audit]))).operations
+    return [name for name, verdict in indexes.check(recorded, [("email",)]).items() if verdict.findings]
+
+
+@pytest.mark.parametrize(
+    "changes, expected",
+    [
+        ({}, []),
+        ({EMAIL: None}, [COMPLETE]),
+        ({TAG + b"a": None}, [COMPLETE]),
+        ({TAG + b"a": None, b"indexes": catalog(is_ready=False)}, []),
+        ({EMAIL: (b"a", 9)}, [COMPLETE]),
+        ({b"doc/a": (ADA, 5), EMAIL: (b"a", 4), TAG + b"a": (b"a", 9)}, [COMPLETE]),
+        ({b"doc/a": (ADA, 5), EMAIL: (b"a", 9), TAG + b"a": (b"a", 9)}, []),
+        ({b"doc/a": (ADA, 5)}, [NO_ORPHANS]),
+        ({b"doc/a": None}, [NO_ORPHANS]),
+        ({b"doc/a": None, EMAIL: (b"a", 9), TAG + b"a": (b"a", 9)}, []),
+        ({b"doc/a": (ADA.replace(b"e1", b"e2"), 0)}, [COMPLETE, NO_ORPHANS]),
+        ({b"index/X": (b"a", 0)}, [NO_ORPHANS]),
+        ({b"index/X": (b"a", 0), b"dropped": (b'["X"]', 0)}, []),
+        ({b"doc/b": (ADA, 0), TAG + b"b": (b"b", 0)}, [COMPLETE, UNIQUE]),
+        (dict.fromkeys(SOUND), [COMPLETE]),
+    ],
+)
+def test_the_checker_objects_to_a_damaged_index(changes, expected):
+    assert failed_in(changes) == expected
+
+
+@pytest.mark.parametrize("keys, expected", [((b"a",), []), ((), [QUERIES]), ((b"a", b"a"), [QUERIES])])
+def test_a_query_must_agree_with_the_scan(keys, expected):
+    assert failed_in({}, indexes.Answer("tags", "old", "", keys)) == expected
+
+
+def run_seed(seed, seconds):
+    return run_simulated(RunPlan("sim", "leader", "documents", "kill,split", seconds=seconds, seed=seed, nodes=3))
+
+
+def test_documents_under_faults():
+    recording, _ = run_seed(1, seconds=6)
+    assert recording.answer is Answer.VALID, recording.check_results
+    assert [each.check for each in recording.check_results if each.verdict.is_unchecked] == []
+    assert {"restore", "create-index"} <= {each.kind for each in recording.history if each.is_answered}
+
+
+def test_a_seed_determines_a_run_with_restores(monkeypatch):
+    monkeypatch.setattr(run, "QUIET_PHASE_S", 0.5)
+    monkeypatch.setattr(Documents, "mix", (*Documents.mix, ("restore", 50)))  # so that a short run has some
+    _, played = run_seed(0, seconds=2)
+    assert any(each.kind == "restore" for each in played.history)
+    assert run_seed(0, seconds=2)[1] == played
