@@ -3,10 +3,12 @@
     put, swap, update, delete, expire, persist, clear   write documents; `swap` is one transaction on two of them
     create-index, drop-index                            the key is the name of the index
     restore                                             takes a backup, and replaces the keyspace by it a little later
-    neighbour                                           a plain write beside the collection; the input is the call
+    trespass                                            a plain write to keys of the collection; the input is the call
+    neighbour                                           the same beside those keys
     audit                                               reads all keys and runs queries, see `chaos.checkers.indexes`
 
-A restore takes acknowledged writes back, so no check looks for lost documents.
+The output of a write is CLAIMED if it was refused with KeyClaimed. A restore takes acknowledged writes back, so no
+check looks for lost documents.
 """
 
 import asyncio
@@ -19,14 +21,17 @@ import msgspec
 
 from chaos.checkers import indexes
 from chaos.checkers.indexes import Answer, Snapshot
-from chaos.history import Operation
+from chaos.checkers.verdict import Checked, Verdict, verdict_of
+from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.core.errors import DuplicateValue, InvalidRequest
+from kvstore.core.errors import DuplicateValue, InvalidRequest, KeyClaimed
 from kvstore.layers.documents.documents import AsyncDocuments
 
+ONLY_CLAIMED: Final = "exactly the plain writes to claimed keys are refused"
+CLAIMED: Final = "claimed"
 PREFIX: Final = "users/"
 KEYS: Final = tuple(f"u{number}" for number in range(10))
 VALUES: Final = {
@@ -67,12 +72,14 @@ class Documents(Workload):
     provoked_errors = (InvalidRequest,)  # another client drops an index while it is built
     mix = (
         ("put", 30), ("swap", 6), ("update", 6), ("delete", 3), ("expire", 6), ("persist", 4), ("clear", 1),
-        ("create-index", 8), ("drop-index", 5), ("restore", 4), ("neighbour", 3), ("audit", 8),
+        ("create-index", 8), ("drop-index", 5), ("restore", 4), ("trespass", 25), ("neighbour", 3), ("audit", 8),
     )  # fmt: skip
 
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)
         self._restoring = asyncio.Lock()
+        self._entries = [b"index/"]
+        """The index entries that the last audit has found, and a key that does not exist."""
 
     async def begin(self, me: RecordingClient) -> None:
         users = me.db.with_options(timeout=SETUP_TIMEOUT_S).documents(PREFIX, User)
@@ -87,6 +94,9 @@ class Documents(Workload):
                 await _change_index(me, kind)
             case "neighbour":
                 await _write_plainly(me, kind, me.rng.choice(NEIGHBOURS).encode())
+            case "trespass":
+                if not self.config.has_older_nodes:  # they know no claims
+                    await _write_plainly(me, kind, PREFIX.encode() + self._draw_claimed_key(me.rng))
             case "restore":
                 # Calls in flight may fail at a restore, and a second one would drop the keyspace that the first fills.
                 if not self.config.uses_defaults and not self._restoring.locked():
@@ -96,12 +106,17 @@ class Documents(Workload):
                 key = me.rng.choice(KEYS)
                 await _record(me, kind, key, None, _write_document(me, kind, key))
 
+    def _draw_claimed_key(self, rng: Random) -> bytes:
+        documents = [f"doc/{key}".encode() for key in KEYS]
+        return rng.choice(rng.choice((documents, documents, self._entries, [b"indexes", b"dropped"])))
+
     async def _audit(self, me: RecordingClient, prefix: str) -> CallResult | None:
         async def read(tx: AsyncTransaction[bytes]) -> CallResult:
             space = tx.space(prefix)
             keys = [key async for key in space.scan(keys_only=True)]
             stored = await asyncio.gather(*map(space.read_stored, keys))
             rows = {key: (row.value, row.expires) for key, row in zip(keys, stored, strict=True) if row is not None}
+            self._entries[1:] = [key for key in keys if key.startswith(b"index/")]
 
             users = tx.documents(prefix, User)
             answers = [await _query(users, each.columns, me.rng) for each in indexes.indexes_in(rows) if each.is_ready]
@@ -112,10 +127,22 @@ class Documents(Workload):
     async def finish(self, me: RecordingClient) -> None:
         await read_back(me, [PREFIX], self._audit)
 
+    def looked_up_output(self, operation: Operation, written: bool) -> Hashable:
+        return CLAIMED if operation.kind == "trespass" and not written else None
+
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
         for name, verdict in indexes.check(history, LASTING_INDEXES).items():
             yield CheckResult(check=name, verdict=verdict)
+        yield CheckResult(check=ONLY_CLAIMED, verdict=check_refusals(history))
+
+
+def check_refusals(history: Sequence[Operation]) -> Verdict:
+    """Check that each trespass with an answer was refused with KeyClaimed, and that no other write was."""
+    answered = [each for each in history if each.kind != "audit" and each.outcome is Outcome.OK]
+    wrong = [each for each in answered if (each.kind == "trespass") != (each.output == CLAIMED)]
+    findings = tuple(f"{'refused' if each.output == CLAIMED else 'accepted'}: {each}" for each in wrong)
+    return verdict_of(findings, checked=Checked(len(answered), "write"))
 
 
 # --- calls ------------------------------------------------------------------------------------------------------------
@@ -127,6 +154,8 @@ async def _record(me: RecordingClient, kind: str, key: Hashable, input: Hashable
     async def result() -> CallResult:
         try:
             await write
+        except KeyClaimed:
+            return CallResult(CLAIMED)
         except DuplicateValue:
             return CallResult("duplicate")
         return CallResult()
@@ -184,8 +213,10 @@ async def _change_index(me: RecordingClient, kind: str) -> None:
 
 
 async def _write_plainly(me: RecordingClient, kind: str, key: bytes) -> None:
+    """Write past the layer. If the nodes accept that, the value is one that the layer and the checker can read."""
     db = me.db
-    value = msgspec.json.encode(_draw_user(me.rng))
+    value = {b"indexes": b"{}", b"dropped": b"[]"}.get(key.removeprefix(PREFIX.encode()))
+    value = value or msgspec.json.encode(_draw_user(me.rng))
 
     async def put_in(tx: AsyncTransaction[bytes]) -> None:
         await tx.put(key, value)
@@ -198,6 +229,8 @@ async def _write_plainly(me: RecordingClient, kind: str, key: bytes) -> None:
         "persist": lambda: db.persist(key),
         "delete_range": lambda: db.delete_range(start=key, end=key + b"\0", atomic=me.rng.random() < 0.5),
     }
+    if kind == "trespass":
+        calls["delete_prefix"] = lambda: db.delete_range(key[: me.rng.randint(len(PREFIX) + 1, len(key))])
     name = me.rng.choice(list(calls))
     await _record(me, kind, key, name, calls[name]())
 

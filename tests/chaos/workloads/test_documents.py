@@ -12,7 +12,7 @@ from chaos.readers import read_history
 from chaos.runner import run
 from chaos.runner.run_config import RunPlan
 from chaos.runner.sim_run import run_simulated
-from chaos.workloads.documents import Documents
+from chaos.workloads.documents import CLAIMED, Documents, check_refusals
 
 ADA = b'{"email": "e1", "tags": ["old"]}'
 EMAIL = b"index/E\ne1\0\0"
@@ -64,6 +64,20 @@ def test_a_query_must_agree_with_the_scan(keys, expected):
     assert failed_in({}, indexes.Answer("tags", "old", "", keys)) == expected
 
 
+@pytest.mark.parametrize(
+    "kind, output, expected",
+    [("trespass", CLAIMED, Answer.VALID), ("trespass", None, Answer.INVALID), ("neighbour", CLAIMED, Answer.INVALID)],
+)
+def test_exactly_the_trespasses_are_refused(kind, output, expected):
+    assert check_refusals([Operation("c1", kind, b"k", "put", output, 1, 2, Outcome.OK)]).answer is expected
+
+
+@pytest.fixture(autouse=True)
+def many_restores(monkeypatch):
+    """A short run must have some, whatever it draws."""
+    monkeypatch.setattr(Documents, "mix", (*Documents.mix, ("restore", 40)))
+
+
 def run_seed(seed, seconds):
     return run_simulated(RunPlan("sim", "leader", "documents", "kill,split", seconds=seconds, seed=seed, nodes=3))
 
@@ -72,12 +86,11 @@ def test_documents_under_faults():
     recording, _ = run_seed(1, seconds=6)
     assert recording.answer is Answer.VALID, recording.check_results
     assert [each.check for each in recording.check_results if each.verdict.is_unchecked] == []
-    assert {"restore", "create-index"} <= {each.kind for each in recording.history if each.is_answered}
+    assert {"restore", "trespass", "create-index"} <= {each.kind for each in recording.history if each.is_answered}
 
 
 def test_a_seed_determines_a_run_with_restores(monkeypatch):
     monkeypatch.setattr(run, "QUIET_PHASE_S", 0.5)
-    monkeypatch.setattr(Documents, "mix", (*Documents.mix, ("restore", 50)))  # so that a short run has some
     _, played = run_seed(0, seconds=2)
     assert any(each.kind == "restore" for each in played.history)
     assert run_seed(0, seconds=2)[1] == played
