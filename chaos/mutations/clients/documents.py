@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec import structs
 
-from chaos.mutations.patching import Rule, replace_with, return_true, wrap_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true, wrap_with
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.layers.documents import document_format, documents, index_format
 from kvstore.layers.documents import entries as document_entries
@@ -14,6 +14,7 @@ from kvstore.layers.documents import indexes as document_indexes
 from kvstore.layers.documents import pages as document_pages
 from kvstore.layers.documents import query as document_query
 from kvstore.layers.documents import search as document_search
+from kvstore.node.requests import write_intake
 
 
 def _as_for_reads(read_catalog: Callable[..., Any]) -> Callable[..., Any]:
@@ -69,6 +70,11 @@ def _without_conditions(seal_of: Callable[..., Any]) -> Callable[..., Any]:
 
 
 RULES = (
+    Rule(
+        "claims-refuse-plain-writes",
+        "Nodes refuse a write to the keys of a claimed collection unless its layer has made it.",
+        replace_with(write_intake, "check_claims", do_nothing),
+    ),
     Rule(
         "documents-conflict-with-new-indexes",
         "The write of a document conflicts with a change of the catalog, also at level `snapshot`.",

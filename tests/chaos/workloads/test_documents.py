@@ -82,6 +82,7 @@ def run_seed(seed, seconds):
     return run_simulated(RunPlan("sim", "leader", "documents", "kill,split", seconds=seconds, seed=seed, nodes=3))
 
 
+@pytest.mark.detects("claims-refuse-plain-writes")
 def test_documents_under_faults():
     recording, _ = run_seed(1, seconds=6)
     assert recording.answer is Answer.VALID, recording.check_results
