@@ -29,6 +29,7 @@ PROTECTED: Final[dict[Layer, tuple[bytes, ...]]] = {
 
 _LAYER_OF: Final = {name: layer for layer, names in PROTECTED.items() for name in names}
 _NAMES: Final = re.compile(b"|".join(name if name.endswith(b"/") else name + rb"\Z" for name in _LAYER_OF))
+_PREFIX: Final = attrgetter("prefix")
 _IDENTITY: Final = attrgetter("prefix", "layer")
 _CALLS: Final[dict[Layer, str]] = {
     "documents": "put, delete, expire, persist or clear of `documents(PREFIX, TYPE)`, `kvstore documents`, the HTTP "
@@ -73,8 +74,8 @@ def claim_of(claims: Claims, key: bytes) -> Claim | None:
 def claims_in(claims: Claims, start: bytes, end: bytes) -> list[Claim]:
     """Return the claims that protect a key from `start` to before `end`; empty: no end."""
     above = (_position(claims, start[:length], layer) for length in range(len(start)) for layer in PROTECTED)
-    first = bisect_left(claims, (start,), key=_IDENTITY)
-    last = bisect_left(claims, (end,), key=_IDENTITY) if end else len(claims)
+    first = bisect_left(claims, start, key=_PREFIX)
+    last = bisect_left(claims, end, key=_PREFIX) if end else len(claims)
 
     candidates = [*(claims[at] for at, exists in above if exists), *claims[first:last]]
     return [
@@ -117,7 +118,7 @@ def changed(claims: Claims, added: Iterable[Claim], removed: Iterable[Claim]) ->
         elif claim.is_checked:
             result[at] = claim
 
-    if len(result) > CLAIMS_MAX or sum(map(len, map(attrgetter("prefix"), result))) > PREFIX_BYTES_MAX:
+    if len(result) > CLAIMS_MAX or sum(map(len, map(_PREFIX, result))) > PREFIX_BYTES_MAX:
         raise InvalidRequest(
             f"a keyspace has at most {CLAIMS_MAX:,} queues and indexed collections, with {PREFIX_BYTES_MAX >> 20} MiB "
             "of prefixes; nothing was written: remove unused ones with delete_range(PREFIX), or use another keyspace"

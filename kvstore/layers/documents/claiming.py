@@ -5,7 +5,7 @@ from typing import Any
 
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.foundation.foundation import Foundation
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.text_format import quoted
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.entries import (
@@ -49,7 +49,7 @@ async def mend_indexes(space: AsyncDataSpace[bytes]) -> None:
 
     Raises DuplicateValue, or the error of another document that its indexes cannot take, after mending the others.
     """
-    failed = {}
+    failed: dict[bytes, KvError] = {}
     for prefix, work in ((IndexEntry.PREFIX, delete_stale_entries), (DocumentKey.PREFIX, _add_missing_entries)):
         keys = [key async for key in space.scan(prefix, keys_only=True, consistency="linearizable")]
         failed |= await run_in_batches(space, work, keys, stops_early=False)

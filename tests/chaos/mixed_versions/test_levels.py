@@ -6,7 +6,7 @@ from chaos.migration.writer import WRITING_REVISION
 from chaos.mixed_versions.package import Package
 from chaos.mutations.patching import replaced
 from kvstore.client.routes import routing
-from kvstore.core.errors import VersionSkew, WrongType
+from kvstore.core.errors import KeyClaimed, VersionSkew, WrongType
 from kvstore.core.format_levels import NEWEST_LEVEL, SERVED_LEVEL, Feature
 from kvstore.testing import SimCluster
 from tests.support.releases import SimulatedVersions, released_tree
@@ -65,6 +65,23 @@ def test_a_cluster_that_the_release_has_held_goes_back_with_what_the_new_version
 
         versions.downgrade(cluster, *NODES)
         check_keyspaces(db)
+
+
+def test_a_collection_is_claimed_and_checked_after_an_upgrade(versions):
+    with SimCluster() as cluster:
+        db = cluster.client(timeout=30)
+        users = db.documents("users/", dict)
+        users.create_index("name")
+        for node in NODES:
+            db.put(f"users/doc/{node}", b'{"name": "Ada"}')
+            users.put(f"own {node}", {"name": "Bob"})
+            versions.upgrade(cluster, node)
+
+        cluster.sleep(10)
+        users.create_index("name")
+        assert len(users.find(name="Ada")) == len(users.find(name="Bob")) == len(NODES)
+        with pytest.raises(KeyClaimed):
+            db.delete("users/doc/n1")
 
 
 def test_a_lock_is_held_through_an_upgrade_and_protected_after_it(versions):

@@ -55,6 +55,17 @@ def assert_same(old, copy, space):
         )
 
 
+def test_the_layers_of_1_0_go_on_writing_after_a_claim(old, db):
+    users, mails = db.documents("users/", dict), db.queue("mails")
+    users.create_index("name", unique=True)
+    mails.put(b"new")
+    assert [claim.prefix for claim in db.claims()] == [b"mails/", b"users/"]
+
+    old.run("db.documents('users/', dict).put('1', {'name': 'Ada'})", "db.queue('mails').put(b'old')")
+    old.run("db.queue('mails').take().finish()")
+    assert list(users.find(name="Ada")) == [b"1"] and mails.take().value == b"old"
+
+
 def test_holders_of_both_releases_exclude_and_see_each_other(old, db):
     old.run("held = db.lock('report', ttl='1h', value=b'old')", "held.acquire()")
     assert not db.lock("report").acquire(blocking=False) and db.lock("report").holder() == b"old"

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from kvstore import AsyncTransaction, errors
 from kvstore.testing import SimCluster
 from tests.support.client.document_workload import User
+from tests.support.client.past_claims import past_claims
 
 NUMBERS = count()
 
@@ -83,7 +84,7 @@ def test_put_many_and_a_backfill_commit_many_documents_at_once(db, unique, monke
     users = db.documents("u/", User)
     users.put_many({str(number): User(str(number)) for number in range(250)})
     users.create_index("name", unique=unique)
-    assert commits == [200, 50, 1, 200, 50, 1]
+    assert commits == [200, 50, 0, 1, 200, 50, 1]
 
 
 def test_a_write_changes_only_the_entries_that_differ(db, users):
@@ -98,6 +99,6 @@ def test_a_write_changes_only_the_entries_that_differ(db, users):
 
 
 def test_a_put_adds_the_entries_that_a_plain_write_has_left_out(db, users):
-    db.put("u/doc/a", b'{"name": "Ada", "tags": ["cat"]}')
+    past_claims(db).put("u/doc/a", b'{"name": "Ada", "tags": ["cat"]}')
     users.put("a", users.get("a"))
     assert list(users.find(tags="cat")) == list(users.find(name="Ada")) == [b"a"]

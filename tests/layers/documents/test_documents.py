@@ -15,6 +15,7 @@ from kvstore.layers.documents import indexes as document_indexes
 from kvstore.layers.documents import search as document_search
 from kvstore.testing import SimCluster
 from tests.support.client.document_workload import OldUser, User
+from tests.support.client.past_claims import past_claims
 from tests.support.seeds import heavy_after
 
 NUMBERS = count()
@@ -117,8 +118,7 @@ def test_an_index_with_another_default_does_not_answer_for_that_value(db, users)
 def test_a_plain_put_gives_no_wrong_result_and_a_rebuild_indexes_it(db, users):
     users.put("1", User("Ada", "Rome"))
     users.put("2", User("Bob", "Rome"))
-    db.put("u/doc/1", b'{"name": "Eve", "city": "Lima"}')
-    db.put("u/doc/2", b"no JSON")
+    past_claims(db).put_many({"u/doc/1": b'{"name": "Eve", "city": "Lima"}', "u/doc/2": b"no JSON"})
     assert users.find(name="Ada") == users.find(city="Rome") == users.find(city="Lima") == {}
     users.put("3", User("Ada"))
     users.create_index("city", rebuild=True)

@@ -12,6 +12,7 @@ from kvstore.layers.documents import entries as document_entries
 from kvstore.layers.documents import layout
 from kvstore.layers.documents import search as document_search
 from kvstore.testing import SimCluster
+from tests.support.client.past_claims import past_claims
 from tests.support.seeds import heavy_after
 
 NUMBERS = count()
@@ -50,7 +51,7 @@ def entries(db):
 def as_released(db):
     """Give the indexes of an empty collection the form that 1.0 creates."""
     indexes = {each["id"]: {name: value for name, value in each.items() if name != PAIRED} for each in catalog(db)}
-    db.put("indexes", json.dumps(indexes).encode())
+    past_claims(db).put("indexes", json.dumps(indexes).encode())
 
 
 @pytest.mark.detects("indexes-pair-the-fields-of-an-element")
@@ -184,7 +185,7 @@ def test_the_largest_document_can_be_deleted(db, bookings, strategy):
 
 def test_a_stored_document_that_is_too_large_to_delete_says_what_to_do(db, bookings):
     bookings.create_index("tags")
-    db.put("doc/a", json.dumps({"tags": [*range(10_000)]}).encode())
+    past_claims(db).put("doc/a", json.dumps({"tags": [*range(10_000)]}).encode())
     with pytest.raises(errors.TransactionTooLarge, match=r"entries of b'a'.*drop an index"):
         bookings.delete("a")
     bookings.drop_index("tags")

@@ -14,6 +14,7 @@ from kvstore import errors
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.layers.documents import indexes as document_indexes
 from kvstore.testing import SimCluster
+from tests.support.client.past_claims import past_claims
 
 NUMBERS = count()
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
@@ -174,7 +175,7 @@ def test_after_a_failed_rebuild_no_query_relies_on_the_index(db, is_hashed):
     else:
         orders.create_index("customer", unique=True)
         orders.put("a", Order("ada"))
-    db.put_many({"doc/b": b'{"customer": "ada"}', "doc/c": b'{"customer": "eve"}'})
+    past_claims(db).put_many({"doc/b": b'{"customer": "ada"}', "doc/c": b'{"customer": "eve"}'})
 
     for rebuild in (True, False):
         with pytest.raises(errors.DuplicateValue):
@@ -194,7 +195,7 @@ def test_an_earlier_backfill_does_not_finish_a_rebuild_that_has_failed(cluster, 
     orders = db.documents("", Order)
 
     async def import_and_rebuild():
-        await db.put("doc/b", b'{"customer": "ada"}')
+        await past_claims(db).put("doc/b", b'{"customer": "ada"}')
         with pytest.raises(errors.DuplicateValue):
             await orders.create_index("customer", unique=True, rebuild=True)
 

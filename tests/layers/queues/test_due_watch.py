@@ -9,6 +9,7 @@ import pytest
 from kvstore.layers.queues.due_watch import KNOWN_JOBS, DueWatch
 from kvstore.testing import SimCluster
 from kvstore.testing.sim_transport import SimSession
+from tests.support.client.past_claims import past_claims
 
 
 @pytest.fixture
@@ -97,7 +98,7 @@ def test_a_worker_wakes_for_a_job_behind_those_that_it_remembers(cluster):
         began = cluster.now
         await queue.put_many([b"cancelled"] * 3 * KNOWN_JOBS, delay=3)
         await asyncio.sleep(1)
-        await asyncio.gather(*[db.delete(key) async for key, value in db.scan() if value == b"cancelled"])
+        await asyncio.gather(*[past_claims(db).delete(key) async for key, value in db.scan() if value == b"cancelled"])
         assert (await worker).value == b"last"
         assert cluster.now - began == pytest.approx(6, abs=0.2)
 

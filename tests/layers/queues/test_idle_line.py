@@ -7,7 +7,7 @@ import pytest
 from kvstore import independent
 from kvstore.layers.queues.due_watch import BUSY_JOBS, BUSY_S
 from kvstore.layers.queues.idle_line import LEASE_S
-from kvstore.node.step.requests import ReadRequest
+from kvstore.node.step.requests import DataRequest, ReadRequest
 from kvstore.sim.machine import Machine
 from kvstore.testing import SimCluster
 from kvstore.testing.workers import current_process
@@ -236,7 +236,8 @@ def test_rights_to_the_queue_suffice(requests):
         node = pool.cluster["n1"]
         caller = await node.caller("app")
         for request in requests:
-            node.gate.guard.check(caller, request)
+            if isinstance(request, DataRequest):  # test_claims.py has the rights of the claim
+                node.gate.guard.check(caller, request)
 
     with GatedCluster(1) as cluster:
         cluster.lock(*may("rw", "default", b"q/"))

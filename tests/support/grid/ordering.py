@@ -202,12 +202,13 @@ class Customer:
     city: str
 
 
-@DOCUMENTS.scenario("documents")
+@DOCUMENTS.scenario("documents", "claims", "claim_of")
 def a_document_is_found_by_its_field(cell):
     customers = cell.here.documents("customers/", Customer)
     customers.create_index("city")
     customers.put("ada", Customer("London"))
     assert customers.find(city="London") == {b"ada": Customer("London")}
+    assert cell.there.claim_of("customers/doc/ada") in cell.there.claims()
 
 
 @JSON_DOCUMENTS.scenario()
