@@ -123,6 +123,18 @@ def test_a_claim_outlasts_a_restart_of_all_nodes(cluster, db, users):
         db.delete("users/doc/ada")
 
 
+def test_a_node_that_restarts_alone_knows_the_latest_claim(cluster, db):
+    db.create_keyspace("single", replicas=1, partitions=1)
+    space = db.keyspace("single")
+    holder = space.where("key").leader
+    space.queue("mails").put(b"ada")
+
+    cluster.kill(*cluster.nodes)
+    cluster.start(holder, wait=False)
+    with pytest.raises(KeyClaimed):
+        cluster.client().keyspace("single").put("mails/due/0", b"stray")
+
+
 # ── removal ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
