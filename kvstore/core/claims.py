@@ -29,6 +29,7 @@ PROTECTED: Final[dict[Layer, tuple[bytes, ...]]] = {
 
 _LAYER_OF: Final = {name: layer for layer, names in PROTECTED.items() for name in names}
 _NAMES: Final = re.compile(b"|".join(name if name.endswith(b"/") else name + rb"\Z" for name in _LAYER_OF))
+_JOB: Final = re.compile(rb"due/[0-9a-f]{16}/")
 _PREFIX: Final = attrgetter("prefix")
 _IDENTITY: Final = attrgetter("prefix", "layer")
 _CALLS: Final[dict[Layer, str]] = {
@@ -86,6 +87,11 @@ def claims_in(claims: Claims, start: bytes, end: bytes) -> list[Claim]:
 def is_within(claim: Claim, start: bytes, end: bytes) -> bool:
     """Return whether a range has all keys that a claim protects."""
     return all(start <= low and (not end or high <= end) for low, high in _ranges(claim))
+
+
+def is_stray(claim: Claim, key: bytes) -> bool:
+    """Return whether a protected key of a queue is no job. It precedes the claim, and the queue never deletes it."""
+    return claim.layer == "queue" and _JOB.match(key, len(claim.prefix)) is None
 
 
 def _ranges(claim: Claim) -> Iterator[tuple[bytes, bytes]]:

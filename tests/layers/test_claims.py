@@ -1,6 +1,7 @@
 """A collection or a queue claims its prefix, and the nodes refuse all other writes to its keys."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 from hypothesis import given
@@ -104,14 +105,15 @@ def test_a_refused_write_does_not_fail_those_that_share_its_request(cluster, use
     assert isinstance(refused, KeyClaimed) and not any(isinstance(each, Exception) for each in others)
 
 
-def test_a_queue_refuses_a_stray_key_but_not_the_delete_of_a_dead_letter(db):
+def test_a_queue_refuses_a_stray_key_but_not_the_delete_of_one_or_of_a_dead_letter(db):
     mails = db.queue("mails")
+    db.put("mails/due/2030", b"older than the queue")
     job_id = mails.put(b"ada")
     with pytest.raises(KeyClaimed, match=r"queue 'mails'.*/queues"):
         db.put("mails/due/0", b"stray")
 
     mails.take().reject("no address")
-    assert mails.dead_letters.delete(job_id)
+    assert mails.dead_letters.delete(job_id) and db.delete("mails/due/2030")
 
 
 def test_a_claim_outlasts_a_restart_of_all_nodes(cluster, db, users):
@@ -147,6 +149,31 @@ def test_a_range_delete_removes_whole_collections_and_queues(db, users, atomic):
     db.put("users/doc/ada", b"free")
     db.queue("mails").put(b"bob")
     assert db.claims() == [Claim(b"mails/", "queue")]
+
+
+def test_the_claim_ends_with_the_last_index(db, users):
+    users.create_index("name")
+    users.drop_index("email")
+    assert db.claims() == [USERS]
+
+    users.drop_index("name")
+    db.put("users/doc/bob", b'{"name": "Bob"}')
+    users.create_index("name")
+    assert list(users.find(name="Bob")) == [b"bob"]
+
+
+@pytest.mark.parametrize("delay_ms", range(0, 40, 4))
+def test_an_index_that_is_created_beside_a_range_delete_is_claimed(cluster, db, users, delay_ms):
+    async def create():
+        await asyncio.sleep(delay_ms / 1000)
+        with suppress(InvalidRequest):  # the index was deleted while it was built
+            await cluster.async_client().documents("users/", dict).create_index("name")
+
+    async def race():
+        await asyncio.gather(create(), cluster.async_client().delete_range("users/"))
+
+    cluster.run(race())
+    assert db.get("users/indexes") is None or db.claim_of("users/indexes")
 
 
 def test_a_writer_claims_a_queue_again_that_another_client_has_removed(cluster, db):
@@ -185,6 +212,7 @@ def test_claiming_an_old_collection_mends_its_indexes_once(db, users):
     old = copy_without_claim(db, users)
     db.put("old/doc/eve", b'{"email": "eve@example.org", "tags": ["new"]}')
     db.delete("old/doc/bob")
+    db.put("old/index/foreign", b"x" * 600)
 
     old.put("joe", {})
     assert db.claim_of("old/doc/joe") == Claim(b"old/", "documents", is_checked=False)
@@ -192,7 +220,7 @@ def test_claiming_an_old_collection_mends_its_indexes_once(db, users):
     old.create_index("email", unique=True)
     assert list(old.find(email="eve@example.org")) == list(old.find(tags="new")) == [b"eve"]
     assert not any(b"bob" in key or b"secret" in key for key in db.scan("old/", keys_only=True))
-    assert db.claim_of("old/doc/joe").is_checked
+    assert db.claim_of("old/doc/joe").is_checked and db.get("old/index/foreign")
 
 
 def test_a_duplicate_in_an_old_collection_is_reported_until_it_is_gone(db, users):
@@ -228,6 +256,22 @@ def test_layers_work_during_an_outage_of_the_metadata_and_claim_afterwards(clust
     space.documents("users/", dict).put("ada", ADA)
     cluster.sleep(1)
     assert [claim.prefix for claim in space.claims()] == [b"mails/", b"users/"]
+
+
+def test_an_index_is_checked_if_its_claim_has_come_late(cluster, db):
+    db.create_keyspace("single", replicas=1, partitions=1)
+    space = db.keyspace("single")
+    others = [node for node in cluster.nodes if node != space.where("key").leader]
+    cluster.kill(*others)
+    users = space.documents("users/", dict)
+    users.create_index("name")
+    space.put("users/doc/ada", b'{"name": "Ada"}')
+
+    for node in others:
+        cluster.start(node, wait=False)
+    cluster.sleep(10)
+    users.create_index("name")
+    assert list(users.find(name="Ada")) == [b"ada"]
 
 
 def test_many_queues_claim_at_once_up_to_the_limit(cluster, db, monkeypatch):

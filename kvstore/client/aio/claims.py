@@ -63,6 +63,18 @@ async def remove_claims(view: KeyspaceView[Any], claims: Sequence[Claim]) -> Non
             view.runtime.cluster_map.claims.of(route.info.id, claim.prefix, claim.layer).on_removed()
 
 
+async def release_claim(view: KeyspaceView[Any], layer: Layer) -> bool:
+    """Remove the claim of the layer at the prefix of a view, and return whether it had one."""
+    own = await _find_own(view, layer, view.deadline(None))
+    await remove_claims(view, [] if own is None else [own])
+    return own is not None
+
+
+async def _find_own(view: KeyspaceView[Any], layer: Layer, deadline: float) -> Claim | None:
+    found = await find_claim_of(view, view.prefix + PROTECTED[layer][0], deadline)
+    return found if found is not None and (found.prefix, found.layer) == (view.prefix, layer) else None
+
+
 async def known_claim(view: KeyspaceView[Any], layer: Layer) -> KnownClaim:
     """Return what the client remembers of the layer at the prefix of a view."""
     route = view.known_route() or await view.route(view.deadline(None))
@@ -105,9 +117,8 @@ async def _claim(view: KeyspaceView[Any], wanted: Claim, known: KnownClaim) -> N
     deadline = clock() + ATTEMPT_S
     try:
         # A node answers this by itself, while the changes of the metadata take turns.
-        found = await find_claim_of(view, wanted.prefix + PROTECTED[wanted.layer][0], deadline)
-        is_own = found is not None and (found.prefix, found.layer) == (wanted.prefix, wanted.layer)
-        if found is None or not is_own or wanted.is_checked > found.is_checked:
+        found = await _find_own(view, wanted.layer, deadline)
+        if found is None or wanted.is_checked > found.is_checked:
             await add_claims(view, [wanted], deadline)
             found = wanted
     except KvError as error:

@@ -5,7 +5,7 @@ from math import inf
 from random import Random
 from typing import Any
 
-from kvstore.client.aio.claims import keep_claimed, known_claim
+from kvstore.client.aio.claims import keep_claimed, known_claim, release_claim
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.aio.view import KeyspaceView, view_of
@@ -121,6 +121,10 @@ class Foundation[V]:
         Returns None while the metadata is unavailable or a node runs 1.0. Raises InvalidRequest at the limits.
         """
         return await keep_claimed(self._view, layer, is_checked=is_checked, asks_now=asks_now)
+
+    async def release_claim(self, layer: Layer) -> bool:
+        """Allow plain writes again, and return whether there was a claim. Raises the errors of an admin call."""
+        return await release_claim(self._view, layer)
 
     async def known_claim(self, layer: Layer) -> KnownClaim:
         """Return what all objects of this client remember of the layer at this prefix."""

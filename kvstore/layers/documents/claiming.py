@@ -49,8 +49,11 @@ async def mend_indexes(space: AsyncDataSpace[bytes]) -> None:
 
     Raises DuplicateValue, or the error of another document that its indexes cannot take, after mending the others.
     """
+    catalog = await space.run_transaction(read_catalog)
+    steps = [(IndexEntry.prefix_of(index.id), delete_stale_entries) for index in catalog.values()]
+
     failed: dict[bytes, KvError] = {}
-    for prefix, work in ((IndexEntry.PREFIX, delete_stale_entries), (DocumentKey.PREFIX, _add_missing_entries)):
+    for prefix, work in (*steps, (DocumentKey.PREFIX, _add_missing_entries)):
         keys = [key async for key in space.scan(prefix, keys_only=True, consistency="linearizable")]
         failed |= await run_in_batches(space, work, keys, stops_early=False)
     for error in failed.values():

@@ -28,13 +28,16 @@ _IDS_CODEC: Final = codecs.typed_json(set[str])
 async def create_index(space: AsyncDataSpace[bytes], new: Index, rebuild: bool) -> None:
     """Add an index unless the catalog has one with its columns, and finish it. The collection is claimed first."""
     base = Foundation.of(space)
-    is_new = not await space.run_transaction(read_catalog)
-    claim = await base.claim("documents", is_checked=is_new, asks_now=True)
+    claim = await base.claim("documents", asks_now=True)
+    is_new = claim is not None and not claim.is_checked and not await space.run_transaction(read_catalog)
 
     await _build(space, new, rebuild)
 
-    if claim is not None and not claim.is_checked:  # until now, plain writes could go around its indexes
-        await mend_indexes(space)
+    # A range delete may have removed the claim before it could see the catalog.
+    claim = claim and await base.claim("documents", asks_now=True)
+    if claim is not None and not claim.is_checked:
+        if not is_new:  # until now, plain writes could go around its indexes
+            await mend_indexes(space)
         await base.claim("documents", is_checked=True, asks_now=True)
 
 
@@ -55,8 +58,16 @@ async def _build(space: AsyncDataSpace[bytes], new: Index, rebuild: bool) -> Non
 
 
 async def drop_index(space: AsyncDataSpace[bytes], field: str) -> None:
-    """Remove all indexes with this name."""
-    await _change_catalog(space, lambda catalog: _remove(catalog, lambda index: index.field == field))
+    """Remove all indexes with this name. The claim ends with the last index."""
+
+    def remove(catalog: IndexCatalog) -> bool:
+        _remove(catalog, lambda index: index.field == field)
+        return bool(catalog)
+
+    if not await _change_catalog(space, remove):
+        base = Foundation.of(space)
+        if await base.release_claim("documents") and await space.run_transaction(read_catalog):
+            await base.claim("documents", asks_now=True)  # another client has created an index meanwhile
 
 
 def _begin(new: Index, rebuild: bool, catalog: IndexCatalog) -> Index:
