@@ -102,6 +102,8 @@ def test_additions_are_removed(kv_db, kv_cluster, catalog, run):
     assert kv_db.get("a") == kv_cluster.client(near=1).get("a") == b"1"
     assert catalog.get("shared") and catalog.keyspace("catalog").info()
     catalog.put("added", b"1", if_absent=True)
+    assert not catalog.claims()
+    catalog.queue("mails").put(b"hello")
     kv_db.create_keyspace("carts", partitions=1)
     kv_db.access.add_role("reader")
     kv_db.access.add_user("ada", None, roles=["reader"])

@@ -33,7 +33,7 @@ log = logging.getLogger("kvstore.client")
 
 async def find_claims(view: KeyspaceView[Any], start: bytes, end: bytes, deadline: float) -> Claims:
     """Return the claims that protect a key from `start` to before `end`; empty: no end."""
-    if not await _may_have_claims(view, deadline):
+    if not await may_have_claims(view, deadline):
         return ()
 
     await view.runtime.direct_calls.move_to_loop()
@@ -46,10 +46,15 @@ async def find_claim_of(view: KeyspaceView[Any], key: bytes, deadline: float) ->
     return claim_of(await find_claims(view, key, key + b"\0", deadline), key)
 
 
-async def add_claims(view: KeyspaceView[Any], claims: Sequence[Claim], deadline: float) -> None:
-    """Return when all running nodes enforce these claims. Raises NotYetAvailable below their format level."""
-    for some in batched(claims, CHANGED_MAX, strict=False):
-        request = pb.ChangeClaimsRequest(keyspace=view.keyspace, added=encode_claims(some))
+async def add_claims(
+    view: KeyspaceView[Any], claims: Sequence[Claim], deadline: float, *, overwrites: bool = False
+) -> None:
+    """Return when all running nodes enforce these claims. Raises NotYetAvailable below their format level.
+
+    A present claim that `is_checked` stays so, unless the call `overwrites` it.
+    """
+    for some in map(encode_claims, batched(claims, CHANGED_MAX, strict=False)):
+        request = pb.ChangeClaimsRequest(keyspace=view.keyspace, added=some, removed=some if overwrites else ())
         await call_admin(view.runtime, request, deadline, repeatable=True)
 
 
@@ -92,7 +97,7 @@ async def keep_claimed(view: KeyspaceView[Any], layer: Layer, *, is_checked: boo
         return known.claim
 
     deadline = view.deadline(None)
-    if not await _may_have_claims(view, deadline):
+    if not await may_have_claims(view, deadline):
         return None
     await runtime.direct_calls.move_to_loop()
 
@@ -131,6 +136,6 @@ async def _claim(view: KeyspaceView[Any], wanted: Claim, known: KnownClaim) -> N
         known.asks_at = clock() + CONFIRM_S
 
 
-async def _may_have_claims(view: KeyspaceView[Any], deadline: float) -> bool:
+async def may_have_claims(view: KeyspaceView[Any], deadline: float) -> bool:
     route = await view.route(deadline)
     return not route.is_causal and CLAIMS.is_at(view.runtime.cluster_map.level)

@@ -2,7 +2,8 @@
 
 NAME/000001.data := "kvstore backup NAME 1\\n" block …
 
-A block is a page of rows (`pages.py`) or a part of a log (`replay.py`). The manifest has its place and checksum.
+A block is a page of rows (`pages.py`), a part of a log (`replay.py`), or the claims of a keyspace (`claims.py`). The
+manifest has its place and checksum.
 """
 
 from asyncio import Future, get_running_loop, wait

@@ -208,6 +208,8 @@ def check_files(target: Target, manifest: Manifest) -> Iterator[tuple[int, Backu
     for keyspace in manifest.keyspaces:
         for block in (block for copy in keyspace.partitions for block in copy.pages + copy.log):
             blocks[block.file].append(block)
+        if keyspace.claims is not None:
+            blocks[keyspace.claims.file].append(keyspace.claims)
     for file, size in enumerate(manifest.files):
         try:
             check_file(target, manifest, file)

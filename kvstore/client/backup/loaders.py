@@ -56,7 +56,8 @@ class Loader:
 
         columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], fields, {})
         bulk = Bulk(runtime, self._route, runtime.clock() + self._calls.patience_s)
-        for outcome in await bulk.write(columns, self._mode) if rows else ():
+        mode = self._mode._replace(is_of_layer=self.is_in_service)  # a hidden keyspace gets its claims afterwards
+        for outcome in await bulk.write(columns, mode) if rows else ():
             if isinstance(outcome, KvError) and not isinstance(outcome, PreconditionFailed):
                 raise outcome
         return len(rows)

@@ -16,6 +16,7 @@ from typing import Final
 from kvstore.client.arguments.options import Options
 from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.catalog import Catalog
+from kvstore.client.backup.claims import all_claims, set_claims, unchecked, whole_keyspace
 from kvstore.client.backup.intents import records_by_partition, with_actor
 from kvstore.client.backup.loaders import LOADERS, Loader, in_requests
 from kvstore.client.backup.losses import Losses
@@ -110,6 +111,10 @@ class Refill:
         if missing := [number for number in lost if partitions[number].is_missing]:
             nodes = format_names({node for number in missing for node in partitions[number].nodes})
             self._warnings.append(f"{name}: no directory had the partitions {missing}; salvage those of {nodes}, too")
+
+        if lost:  # the salvaged documents and entries may not fit those of the other partitions
+            view = whole_keyspace(self._calls, name)
+            self._warnings += await set_claims(view, unchecked(await all_claims(view)))
 
         keys_before = self._keys
         for number in range(len(partitions)):

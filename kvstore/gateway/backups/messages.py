@@ -15,6 +15,7 @@ REPLY_TYPES: Final[dict[Any, Any]] = {
     admin_pb2.BackupLogRequest: admin_pb2.BackupReply,
     admin_pb2.BackupMarksRequest: admin_pb2.BackupReplies,
     admin_pb2.BackupLogsRequest: admin_pb2.BackupReplies,
+    admin_pb2.ListClaimsRequest: admin_pb2.ListClaimsReply,
     access_pb2.BackupAccessRequest: access_pb2.BackupAccessReply,
 }
 """The only calls that a worker can make."""

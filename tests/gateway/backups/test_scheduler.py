@@ -49,12 +49,16 @@ async def test_a_failure_is_reported_until_a_backup_succeeds(cluster, tmp_path):
     assert status.nodes[0]["ready"]
 
     target.unlink()
+    await root.queue("mails").put(b"hello")
     await root.schedule_backups(target, **HOURLY)
     assert not (await status_with(cluster, lambda status: status.last_success_ms)).warning
     assert (await root.status()).healthy
     (info,) = verify_backups(target)
     assert info.keyspaces == ("default",) and (await root.backup_schedule()).last_backup == info.name
     assert await root.remove_backup_schedule() and cluster.one.node.status.backups is None
+
+    await root.restore(target, keyspaces=["default"], rename="restored")
+    assert [each.prefix for each in await root.keyspace("restored").claims()] == [b"mails/"]
 
 
 @pytest.mark.parametrize(
