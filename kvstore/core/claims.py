@@ -91,6 +91,16 @@ def is_within(claim: Claim, start: bytes, end: bytes) -> bool:
     return all(start <= low and (not end or high <= end) for low, high in _ranges(claim))
 
 
+def mark_of(prefix: bytes) -> int:
+    """Return the mark of the writes of a layer at this prefix. That of the empty prefix passes all claims."""
+    return len(prefix) + 1
+
+
+def admits(claim: Claim, mark: int) -> bool:
+    """Return whether a write may change a protected key. A layer that lies among these keys must not."""
+    return 0 < mark <= mark_of(claim.prefix)
+
+
 def is_stray(claim: Claim, key: bytes) -> bool:
     """Return whether a protected key of a queue is no job. It precedes the claim, and the queue never deletes it."""
     return claim.layer == "queue" and _JOB.match(key, len(claim.prefix)) is None

@@ -67,6 +67,7 @@ PLAIN_WRITES = {
     "documents": lambda db: db.delete_range("users/doc/"),
     "entries": lambda db: db.delete_range(start="users/e", atomic=True),
     "nested": lambda db: db.documents("users/doc/old/", dict).create_index("email"),
+    "nested without an index": lambda db: db.documents("users/doc/", dict).put("twin", ADA),
 }
 
 
@@ -174,6 +175,16 @@ def test_an_index_that_is_created_beside_a_range_delete_is_claimed(cluster, db, 
 
     cluster.run(race())
     assert db.get("users/indexes") is None or db.claim_of("users/indexes")
+
+
+def test_a_worker_claims_the_queue_of_a_job_that_it_takes(cluster, db):
+    db.queue("mails").put(b"ada")
+    db.space("old/").put_many(dict(db.space("mails/").scan()))
+    assert db.queue("misspelled").take(timeout=0) is None
+
+    db.queue("old").take().finish()
+    cluster.sleep(1)
+    assert [claim.prefix for claim in db.claims()] == [b"mails/", b"old/"]
 
 
 def test_a_writer_claims_a_queue_again_that_another_client_has_removed(cluster, db):

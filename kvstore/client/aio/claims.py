@@ -86,10 +86,13 @@ async def known_claim(view: KeyspaceView[Any], layer: Layer) -> KnownClaim:
     return view.runtime.cluster_map.claims.of(route.info.id, view.prefix, layer)
 
 
-async def keep_claimed(view: KeyspaceView[Any], layer: Layer, *, is_checked: bool, asks_now: bool) -> Claim | None:
+async def keep_claimed(
+    view: KeyspaceView[Any], layer: Layer, *, is_checked: bool = False, asks_now: bool = False, waits: bool = True
+) -> Claim | None:
     """Claim the prefix of a view, and return the claim; None if it is postponed. Raises InvalidRequest at a limit.
 
     It usually sends nothing. Unless it `asks_now`, only the first calls wait, and later requests run in the background.
+    A caller that never `waits` gets no error either.
     """
     runtime = view.runtime
     known = await known_claim(view, layer)
@@ -102,7 +105,7 @@ async def keep_claimed(view: KeyspaceView[Any], layer: Layer, *, is_checked: boo
     await runtime.direct_calls.move_to_loop()
 
     now = runtime.clock()
-    if asks_now or now >= known.asks_at:
+    if asks_now or now >= known.asks_at or (waits and known.refusal is not None):
         if asks_now or known.attempt is None or known.refusal is not None:
             known.waits_until = now + WAIT_S
         known.claim = None if asks_now else known.claim
@@ -110,6 +113,8 @@ async def keep_claimed(view: KeyspaceView[Any], layer: Layer, *, is_checked: boo
         known.asks_at = inf
         known.attempt = runtime.tasks.start(_claim(view, Claim(view.prefix, layer, is_checked), known))
 
+    if not waits:
+        return known.claim
     if known.attempt is not None and now < known.waits_until:  # half of the call's time is left for its write
         await asyncio.wait([known.attempt], timeout=min(known.waits_until - now, (deadline - now) / 2))
     if known.refusal is not None:
@@ -130,7 +135,7 @@ async def _claim(view: KeyspaceView[Any], wanted: Claim, known: KnownClaim) -> N
         log.debug("the claim of %r is postponed: %s", wanted.prefix, error)
         is_refused = isinstance(error, InvalidRequest) and not isinstance(error, UnknownKeyspace | NotYetAvailable)
         known.refusal = error if is_refused else None
-        known.asks_at = clock() + (0 if is_refused else ATTEMPT_S)
+        known.asks_at = clock() + ATTEMPT_S
     else:
         known.claim = found
         known.asks_at = clock() + CONFIRM_S

@@ -169,8 +169,8 @@ class Options:
     """In a session: how many replicas are enough for a read if `read` of them do not answer; 0: no fewer."""
     precedes_write: bool = False
     """Leaderless mode: whether the call has yet to write, so that a failed read must not say that it may have."""
-    is_of_layer: bool = False
-    """Leader mode: whether writes may change claimed keys (`core/claims.py`)."""
+    layer_mark: int = 0
+    """Leader mode: the mark with which writes may change claimed keys (`core/claims.py`); 0: none."""
 
     def changed(
         self,
@@ -266,7 +266,7 @@ class Options:
             raise InvalidRequest("this space shows a snapshot (as_of) and is read-only: write without as_of")
         if not keyspace.is_leaderless:
             self._reject_options(keyspace, LEADER_WRITES, write=self.write, sloppy=self.sloppy)
-            return WriteMode(WRITE_ACKS[self._acks(keyspace)], session=self.session, is_of_layer=self.is_of_layer)
+            return WriteMode(WRITE_ACKS[self._acks(keyspace)], session=self.session, layer_mark=self.layer_mark)
         self._reject_options(keyspace, QUORUM_WRITES, acks=self.acks)
         sloppy = False if self.session is not None else self.sloppy
         if self.write == Quorum.ALL:  # the node counts them: its ring may be newer or older than the client's

@@ -17,6 +17,7 @@ from kvstore.client.rpc.bulk import Bulk, WriteColumns
 from kvstore.client.values.records import WRITE_ACKS
 from kvstore.clocks import encoding
 from kvstore.clocks.causality import Versions
+from kvstore.core.claims import mark_of
 from kvstore.core.errors import BackupError, KvError, PreconditionFailed, Unavailable
 from kvstore.core.ids import PartitionId
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
@@ -56,7 +57,8 @@ class Loader:
 
         columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], fields, {})
         bulk = Bulk(runtime, self._route, runtime.clock() + self._calls.patience_s)
-        mode = self._mode._replace(is_of_layer=self.is_in_service)  # a hidden keyspace gets its claims afterwards
+        # A hidden keyspace gets its claims afterwards.
+        mode = self._mode._replace(layer_mark=mark_of(b"")) if self.is_in_service else self._mode
         for outcome in await bulk.write(columns, mode) if rows else ():
             if isinstance(outcome, KvError) and not isinstance(outcome, PreconditionFailed):
                 raise outcome

@@ -1,6 +1,6 @@
 """Foundation: what a layer gets of the client."""
 
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from math import inf
 from random import Random
 from typing import Any
@@ -23,7 +23,7 @@ from kvstore.client.values.codecs import Codec
 from kvstore.client.values.records import KeyspaceInfo
 from kvstore.clocks.versions import Version
 from kvstore.core.claims import Claim, Layer
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import ClientId
 from kvstore.core.staged_names import final_name
 lazy from kvstore.client.foundation.lock_table import LockTable
@@ -85,7 +85,7 @@ class Foundation[V]:
         if not isinstance(tx, AsyncTransactionSpace):
             raise InvalidRequest(f"tx must be a transaction, got {tx!r}")
         keys = tx.keyspace(self.keyspace).space(self.prefix)
-        return as_layer(keys) if self._view.options.is_of_layer else keys
+        return as_layer(keys) if self._view.options.layer_mark else keys
 
     def check_plain_call(self, corrected: str = "") -> None:
         """Raise InvalidRequest inside a transaction. `corrected` is the call with `tx`, if there is one."""
@@ -121,6 +121,11 @@ class Foundation[V]:
         Returns None while the metadata is unavailable or a node runs 1.0. Raises InvalidRequest at the limits.
         """
         return await keep_claimed(self._view, layer, is_checked=is_checked, asks_now=asks_now)
+
+    async def claim_later(self, layer: Layer) -> None:
+        """Claim in the background, for a call that must neither wait nor fail because of that."""
+        with suppress(KvError):
+            await keep_claimed(self._view, layer, waits=False)
 
     async def release_claim(self, layer: Layer) -> bool:
         """Allow plain writes again, and return whether there was a claim. Raises the errors of an admin call."""

@@ -30,4 +30,4 @@ class WriteMode(NamedTuple):
     session: SessionTracker | None = None
     has_log_dates: bool = False
     """Whether the dates of expiry are in the time of the logs, even if that is ahead of the client's clock."""
-    is_of_layer: bool = False
+    layer_mark: int = 0

@@ -161,6 +161,7 @@ class JobStore:
             await self.notes.write(entry.attempts, error, partial(self._set_aside, entry))
             return None
 
+        await self.base.claim_later("queue")  # its producers may all run 1.0
         async with self.transaction() as tx:
             data = await _pop(tx, entry)
             if data is None:

@@ -6,7 +6,7 @@ accidents. It does not replace rights, because any client can mark a command.
 
 from collections.abc import Iterable
 
-from kvstore.core.claims import Claims, claim_of, is_stray, refusal_of_write
+from kvstore.core.claims import Claims, admits, claim_of, is_stray, refusal_of_write
 from kvstore.data_model.commands import Command, CommandBatch, Kind, PutBatch
 from kvstore.partitioning.keyspace_table import KeyspaceTable, Place
 from kvstore.transactions.messages import AnyBatch, CommitBatch, CommitRequest, PrepareRequest, decode_any
@@ -40,8 +40,10 @@ def check_claims(batch: AnyBatch, place: Place, keyspaces: KeyspaceTable) -> Non
 
 def _check_commands(claims: Claims, commands: list[Command]) -> None:
     for command in commands:
-        claim = None if command.is_of_layer else claim_of(claims, command.key)
-        if claim is not None and not (command.kind == Kind.DELETE and is_stray(claim, command.key)):
+        claim = claim_of(claims, command.key)
+        if claim is None or admits(claim, command.layer_mark):
+            continue
+        if not (command.kind == Kind.DELETE and is_stray(claim, command.key)):
             raise refusal_of_write(claim, command.key)
 
 
