@@ -488,7 +488,7 @@ class Otherwise(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., record: _Optional[_Union[Record, _Mapping]] = ...) -> None: ...
 
 class ScanRequest(_message.Message):
-    __slots__ = ("keyspace", "start", "end", "limit", "keys_only", "level", "read_quorum", "as_of_version", "as_of_ms", "prefix", "after")
+    __slots__ = ("keyspace", "start", "end", "limit", "keys_only", "level", "read_quorum", "as_of_version", "as_of_ms", "prefix", "after", "siblings_only")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
@@ -500,6 +500,7 @@ class ScanRequest(_message.Message):
     AS_OF_MS_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_ONLY_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     start: bytes
     end: bytes
@@ -511,7 +512,8 @@ class ScanRequest(_message.Message):
     as_of_ms: int
     prefix: bytes
     after: bytes
-    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., read_quorum: _Optional[int] = ..., as_of_version: _Optional[str] = ..., as_of_ms: _Optional[int] = ..., prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ...) -> None: ...
+    siblings_only: bool
+    def __init__(self, keyspace: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., read_quorum: _Optional[int] = ..., as_of_version: _Optional[str] = ..., as_of_ms: _Optional[int] = ..., prefix: _Optional[bytes] = ..., after: _Optional[bytes] = ..., siblings_only: _Optional[bool] = ...) -> None: ...
 
 class ScanReply(_message.Message):
     __slots__ = ("records",)

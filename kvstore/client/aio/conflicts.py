@@ -21,6 +21,8 @@ class AsyncConflicts[V](ViewHolder[V]):
     """The conflict ledger of a space: values that were dropped or refused because of a concurrent write.
 
     Each node keeps the values that it dropped for a day, or as configured in its section `[conflicts]`.
+
+    Siblings are not dropped, so they are not here: `scan_records(siblings_only=True)` lists the keys that have them.
     """
 
     async def show(self, lost: OperationReference | LostValue[V], *, timeout: Duration | None = None) -> LostValue[V]:
@@ -80,7 +82,8 @@ class AsyncConflicts[V](ViewHolder[V]):
             for lost in await db.conflicts.list("user:"):
                 print(lost.id, lost.key, lost.value, "lost to", lost.winner)
 
-        The result also names nodes that did not respond.
+        The result also names nodes that did not respond. For the keys that are in conflict now, use
+        `scan_records(siblings_only=True)`.
         """
         check_limit(limit, may_be_zero=True)
         deadline = self._view.deadline(timeout)

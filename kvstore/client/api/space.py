@@ -362,6 +362,6 @@ class AsyncSpace(AsyncDataSpace[V]):
     @property
     def conflicts(self) -> AsyncConflicts[V]:
         """Values of these keys that were dropped in conflicts, with methods to `list`, `show`, `restore` and `count`
-        them.
+        them. For the keys that are in conflict now, use `scan_records(siblings_only=True)`.
         """
         return AsyncConflicts(self._view)

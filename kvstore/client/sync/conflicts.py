@@ -12,6 +12,8 @@ class Conflicts[V](Handle):
     """The conflict ledger of a space: values that were dropped or refused because of a concurrent write.
 
     Each node keeps the values that it dropped for a day, or as configured in its section `[conflicts]`.
+
+    Siblings are not dropped, so they are not here: `scan_records(siblings_only=True)` lists the keys that have them.
     """
 
     _inner: AsyncConflicts[V]
@@ -49,6 +51,7 @@ class Conflicts[V](Handle):
             for lost in db.conflicts.list("user:"):
                 print(lost.id, lost.key, lost.value, "lost to", lost.winner)
 
-        The result also names nodes that did not respond.
+        The result also names nodes that did not respond. For the keys that are in conflict now, use
+        `scan_records(siblings_only=True)`.
         """
         return self._thread.run(self._inner.list(prefix, limit=limit, timeout=timeout))

@@ -228,6 +228,17 @@ def conflict_error(record: Record[Any]) -> ConflictError:
     )
 
 
+def scan_conflict_error(record: Record[Any]) -> ConflictError:
+    """Return the error of a scan that has come to a key with siblings."""
+    return ConflictError(
+        f"the scan has stopped at {record.key!r}, which has {len(record.concurrent)} siblings (concurrent values): "
+        "scan_records() goes past such keys and returns all their values, scan_records(siblings_only=True) lists only "
+        "them, and resolve(record, value) replaces the values. Or set a resolver, which combines them for the scan",
+        key=record.key,
+        record=record,
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class Written:
     """The full result of a write: its version, its durability and its operation id."""

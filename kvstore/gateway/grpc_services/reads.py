@@ -107,7 +107,7 @@ async def scan(call: Call, request: pb.ScanRequest) -> AsyncGenerator[pb.ScanRep
     end = range_after(request.prefix) if request.prefix else request.end
     keys = Range(start, end, limit_of(request) or 0, request.keys_only)
 
-    async with aclosing(_space_of(call, request).scan_pages(keys)) as pages:
+    async with aclosing(_space_of(call, request).scan_pages(keys, siblings_only=request.siblings_only)) as pages:
         while records := await _gather(pages, request.keys_only):
             for part in split_messages(records):
                 call.caller.require_range(Right.READ, keyspace, keys.start, keys.end)  # it may have been revoked

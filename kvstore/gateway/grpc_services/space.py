@@ -48,9 +48,10 @@ class CallSpace(AsyncSpace[bytes]):
         super().__init__(KeyspaceView(runtime, keyspace or DEFAULT_KEYSPACE, b"", codecs.raw, options))
         self._modes = options
 
-    async def scan_pages(self, keys: Range) -> AsyncGenerator[list[Record[bytes]]]:
+    async def scan_pages(self, keys: Range, *, siblings_only: bool) -> AsyncGenerator[list[Record[bytes]]]:
         """Like `scan_records`, but the records may lack their values."""
-        scan = self._view.open_scan(keys, self._view.options)
+        begin = self._view.search_siblings if siblings_only else self._view.open_scan
+        scan = begin(keys, self._view.options)
         try:
             while rows := await scan.chunk():
                 yield [self._view.record(scan.route, *row) for row in rows]

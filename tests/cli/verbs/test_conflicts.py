@@ -28,7 +28,8 @@ def test_the_table_shows_lost_and_winning_values(line: Line) -> None:
     assert head.split() == ["id", "key", "lost", "lost", "to", "reason", "dropped"]
     assert first.split()[:5] == ["7f3a-2", "cart:1", "-", "new", "lww"]
     assert second.split()[:5] == ["7f3a-1", "user:1", "old", "new", "lww"]
-    assert line[0]("conflicts", "list", "nobody:", is_terminal=True).text == "(no conflicts)\n"
+    nothing = line[0]("conflicts", "list", "nobody:", is_terminal=True).text
+    assert nothing == "(no lost values; scan --siblings lists the keys that are in conflict now)\n"
     run = line[0]("conflicts", "list", "--limit", "1", "-o", "jsonl")
     assert run.err == "there are more than 1; --limit all shows all\n"
     assert json.loads(run.text) == {
@@ -79,3 +80,16 @@ def test_in_the_shell(line: Line) -> None:
     shell = ShellDriver(line[0], is_terminal=True)
     assert "7f3a-1" in shell.run_line("conflicts list user:")
     assert shell.run_line("CONFLICTS COUNT").startswith("2 lost values\n")
+
+
+def test_scan_lists_the_keys_that_are_in_conflict(line: Line) -> None:
+    kvstore, db, _ = line
+    assert kvstore("scan", "--siblings", is_terminal=True).text == "(no keys with siblings)\n"
+    for number, key in enumerate("abbcddd"):
+        db.put(key, b"%d" % number)
+
+    run = kvstore("scan", "--siblings", "-o", "csv")
+    assert (run.text.split(), run.err, run.code) == (["key,siblings,escaped", "b,2,", "d,3,"], "", 0)
+    run = kvstore("scan", "--siblings", "--keys", "--limit", "1", "-o", "csv")
+    assert run.text.split() == ["key,escaped", "b,"] and "--after b" in run.err
+    assert "scan --siblings" in kvstore("conflicts", "--help").text

@@ -102,6 +102,8 @@ async def test_many_keys_and_scans(kv: Any) -> None:
     requested = pb.ScanRequest(keyspace="carts", keys_only=True, limit=3, start=b"k2")
     keys = [row async for reply in kv.Scan(requested) for row in reply.records]
     assert [row.key for row in keys] == [b"k2", b"k4", b"k5"] and not any(row.value or row.siblings for row in keys)
+    requested = pb.ScanRequest(keyspace="carts", siblings_only=True, limit=1)
+    assert [row async for reply in kv.Scan(requested) for row in reply.records] == [found.records[1]]
 
 
 async def test_conditions_of_another_mode_are_refused(kv: Any) -> None:

@@ -301,6 +301,19 @@ async def test_pages_end_at_the_limit_and_at_their_size(api, monkeypatch):
     assert await pages_of(api, "default/keys?prefix=p:&siblings_only=true") == [[], []]
 
 
+@WITHOUT_LEADER
+async def test_a_search_for_siblings_continues_where_its_page_ends(api, mode, monkeypatch):
+    for key in "abbccdeff":
+        await api.put(f"{mode}/keys/search:{key}", b"v" * 100)
+    search = f"{mode}/keys?prefix=search:&siblings_only=true"
+    b, c, f = "search:b", "search:c", "search:f"
+    assert await pages_of(api, f"{search}&limit=2&keys_only=true") == [[b, c], [f]]
+    monkeypatch.setattr(ranges, "SEARCHED_KEYS_MAX", 2)
+    assert await pages_of(api, search) == [[b], [c], [f]]
+    monkeypatch.setattr(ranges, "PAGE_BYTES", 1)
+    assert await pages_of(api, search) == [[], [b], [c], [], [], [f]]
+
+
 async def test_a_batch_reports_each_write(api):
     await api.db.put_many({"b:taken": b"old", "b:gone": b"old"})
     writes = [put("b:new", "v", ttl=60), put("b:taken", "v", if_absent=True), {"op": "delete", "key": "b:gone"}]

@@ -11,6 +11,9 @@ CONTEXTS = Feature(
     "Replacing siblings (`context`)",
     (Refusal(WITH_LEADER, "use if_version", remedy=remedies.use_if_version), NEEDS_PLAIN_VALUES),
 )
+SIBLINGS = Feature(
+    "[Listing the keys in conflict](../concepts/conflicts.md#find-the-keys-in-conflict) (`siblings_only`)"
+)
 LEDGER = Feature("Values that conflicts dropped")
 TOMBSTONES = Feature("Explaining a tombstone", (Refusal(WITH_LEADER, "history", remedy=remedies.read_the_history),))
 PLACES = Feature("Inspecting replicas")
@@ -28,6 +31,22 @@ def a_resolution_replaces_concurrent_values(cell):
     cell.here.resolve(cell.here.read("cart"), 0)
     cell.settle()
     assert values_of(cell.there.read("cart")) == [0]
+
+
+@SIBLINGS.scenario()
+def only_keys_that_keep_concurrent_values_are_listed(cell):
+    cell.add_bulk({"a": 1, "z": 2})
+    cell.race(lambda space, number: cell.add(space, "cart", number))
+    cell.cluster.sleep(1)
+    expected = [(b"cart", [0, 1])] if cell.kind.policy in {"siblings", "transactions"} else []
+
+    async def search(space):
+        return [record async for record in space.scan_records(siblings_only=True)]
+
+    (awaited,) = cell.together(search(cell.async_space(cell.home)))
+    for records in (awaited, cell.here.scan_records(siblings_only=True), cell.there.scan_records(siblings_only=True)):
+        assert [(record.key, sorted(values_of(record))) for record in records] == expected
+    assert [record.key for record in cell.here.scan_records()] == [b"a", b"cart", b"z"]
 
 
 @LEDGER.scenario("conflicts")
