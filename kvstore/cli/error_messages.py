@@ -65,6 +65,7 @@ REMEDIES = {
     "copy changes one",
     "WrongType": "get KEY shows the value. The verbs increment, hash and members are for the types of Redis; "
     "counter, map and set for CRDTs",
+    "KeyClaimed": "kvstore documents put and del change a document; del --prefix removes a whole collection or queue",
     "NotANumber": "get KEY shows the value; it and the amount must be decimal text, such as 41 or -0.5",
     "NumberOutOfRange": "add a smaller amount, or continue the count in a new key",
     "NotYetAvailable": "upgrade the node or client that lacks the feature; kvstore cluster level shows what the "
