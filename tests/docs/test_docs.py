@@ -85,9 +85,7 @@ def empty(shell: ExampleRunner) -> Iterator[ExampleRunner]:
         for keyspace in db.list_keyspaces():
             if keyspace.name != "default":
                 db.drop_keyspace(keyspace.name)
-        with db.batch() as batch:
-            for key in db.scan(keys_only=True):
-                batch.delete(key)
+        db.delete_range(everything=True)
         while not db.status().healthy:  # a cut heals within seconds
             time.sleep(0.1)
 
