@@ -1,7 +1,7 @@
 """For `import`: finds the rows of a file that belong to a collection or a queue, and writes them through that layer.
 
-An export has the catalog of a collection behind its documents. So the rows that may belong to a layer wait in a
-temporary file until the input has ended. All others pass at once.
+An export has the catalog of a collection behind its documents, and the jobs of a queue behind its dead letters. So the
+rows that may belong to a layer wait in a temporary file until the input has ended. All others pass at once.
 """
 
 import pickle
@@ -21,28 +21,32 @@ from kvstore.client.basics.failed_keys import error_of_some
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.transaction import TransactionSpace
 from kvstore.client.values import codecs
+from kvstore.core.claims import Claims, claim_of
 from kvstore.core.errors import DuplicateValue, InvalidRequest, KvError, TransactionTooLarge
 from kvstore.layers.documents import stored_rows
 from kvstore.layers.documents.entries import IndexCatalog
 from kvstore.layers.documents.layout import CATALOG, DocumentKey
 from kvstore.layers.documents.stored_rows import StoredDocument, catalog_in, possible_prefixes
-from kvstore.layers.queues.layout import DUE, JobEntry
+from kvstore.layers.queues.dead_notes import parse_note
+from kvstore.layers.queues.layout import DUE, KEY_END, NOTES
 
 if TYPE_CHECKING:
     from kvstore.cli.verbs.import_keys import ImportSummary, ImportWriter
 
-_MAY_BE_OF_LAYER: Final = re.compile(rb"doc/|index/|due/|indexes\Z|dropped\Z")
+_MAY_BE_OF_LAYER: Final = re.compile(rb"doc/|index/|indexes\Z|dropped\Z|/due/|/dead/|/dead-notes/")
 HELD_BYTES_IN_MEMORY: Final = 1 << 20
 OWN_ENTRIES: Final = "a collection writes its own catalog and index entries, so those of the file are not copied"
 
 
 class Part(NamedTuple):
-    """Pairs that are written in the same way: as plain keys, as documents, or as jobs."""
+    """Pairs that are written in the same way: as plain keys, as documents, or as keys of a queue."""
 
     pairs: list[Pair]
     collection: bytes | None = None
     queue: bytes | None = None
     """The prefix of the collection or the queue. With one, the pairs are of the same keyspace."""
+    checks_kinds: bool = True
+    """Not if the file has the catalog. The documents then come from a collection, whose type may allow other values."""
 
 
 class LayerRows:
@@ -52,19 +56,20 @@ class LayerRows:
         self._writer = writer
         self._summary = summary
         self._creates_indexes = creates_indexes
+        self._claims: dict[str, Claims] = {}
         self.line = 0
         """The first line of the rows that are being examined."""
 
     def parts(self, batches: Iterable[list[Pair]]) -> Iterator[Part]:
         """Raises KvError, or CommandRefused if a collection cannot get an index."""
-        with SpooledTemporaryFile(HELD_BYTES_IN_MEMORY) as held, closing(DistinctKeys()) as catalogs:
+        with SpooledTemporaryFile(HELD_BYTES_IN_MEMORY) as held, closing(DistinctKeys()) as layers:
             held_batches = 0
             for batch in batches:
                 plain, others = self._divided(batch)
                 if plain:
                     yield Part(plain)
                 if others:
-                    self._take_catalogs(others, catalogs)
+                    self._find_layers(others, layers)
                     pickle.dump(others, held)
                     held_batches += 1
 
@@ -73,7 +78,7 @@ class LayerRows:
                 batch = pickle.load(held)
                 self.line = batch[0].line
                 for keyspace in dict.fromkeys(pair.keyspace for pair in batch):
-                    yield from self._parts_of([pair for pair in batch if pair.keyspace == keyspace], catalogs)
+                    yield from self._parts_of([pair for pair in batch if pair.keyspace == keyspace], layers)
 
     def _divided(self, batch: list[Pair]) -> tuple[list[Pair], list[Pair]]:
         """Return the pairs that are certainly plain keys, and those of the others that pass the writer's check."""
@@ -85,10 +90,12 @@ class LayerRows:
             (others if is_held else plain).append(pair)
         return plain, self._writer.check(others)
 
-    def _take_catalogs(self, pairs: list[Pair], catalogs: DistinctKeys) -> None:
+    def _find_layers(self, pairs: list[Pair], layers: DistinctKeys) -> None:
+        """Add the prefix of each collection of the file with CATALOG to `layers`, and that of each queue with DUE."""
+        layers.add({(pair.keyspace, queue + DUE.encode()) for pair in pairs if (queue := _queue_shown_by(pair))})
         for pair in pairs:
             if pair.key.endswith(CATALOG) and (catalog := catalog_in(pair.value)):
-                catalogs.add([(pair.keyspace, pair.key)])
+                layers.add([(pair.keyspace, pair.key)])
                 if self._creates_indexes:
                     self._create_indexes(pair, catalog)
 
@@ -106,23 +113,30 @@ class LayerRows:
         for remark in remarks:
             self._summary.context.note(f"collection {name}: {remark}")
 
-    def _parts_of(self, pairs: list[Pair], catalogs: DistinctKeys) -> Iterator[Part]:
+    def _parts_of(self, pairs: list[Pair], layers: DistinctKeys) -> Iterator[Part]:
         """Divide pairs of one keyspace."""
         keyspace = pairs[0].keyspace
         view = self._writer.view(keyspace)
+        if keyspace not in self._claims:  # all indexes of the file are created by now
+            self._claims[keyspace] = tuple(view.claims())
+        claims = self._claims[keyspace]
+
         prefixes = {prefix for pair in pairs for prefix in possible_prefixes(pair.key)}
-        collections = {prefix for prefix in prefixes if catalogs.has(keyspace, prefix + CATALOG)}
-        collections |= view._thread.run(stored_rows.collections_among(view._inner, prefixes - collections))  # noqa: SLF001
+        in_file = {prefix for prefix in prefixes if layers.has(keyspace, prefix + CATALOG)}
+        in_target = view._thread.run(stored_rows.collections_among(view._inner, claims, prefixes - in_file))  # noqa: SLF001
+        collections = in_file | in_target
 
         groups: dict[tuple[bytes | None, bytes | None], list[Pair]] = {}
         for pair in pairs:
             collection = next((prefix for prefix in possible_prefixes(pair.key) if prefix in collections), None)
             if collection is None:
-                queue = _queue_of(view, pair.key)
+                queue = _queue_of(pair, claims, layers)
                 groups.setdefault((None, queue), []).append(pair if queue is None else replace(pair, expires=NEVER))
             elif self._is_document(collection, pair):
                 groups.setdefault((collection, None), []).append(pair)
-        return (Part(group, *layer) for layer, group in groups.items())
+
+        for (collection, queue), group in groups.items():
+            yield Part(group, collection, queue, checks_kinds=collection not in in_file)
 
     def _is_document(self, collection: bytes, pair: Pair) -> bool:
         """Return whether a row of a collection is to be written, and report why not."""
@@ -143,30 +157,45 @@ class LayerRows:
         return True
 
 
-def _queue_of(view: Space[bytes], key: bytes) -> bytes | None:
-    """Return the prefix of the claimed queue whose job a key is. The nodes refuse any other key among its jobs."""
-    claim = view.claim_of(key) if DUE.encode() in key else None
-    if claim is None or claim.layer != "queue" or JobEntry.parse(key.removeprefix(claim.prefix)) is None:
+def _queue_shown_by(pair: Pair) -> bytes | None:
+    """Return the prefix of the queue that has written a job or a note. Any program may write `a/dead/1`."""
+    if (end := KEY_END.search(pair.key)) is None:
         return None
-    return claim.prefix
+    is_note = end[0].startswith(NOTES.encode()) and parse_note(pair.value) != (None, None)
+    return pair.key[: end.start()] if is_note or end[0].startswith(DUE.encode()) else None
 
 
-def put_documents(view: Space[bytes], collection: bytes, pairs: list[Pair], absent: Collection[bytes]) -> None:
+def _queue_of(pair: Pair, claims: Claims, layers: DistinctKeys) -> bytes | None:
+    """Return the prefix of the queue, in the target or in the file, whose job, dead letter or note a pair is."""
+    if (end := KEY_END.search(pair.key)) is None:
+        return None
+
+    queue = pair.key[: end.start()]
+    jobs = queue + DUE.encode()
+    if (claim := claim_of(claims, jobs)) is not None:  # the nodes refuse a plain write among the keys of another layer
+        return queue if (claim.prefix, claim.layer) == (queue, "queue") else None
+    return queue if layers.has(pair.keyspace, jobs) else None
+
+
+def put_documents(
+    view: Space[bytes], collection: bytes, pairs: list[Pair], absent: Collection[bytes], *, checks_kinds: bool
+) -> None:
     """Write documents independently of each other, like `put_pairs`. The error's `failed` has their stored keys."""
     space = view.space(collection, codec=codecs.raw)
     start = collection + DocumentKey.PREFIX
+    documents = _documents_of(collection, pairs)
     new_keys = {pair.key.removeprefix(start) for pair in pairs if pair.key in absent}
 
-    work = stored_rows.put_in_batches(space._inner, _documents_of(collection, pairs), new_keys)  # noqa: SLF001
+    work = stored_rows.put_in_batches(space._inner, documents, new_keys, checks_kinds=checks_kinds)  # noqa: SLF001
     if failed := space._thread.run(work):  # noqa: SLF001
         errors = {start + key: error for key, error in failed.items()}
         raise error_of_some(errors, len(pairs), has_written=len(failed) < len(pairs))
 
 
-def put_documents_in(tx: TransactionSpace[bytes], collection: bytes, pairs: list[Pair]) -> None:
+def put_documents_in(tx: TransactionSpace[bytes], collection: bytes, pairs: list[Pair], *, checks_kinds: bool) -> None:
     space = tx.space(collection, codec=codecs.raw)
-    work = stored_rows.put_stored(space._inner, _documents_of(collection, pairs), checks_kinds=False)  # noqa: SLF001
-    space._thread.run(work)  # noqa: SLF001
+    documents = _documents_of(collection, pairs)
+    space._thread.run(stored_rows.put_stored(space._inner, documents, checks_kinds=checks_kinds))  # noqa: SLF001
 
 
 def _documents_of(collection: bytes, pairs: list[Pair]) -> dict[bytes, StoredDocument]:
@@ -180,7 +209,7 @@ def _documents_of(collection: bytes, pairs: list[Pair]) -> dict[bytes, StoredDoc
 
 
 def put_jobs(view: Space[bytes], queue: bytes, pairs: list[Pair], tx: TransactionSpace[bytes] | None = None) -> None:
-    """Write jobs under their own keys. The error's `failed` has their stored keys."""
+    """Write jobs, dead letters and notes under their own keys. The error's `failed` has their stored keys."""
     store = view.queue(queue.removesuffix(b"/"))._inner._store  # noqa: SLF001
     jobs = {pair.key.removeprefix(queue): pair.value for pair in pairs}
     try:

@@ -101,7 +101,9 @@ async def _collection_of(space: AsyncSpace[bytes], key: bytes) -> bytes | None:
     prefixes = [prefix for prefix in possible_prefixes(key) if key.startswith(prefix + DocumentKey.PREFIX)]
     if not prefixes or (await space.info()).is_leaderless:
         return None
-    return min(await collections_among(space, prefixes), key=len, default=None)
+
+    claim = await space.claim_of(key)
+    return min(await collections_among(space, () if claim is None else (claim,), prefixes), key=len, default=None)
 
 
 async def _save_document(tx: AsyncTransaction[bytes], prefix: bytes, change: Change) -> Saved:

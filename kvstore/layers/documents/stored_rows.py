@@ -1,15 +1,16 @@
 """Lets the tools that know only stored keys, `import` and the console, write a collection through its layer."""
 
 from asyncio import gather
-from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from datetime import datetime
-from itertools import compress
+from itertools import batched, compress
 from typing import Final, NamedTuple
 
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.arguments.times import Ttl
 from kvstore.client.foundation.foundation import Foundation
+from kvstore.core.claims import Claims, claim_of
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, PermissionDenied
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.documents import AsyncDocuments
@@ -29,6 +30,7 @@ from kvstore.layers.documents.layout import (
 from kvstore.layers.documents.search import Tx
 
 NEVER: Final = "never"
+CATALOGS_AT_ONCE: Final = 500
 
 
 class StoredDocument(NamedTuple):
@@ -58,17 +60,20 @@ def catalog_in(value: bytes) -> IndexCatalog | None:
     return None
 
 
-async def collections_among(space: AsyncDataSpace[bytes], prefixes: Collection[bytes]) -> set[bytes]:
+async def collections_among(space: AsyncDataSpace[bytes], claims: Claims, prefixes: Iterable[bytes]) -> set[bytes]:
     """Return the prefixes that are claimed for documents, or have indexes of 1.0. The keyspace has a leader."""
-    answers = await gather(*(_is_collection(space, prefix) for prefix in prefixes))  # the reads share their requests
-    return set(compress(prefixes, answers))
+    found: set[bytes] = set()
+    for some in batched(prefixes, CATALOGS_AT_ONCE, strict=False):
+        answers = await gather(*(_is_collection(space, claims, prefix) for prefix in some))  # they share their requests
+        found.update(compress(some, answers))
+    return found
 
 
-async def _is_collection(space: AsyncDataSpace[bytes], prefix: bytes) -> bool:
+async def _is_collection(space: AsyncDataSpace[bytes], claims: Claims, prefix: bytes) -> bool:
+    if (claim := claim_of(claims, prefix + CATALOG)) is not None:
+        return (claim.prefix, claim.layer) == (prefix, "documents")
+
     with suppress(PermissionDenied, KeyTooLarge):  # whoever cannot read a catalog cannot use its collection either
-        if (claim := await space.claim_of(prefix + CATALOG)) is not None:
-            return (claim.prefix, claim.layer) == (prefix, "documents")
-
         row = await space.read_stored(prefix + CATALOG)
         return row is not None and bool(catalog_in(row.value))
     return False
@@ -106,7 +111,7 @@ def check_document(prefix: bytes, key: bytes, data: bytes) -> None:
 
 
 async def put_in_batches(
-    space: AsyncDataSpace[bytes], documents: Mapping[bytes, StoredDocument], new_keys: Set[bytes]
+    space: AsyncDataSpace[bytes], documents: Mapping[bytes, StoredDocument], new_keys: Set[bytes], *, checks_kinds: bool
 ) -> dict[bytes, KvError]:
     """Copy any number of documents, and return the error of each that has failed. `new_keys` must not exist."""
 
@@ -114,7 +119,7 @@ async def put_in_batches(
         await read_catalog(tx, for_write=True)  # all writers lock the catalog before their documents
         for key in await read_documents(tx, filter(new_keys.__contains__, keys)):
             raise InvalidRequest(f"the document {key!r} was created meanwhile, and is kept", key=key)
-        await put_stored(tx, {key: documents[key] for key in keys}, checks_kinds=False)
+        await put_stored(tx, {key: documents[key] for key in keys}, checks_kinds=checks_kinds)
 
     return await run_in_batches(space, work, list(documents), stops_early=False)
 

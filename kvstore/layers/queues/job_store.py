@@ -116,7 +116,8 @@ class JobStore:
         return TTL_MS_MAX / 1000 if (await self.keys.info()).ttl_ms else None
 
     async def put_copies(self, jobs: Mapping[bytes, bytes], tx: AsyncTransactionSpace[Any] | None) -> None:
-        """Add the jobs of another queue under the keys that they have there."""
+        """Add the jobs, dead letters and notes of another queue under the keys that they have there."""
+        await self.base.claim("queue")
         ttl = await self.ttl()
         if tx is None:
             await self.keys.put_many(jobs, ttl=ttl)

@@ -26,6 +26,8 @@ GATE: Final = DUE.encode() + b"\xffgate"
 ATTEMPTS_MAX: Final = 999_999
 JOB_ID: Final = re.compile("[0-9a-f]+")
 _JOB_KEY: Final = re.compile(rb"due/([0-9a-f]{16})/([0-9a-f]+)/(\d{6})/(waiting|running)")
+KEY_END: Final = re.compile(rb"(?<=./)(?:%s|(?:dead|dead-notes)/[0-9a-f]+)\Z" % _JOB_KEY.pattern, re.DOTALL)
+"""Finds what follows the queue's prefix in the stored key of a job, a dead letter or a note."""
 
 
 class JobEntry(NamedTuple):

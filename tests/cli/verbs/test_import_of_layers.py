@@ -2,13 +2,14 @@
 
 import json
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import count
 
 import pytest
 
 import kvstore
 from kvstore.cli.verbs import import_keys
+from kvstore.server.admin.api import AdminApi
 from tests.support.cli.real_client import command_line_on
 
 NUMBERS = count()
@@ -106,8 +107,36 @@ def test_rows_without_a_catalog_use_that_of_the_target_and_each_failure_is_named
 
 def test_keys_that_only_look_like_those_of_a_layer_stay_plain(run, target):
     values = {"a/doc/1": "text", "a/index/1": "1", "a/indexes": "{}", "b/indexes": "[1]", "dropped": "", "q/due/1": "x"}
+    values |= {"q/dead/1": "x", "q/dead-notes/1": "x", f"overdue/{0:016}/1/000000/waiting": "x"}
     assert run(target, "import", "-", stdin=rows(values)).code == 0
     assert {key.decode(): value.decode() for key, value in target.scan()} == values
+    assert target.claims() == []
+
+
+def test_the_claims_are_fetched_once_for_any_number_of_such_keys(run, target, monkeypatch):
+    monkeypatch.setattr(import_keys, "BATCH_KEYS", 700)
+    asked = []
+    list_claims = AdminApi.list_claims
+    monkeypatch.setattr(AdminApi, "list_claims", lambda *arguments: asked.append(1) or list_claims(*arguments))
+
+    values = {key: "x" for n in range(600) for key in (f"u/{n}/doc/1", f"invoice/{n}/due/1")}
+    assert run(target, "import", "-", stdin=rows(values)).code == 0
+    assert len(asked) == 1 and len(list(target.scan())) == len(values)
+
+
+@pytest.mark.parametrize("options", [(), ("--all-or-nothing",)])
+def test_kinds_are_checked_unless_the_file_has_the_catalog(run, source, target, transfer, options):
+    for space in (source, target):
+        users_of(space).create_index("joined")
+    document = {"email": "a@x", "joined": "soon"}
+
+    done = run(target, "import", "-", *options, stdin=rows({"users/doc/ada": json.dumps(document)}))
+    assert done.code != 0 and "does not fit the kind datetime" in done.err
+    assert target.get("users/doc/ada") is None
+
+    source.documents("users/", dict).put("ada", document)
+    assert transfer(*options).code == 0
+    assert json.loads(target.get("users/doc/ada")) == document
 
 
 def test_documents_keep_their_expiry_beside_a_default_ttl(node, run):
@@ -185,6 +214,26 @@ def test_jobs_join_a_claimed_queue(source, target, transfer, options):
     assert done.code == 0, done.err
     assert {queue.take(timeout=0).value for _ in range(2)} == {b"ada", b"bob"}
     assert [(letter.value, letter.error) for letter in queue.list_dead_letters()] == [(b"dead", "no address")]
+
+
+@pytest.mark.parametrize("options", [(), ("--all-or-nothing",)])
+@pytest.mark.parametrize("jobs", [[], [b"ada"]])
+@pytest.mark.parametrize("exists", [False, True])
+def test_a_queue_is_claimed_and_outlasts_a_default_ttl(node, run, source, options, jobs, exists, monkeypatch):
+    monkeypatch.setattr(import_keys, "BATCH_KEYS", 1)
+    source.queue("mails").put_many([b"dead", *jobs])
+    source.queue("mails").take().reject("no address")
+    source.put("cats/dead/1", b"plain")
+    target = new_keyspace(node, ttl="1h")
+    if exists:
+        target.queue("mails").put(b"bob")
+
+    done = run(target, "import", "-", *options, stdin=run(source, "export").out)
+    assert done.code == 0, done.err
+    assert target.claims() == source.claims() != []
+    assert set(source.scan()) <= set(target.scan())
+    tomorrow = datetime.now(UTC) + timedelta(days=1)
+    assert [record.key for record in target.scan_records() if record.expires < tomorrow] == [b"cats/dead/1"]
 
 
 def test_a_row_that_is_no_job_does_not_enter_a_claimed_queue(run, target):
