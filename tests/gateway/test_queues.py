@@ -97,6 +97,16 @@ async def test_python_takes_the_jobs_of_http_and_grpc(api, stubs):
     assert await stubs[2].Counts(pb.JobCountsRequest(queue="in")) == pb.JobCountsReply(**counts)
 
 
+@pytest.mark.parametrize("zero", ["0s", "0", "0ms"])
+async def test_a_duration_that_may_be_zero_may_be_so_as_text(api, zero):
+    assert (await post(api, f"zero{zero}/jobs", value="a", delay=zero)).status == 201
+    for attempt, delay in enumerate([zero, None, zero], 1):
+        job = (await post(api, f"zero{zero}/take", wait=zero, backoff=zero)).json["job"]
+        assert job["attempt"] == attempt
+        assert (await post(api, f"zero{zero}/retry", token=job["token"], delay=delay)).json == {"was_held": True}
+    assert (await post(api, f"zero{zero}/take", visibility=zero)).status == 422
+
+
 async def test_dead_letters_over_http(api, monkeypatch):
     ids = await api.db.queue("dead").put_many([b"a", b"b"])
     token = (await post(api, "dead/take")).json["job"]["token"]

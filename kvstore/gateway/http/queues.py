@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 from msgspec import Meta
 
 from kvstore.client.arguments.options import TIMEOUT_DEFAULT_S
-from kvstore.client.basics.deadlines import seconds_of, timeout
+from kvstore.client.basics.deadlines import timeout
 from kvstore.core.errors import InvalidRequest
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import (
@@ -32,6 +32,7 @@ from kvstore.gateway.http.schema import (
 )
 from kvstore.gateway.takers import WAIT_S_MAX, Source
 from kvstore.layers.queues.dead_letters import page_of_letters
+from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, delay_of
 from kvstore.layers.queues.layout import ATTEMPTS_MAX, JOB_ID
 from kvstore.layers.queues.queue import AsyncQueue, store_of
 from kvstore.layers.queues.token_job import TokenJob, token_of
@@ -176,7 +177,7 @@ async def take_job(call: Call, keyspace: KeyspaceName, name: QueueName, body: Ta
 
     Closing the connection, or only its sending side, ends the wait.
     """
-    wait_s = seconds_of(body.wait, "wait") if body.wait else 0
+    wait_s = delay_of(body.wait, "wait") / TIMESTAMPS_PER_S
     if wait_s > WAIT_S_MAX:
         raise InvalidRequest(f"wait is at most {WAIT_S_MAX:.0f}s, got {body.wait}: repeat the request to wait longer")
     attempts = None if body.attempts is None else int(body.attempts)

@@ -9,6 +9,7 @@ Times are timestamps of the cluster's hybrid clock. The clocks of the clients me
 
 import logging
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from math import inf
@@ -22,6 +23,7 @@ from kvstore.client.foundation.transactions import never_wait, snapshot_time
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import InvalidRequest, WrongMode
 from kvstore.core.limits import TTL_MS_MAX
+from kvstore.core.text_format import seconds_from
 from kvstore.layers.queues.dead_notes import DeadNotes
 from kvstore.layers.queues.layout import ATTEMPTS_MAX, DUE, DeadEntry, JobEntry
 
@@ -52,6 +54,9 @@ def timestamps_of(duration: Ttl, what: str) -> int:
 
 def delay_of(duration: Ttl, what: str = "delay") -> int:
     """Convert a duration that may be zero."""
+    with suppress(ValueError):  # `timestamps_of` explains it
+        if isinstance(duration, str) and seconds_from(duration) == 0:
+            return 0
     return timestamps_of(duration, what) if duration else 0
 
 
