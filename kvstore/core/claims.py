@@ -35,8 +35,9 @@ _JOB: Final = re.compile(rb"due/[0-9a-f]{16}/")
 _PREFIX: Final = attrgetter("prefix")
 _IDENTITY: Final = attrgetter("prefix", "layer")
 _CALLS: Final[dict[Layer, str]] = {
-    "documents": "put, delete, expire, persist or clear of `documents(PREFIX, TYPE)`, `kvstore documents`, the HTTP "
-    "routes below /v1/keyspaces/KEYSPACE/documents, or the gRPC service Documents",
+    "documents": "put, delete, expire, persist or clear of `documents(PREFIX, TYPE)`, or else put (with a ttl or "
+    "without) or delete each document with `kvstore documents`, the HTTP routes below "
+    "/v1/keyspaces/KEYSPACE/documents, or the gRPC service Documents",
     "queue": "the calls of `queue(NAME)` and its jobs, the HTTP routes below /v1/keyspaces/KEYSPACE/queues, or the "
     "gRPC service Queues",
 }
