@@ -4,13 +4,14 @@ from collections.abc import Callable, Coroutine, Iterator
 from itertools import chain, islice
 from typing import Any, Final
 
-from kvstore.cli.context import Context
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import iso_time, wall_ms
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult, ValueResult
 from kvstore.cli.verbs.data import KEY, SCAN_LIMIT, VALUE, row_limit, truncation_code
 from kvstore.client.basics.omitted import or_omitted
+from kvstore.core.claims import CATALOG
 from kvstore.core.errors import InvalidRequest, NotFound
 lazy from kvstore.client.values import codecs
 lazy from kvstore.layers.documents.json_documents import IndexInfo, JsonDocuments
@@ -37,6 +38,14 @@ class _Collection:
 
     def indexes(self) -> list["IndexInfo"]:
         return self.run(JsonDocuments.indexes)
+
+    def check_slash(self) -> None:
+        """Refuse a prefix that is no known collection, but would be one with a slash, which the HTTP routes add."""
+        meant = self._prefix + b"/"
+        claim = self._context.db.claim_of(meant + CATALOG)
+        if claim is not None and claim.prefix == meant and not self.indexes():
+            given, other = map(self._context.key_text, (self._prefix, meant))
+            raise CommandRefused(f"{given} has no index, but {other} has; nothing was written", "add the / at its end")
 
     def note_if_unknown(self) -> None:
         """Any prefix is a collection, so only the lack of indexes hints at a mistake in it."""
@@ -146,6 +155,7 @@ def put(context: Context, parsed: Parsed) -> CliResult:
     }
     ttl, keep_ttl = parsed.seconds("ttl"), parsed.flag("keep_ttl") or None
 
+    collection.check_slash()
     collection.note_if_unknown()
     collection.run(lambda documents: documents.put(key, document, ttl=ttl, keep_ttl=keep_ttl, **conditions))
     return DoneResult(message="OK", facts={"key": context.json_key(key)})

@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
-from msgspec import inspect
+from msgspec import inspect, json
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.layers.documents.document_format import Field, as_json
@@ -40,6 +40,11 @@ class JsonSchema(Schema):
 
     def index(self, names: Fields) -> tuple[tuple[Column, ...], bool]:
         columns, is_paired = super().index(names)
+        for column in columns:
+            if "," in column.path:  # the name of an index with several fields has this form
+                fields = json.encode([each.strip() for each in column.name.split(",")]).decode()
+                raise InvalidRequest(f"{column.name!r} has a comma; no index was created: pass a list, as in {fields}")
+
         if others := {*self._kinds, *self._defaults} - {column.path for column in columns}:
             raise InvalidRequest(f"{min(others)!r} is no field of this index: name each field without its minus")
         return columns, is_paired

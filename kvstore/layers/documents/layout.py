@@ -13,6 +13,7 @@ from typing import ClassVar, Final
 
 from msgspec import Struct
 
+from kvstore.core.errors import KeyTooLarge
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.layers.documents.index_format import HASH_BYTES, ID_BYTES, Index
 from kvstore.layers.documents.paths import Terms
@@ -61,5 +62,12 @@ def sorted_bytes_below(prefix: bytes) -> int:
 
 
 def key_bytes_below(prefix: bytes) -> int:
-    """Return the size of the longest key of a document in a collection: its entries in a hashed index are never cut."""
-    return KEY_BYTES_MAX - len(prefix) - len(IndexEntry.PREFIX) - ID_BYTES - 2 * HASH_BYTES
+    """Return the size of the longest key of a document in a collection. Raises KeyTooLarge for too long a prefix."""
+    # The entries of a document in a hashed index are never cut.
+    both = KEY_BYTES_MAX - len(IndexEntry.PREFIX) - ID_BYTES - 2 * HASH_BYTES
+    if len(prefix) > both:
+        raise KeyTooLarge(
+            f"the prefix of a collection and the key of a document have at most {both} bytes together, but this prefix "
+            f"has {len(prefix)}; nothing was written: choose a shorter one"
+        )
+    return both - len(prefix)

@@ -122,3 +122,19 @@ def test_the_shell_has_the_commands(line):
     script = f"""documents put photos/ p4 '{photo("new")}'\ndocuments find photos/ '{{"name": "new"}}'\n"""
     run = line("shell", stdin=script.encode())
     assert run.code == 0 and run.text.startswith("OK\np4\t"), run.err
+
+
+def test_a_put_that_lacks_the_slash_of_a_collection_is_refused(db, line):
+    done = line("documents", "put", "photos", "9", photo("n9"))
+    assert done.code != 0 and "add the / at its end" in done.err
+    assert db.get("photosdoc/9") is None
+
+
+def test_a_collection_without_a_slash_may_be_beside_one_with_it(db, line):
+    for prefix in ("both", "both/"):
+        db.documents(prefix, Photo).create_index("name")
+    try:
+        assert line("documents", "put", "both", "9", photo("n9")).code == 0
+        assert list(db.documents("both", Photo).find(name="n9")) == [b"9"]
+    finally:
+        db.delete_range("both")

@@ -209,3 +209,15 @@ async def test_documents_need_a_leader(api, mode):
     for method, route in (("GET", "keys/1"), ("PUT", "keys/1"), ("POST", "page"), ("GET", "indexes")):
         answer = await api.send(method, f"{mode}/documents/photos/{route}", b"{}")
         assert answer.problem == (422, "WrongMode"), route
+
+
+@pytest.mark.parametrize("fields", ["shop, -sku", "shop,-sku", ["shop, -sku"]])
+async def test_the_name_of_an_index_is_not_taken_for_one_field(api, path, fields):
+    answer = await api.post(f"{path}/indexes", json={"fields": fields, "unique": True})
+    assert answer.problem == (422, "InvalidRequest") and '["shop","-sku"]' in answer.json["detail"]
+    assert (await api.get(f"{path}/indexes")).json == {"indexes": []}
+
+
+async def test_too_long_a_name_of_a_collection_is_refused_with_the_limit(api):
+    answer = await api.put(f"default/documents/{'c' * 2_000}/keys/1", json={})
+    assert answer.problem[1] == "KeyTooLarge" and "at most 426 bytes together" in answer.json["detail"]
