@@ -64,10 +64,14 @@ async def drop_index(space: AsyncDataSpace[bytes], field: str) -> None:
         _remove(catalog, lambda index: index.field == field)
         return bool(catalog)
 
-    if not await _change_catalog(space, remove):
-        base = Foundation.of(space)
-        if await base.release_claim("documents") and await space.run_transaction(read_catalog):
-            await base.claim("documents", asks_now=True)  # another client has created an index meanwhile
+    base = Foundation.of(space)
+    has_others = await _change_catalog(space, remove)
+    if has_others or not await base.release_claim("documents"):
+        return
+
+    catalog = await space.run_transaction(read_catalog)
+    if catalog:  # another client has created an index meanwhile
+        await base.claim("documents", asks_now=True)
 
 
 def _begin(new: Index, rebuild: bool, catalog: IndexCatalog) -> Index:
