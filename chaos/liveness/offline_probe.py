@@ -14,7 +14,7 @@ from kvstore.server.offline_leaders.sync_barrier import SyncBarrier
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
 from kvstore.testing import SimCluster
-from kvstore.testing.sim_cluster import AsyncSimClient
+from kvstore.testing.sim_clients import AsyncSimClient
 
 NAME: Final = NodeId("laptop")
 NOTES: Final = "notes"

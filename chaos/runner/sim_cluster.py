@@ -14,7 +14,7 @@ from kvstore.faults.units import SECOND, Micros
 from kvstore.server.admin.api import AdminApi
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.scheduler import SimClock
-from kvstore.testing.sim_cluster import AsyncSimClient
+from kvstore.testing.sim_clients import AsyncSimClient
 from kvstore.testing.sim_transport import SimTransport
 from kvstore.testing.virtual_loop import VirtualLoop
 from kvstore.v1 import kv_pb2 as pb

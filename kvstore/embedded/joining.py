@@ -76,12 +76,17 @@ async def _create_keyspace(runtime: NodeRuntime, options: "JoinOptions") -> None
     if ring.keyspaces.get(options.keyspace) is None:  # the node may have just started
         ring = await fetch_ring(target, latest=True)
     original = ring.keyspace(options.keyspace)
-    if original.settings.mode != "multileader":
-        raise WrongMode(
-            f"keyspace {original.name!r} is in {original.settings.mode} mode: only multileader keyspaces can be joined"
-        )
+    check_joinable(original)
     home = describe_home(ring, original, options, runtime.directory.place)
     await commit_change(runtime, CreateKeyspaceRequest(original.settings.single_replica(), home=home), CHANGE_MS_MAX)
+
+
+def check_joinable(keyspace: Keyspace) -> None:
+    """Raise WrongMode if a keyspace of the cluster cannot have offline leaders."""
+    if keyspace.settings.mode != "multileader":
+        raise WrongMode(
+            f"keyspace {keyspace.name!r} is in {keyspace.settings.mode} mode: only multileader keyspaces can be joined"
+        )
 
 
 def describe_home(ring: Ring, keyspace: Keyspace, options: "JoinOptions", place: str) -> HomeCluster:

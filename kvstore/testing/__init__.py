@@ -18,7 +18,9 @@ client is the one that applications use; only its transport, clock and random nu
     cluster.py              Cluster: the interface of both clusters, so that a test can use either
     virtual_loop.py         an asyncio event loop whose clock is the simulator's
     sim_transport.py        the transport of clients, with network faults, and the node's side of it
-    sim_cluster.py          SimCluster and its clients; a synchronous one runs the loop until its call is done
+    sim_clients.py          its clients; a synchronous one runs the loop until its call is done
+    sim_device.py           offline leaders on simulated devices
+    sim_cluster.py          SimCluster
     threads.py              threads that take turns with the loop, in an order that the seed decides
     workers.py              the workers of `concurrently`, with their deaths and pauses
     local_cluster.py        LocalCluster: real processes

@@ -5,5 +5,6 @@ home_cluster.py  the end in the embedded database
 sync_streams.py  the stream that both ends use after the handshake
 early_writes.py  writes that wait because a clock was ahead
 sync_barrier.py  when both ends have each other's writes
+sync_progress.py the wait for that, and the report of what is missing
 sync_status.py   why the database cannot send its writes
 """

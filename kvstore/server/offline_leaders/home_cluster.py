@@ -29,8 +29,6 @@ from kvstore.core.errors import (
     ClockTooFarAhead,
     ConfigError,
     Corruption,
-    DeadlineExceeded,
-    DivergedLeader,
     InvalidRequest,
     KvError,
     NotConnected,
@@ -41,15 +39,20 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.core.ids import Millis, NodeId
-from kvstore.core.text_format import format_count
-from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.node import Node
 from kvstore.node.step.effects import HomeTimeReceived, OfflineLeaderConnected, PeerRefused
 from kvstore.node.step.requests import ChangeHomeRequest
-from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.partitioning.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
 from kvstore.server.metadata_changes import commit_change
 from kvstore.server.offline_leaders.sync_barrier import SyncBarrier
-from kvstore.server.offline_leaders.sync_status import Obstacles, SyncStatus
+from kvstore.server.offline_leaders.sync_progress import (
+    DIVERGED_AFTER_S,
+    SYNC_POLL_S,
+    SyncProgress,
+    diverged,
+    too_early,
+)
+from kvstore.server.offline_leaders.sync_status import Obstacles
 from kvstore.server.offline_leaders.sync_streams import OPTIONS, SyncStream
 from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import Certificates, TlsFiles
@@ -70,16 +73,8 @@ REDIAL_S_MIN = 0.2
 REDIAL_S_MAX = 30.0
 WELCOME_S_MAX = 10.0
 CHANGE_MS_MAX = 10_000
-SYNC_POLL_S = 0.02
 LOOK_UP_AFTER_S = 1.0
 """Seconds that the known replicas get before the table is requested from other nodes."""
-CONNECTING_S_MAX = 1.0
-"""Seconds for which `sync` waits for replicas whose connection has neither opened nor failed."""
-DIVERGED_AFTER_S = 3.0
-"""Seconds for which all nodes must lack writes that cannot be sent from here. Their version vectors may be outdated, or
-another offline leader may send the writes.
-"""
-SET_OFFLINE: Final = "the database is set offline; local writes are kept and sent later"
 CLOCK_TOLERANCE_MS = 1_000
 """The own clock counts as right if it differs from the cluster's by at most this and the duration of the handshake."""
 OF_ANY_CLUSTER: Final = (WrongCluster, WrongTimeline, Unauthenticated, PermissionDenied)
@@ -95,15 +90,13 @@ STREAM_ERRORS: Final = (CallFailed, asyncio.InvalidStateError)
 """Errors that gRPC raises for a stream that has ended; the second if it is written to before the end was reported."""
 
 
-class HomeClusterClient:
+class HomeClusterClient(SyncProgress):
     """The connections of one embedded node to its home clusters."""
 
     def __init__(self, runtime: "NodeRuntime") -> None:
+        super().__init__()
         self._runtime = runtime
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self._obstacles: dict[str, Obstacles] = {}
-        self._is_offline = False
-        """Whether the application has switched synchronization off."""
         self.addresses: dict[str, tuple[str, ...]] = {}
         """By keyspace, the addresses of the cluster with which the database was opened."""
         self._authorizations: dict[str, Authorization] = {}
@@ -114,6 +107,10 @@ class HomeClusterClient:
         """Set while `sync` waits: the cluster is dialled more often."""
         runtime.watch_ring(self._update_tasks)
         self._update_tasks()
+
+    @property
+    def _node(self) -> Node:
+        return self._runtime.node
 
     def _update_tasks(self) -> None:
         """Keep a task for each keyspace that has a home cluster, and let each task check its table of replicas."""
@@ -135,19 +132,6 @@ class HomeClusterClient:
     def _start(self, name: str) -> None:
         self._obstacles[name] = Obstacles(name)
         self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
-
-    def _partitions(self, name: str) -> list[MultileaderPartition]:
-        keyspace, _ = self._keyspace(name)
-        found = (self._runtime.node.replicas.multileader_partition(each.id) for each in keyspace.partitions)
-        return [partition for partition in found if partition is not None]
-
-    def _keyspace(self, name: str) -> tuple[Keyspace, HomeCluster]:
-        ring = self._runtime.node.ring
-        assert ring is not None, "only called for a keyspace of the ring"
-        keyspace = ring.keyspace(name)
-        if keyspace.home is None:
-            raise InvalidRequest(f"{name!r} has not joined a cluster, or was dropped and created again since")
-        return keyspace, keyspace.home
 
     async def _run_leader(self, name: str) -> None:
         """Begin a session and keep a stream to every node with a replica, until the cluster refuses this leader."""
@@ -191,7 +175,7 @@ class HomeClusterClient:
             await asyncio.sleep(DIVERGED_AFTER_S)
             with contextlib.suppress(Corruption):  # the replica reports its damaged log
                 lost = sum(barrier.count_unsendable_writes() for barrier in barriers)
-                obstacles.divergence = _diverged(self._keyspace(name)[1], lost) if lost else None
+                obstacles.divergence = diverged(self._keyspace(name)[1], lost) if lost else None
 
     async def _begin_session(self, name: str) -> HomeCluster:
         """Begin a new session, unless the cluster never accepted this one and the folder is certainly no copy."""
@@ -257,7 +241,7 @@ class HomeClusterClient:
                 try:
                     await exchange.run(partial(self._read, name, stream), stream.write)
                 except ClockTooFarAhead as error:  # a node asks for a pause of change sets, but refuses early records
-                    self._on_failed(name, address, _too_early(error.facts["ahead_ms"] / 1000))
+                    self._on_failed(name, address, too_early(error.facts["ahead_ms"] / 1000))
 
     async def _request_table(self, name: str) -> None:
         """If no replica is connected, try the other known addresses until one answers with its table."""
@@ -440,103 +424,26 @@ class HomeClusterClient:
                 raise NotConnected(f"the cluster has not admitted {home.name} yet: open it again with `join=`")
             await asyncio.sleep(SYNC_POLL_S)
 
-    def _lasting_error(self, name: str, outdated: Collection[KvError] = ()) -> KvError | None:
-        """Return the cluster's refusal, or else the lasting error for which no replica can be reached."""
-        obstacles = self._obstacles[name]
-        return obstacles.refusal or obstacles.common_error(self._keyspace(name)[1].replica_addresses, outdated)
-
     def _early_s(self, name: str) -> float:
-        """Return the seconds until the cluster accepts the writes whose timestamps are too far ahead of its clock."""
         _, home = self._keyspace(name)
         return self._runtime.sync_streams.early_s(map(home.peer, home.replica_nodes))
 
-    def status(self, name: str) -> SyncStatus:
-        """Report how many writes wait, and why. Raises InvalidRequest if the keyspace has not joined a cluster."""
-        partitions = self._partitions(name)
-        is_connected = name in self._tasks and all(each.replica.state.sources for each in partitions)
-        waiting = sum(each.count_waiting_writes() for each in partitions)
+    def _is_dialling(self, name: str) -> bool:
+        return name in self._tasks
 
-        error: KvError | None
-        if name not in self._tasks:
-            error = NotConnected(SET_OFFLINE)
-        elif not is_connected:
-            error = self._lasting_error(name) or self._obstacles[name].not_connected()
-        elif waiting and (early_s := self._early_s(name)):
-            error = _too_early(early_s)
-        else:
-            error = self._obstacles[name].divergence
-
-        return SyncStatus(
-            name=self._keyspace(name)[1].name, connected=is_connected, waiting_writes=waiting, error=error
-        )
+    def _ask_for_vectors(self, peers: Collection[NodeId]) -> None:
+        self._runtime.submit(*map(OfflineLeaderConnected, peers))
 
     async def sync(self, name: str, timeout_s: float) -> None:
-        """Wait until the cluster has all local writes, and this database has all that the cluster had at the call.
-
-        For each partition, at least one of its nodes must be connected, and all connected ones must be in sync. Raises
-        KvError if the cluster refuses this leader or TLS fails, DivergedLeader if the cluster has lost writes that it
-        cannot get from here, ClockTooFarAhead if writes are not due before the timeout, or DeadlineExceeded.
-        """
-        if self._is_offline:
-            raise NotConnected(SET_OFFLINE)
-        if name not in self._tasks:
-            raise InvalidRequest(f"{name!r} has not joined a cluster: there is nothing to synchronize with")
+        """Meanwhile the cluster is dialled more often."""
+        self._check_can_sync(name)
         if isinstance(self._obstacles[name].refusal, Unauthenticated | PermissionDenied):  # the user may have changed
             await self._restart(name)
-        ends_at = self._runtime.loop.time() + timeout_s
         self._sync_waiting.set()
         try:
-            async with asyncio.timeout_at(ends_at):
-                await self._wait_in_sync(name, ends_at)
-        except TimeoutError:
-            status = self.status(name)
-            raise DeadlineExceeded(
-                f"{name!r} and its cluster were not in sync after {timeout_s:g} s; local writes are kept "
-                f"({status.waiting_writes:,} waiting){f': {status.error}' if status.error else ''}"
-            ) from None
+            await super().sync(name, timeout_s)
         finally:
             self._sync_waiting.clear()
-
-    async def _wait_in_sync(self, name: str, ends_at: float) -> None:
-        barriers = [SyncBarrier(each.replica) for each in self._partitions(name)]
-        queried: set[NodeId] = set()
-        outdated = list(self._obstacles[name].by_address.values())
-        began = sendable_at = self._runtime.loop.time()
-        connecting_until = began + min(CONNECTING_S_MAX, (ends_at - began) / 2)
-
-        while True:
-            _, home = self._keyspace(name)
-            if (error := self._lasting_error(name, outdated)) is not None:
-                raise error
-
-            early_s = self._early_s(name)
-            is_too_early = early_s > max(0.0, ends_at - self._runtime.loop.time())
-            up = {peer for barrier in barriers for peer in barrier.replica.state.sources}
-
-            # A replica that has come up is first asked for its present version vector. After that the wait ends with
-            # an error if writes can never be sent, with success if all is exchanged, and with an error if only writes
-            # are left whose timestamps the cluster will not accept before the deadline.
-            if up - queried:
-                self._runtime.submit(*(OfflineLeaderConnected(peer) for peer in up - queried))
-                queried |= up
-            elif lost := sum(barrier.count_unsendable_writes() for barrier in barriers):
-                if self._runtime.loop.time() - sendable_at > DIVERGED_AFTER_S:
-                    raise _diverged(home, lost)
-            elif all(barrier.is_in_sync() for barrier in barriers):
-                if self._runtime.loop.time() >= connecting_until or not self._is_connecting(name, up):
-                    return
-            elif is_too_early and all(barrier.has_received() for barrier in barriers):
-                raise _too_early(early_s)
-            else:
-                sendable_at = self._runtime.loop.time()
-
-            await asyncio.sleep(SYNC_POLL_S)
-
-    def _is_connecting(self, name: str, up: Collection[NodeId]) -> bool:
-        """Return whether a replica is not connected yet, although no attempt to reach it has failed."""
-        _, home = self._keyspace(name)
-        expected = home.replica_addresses - self._obstacles[name].by_address.keys()
-        return any(node.client_address in expected and home.peer(node.id) not in up for node in home.nodes)
 
     async def go_offline(self) -> None:
         """End all streams, and do not dial until `go_online`."""
@@ -556,23 +463,6 @@ class HomeClusterClient:
         """End all streams permanently."""
         self._runtime.unwatch_ring(self._update_tasks)
         await self.go_offline()
-
-
-def _too_early(early_s: float) -> ClockTooFarAhead:
-    return ClockTooFarAhead(
-        f"this database has written with a clock that was ahead of the cluster's. Its writes are kept, and are sent in "
-        f"{early_s:,.0f} s; or join from an empty folder, and copy them there",
-        ahead_ms=round(early_s * 1000),
-    )
-
-
-def _diverged(home: HomeCluster, lost: int) -> DivergedLeader:
-    return DivergedLeader(
-        f"{home.name} has {format_count(lost, 'write')} that the cluster has lost with a disk, and cannot send these "
-        "or its own later writes; its data is kept. Join from an empty folder, put there what only this one has, and "
-        f"run `kvstore cluster forget {home.name}`",
-        node=home.name,
-    )
 
 
 def _as_accepted(home: HomeCluster, wall: Millis) -> HomeCluster:

@@ -10,7 +10,7 @@ from kvstore.client.arguments.config import parse_url
 from kvstore.errors import KvError, NotConnected, Unavailable
 from kvstore.faults import Partition
 from kvstore.testing import SimCluster
-from kvstore.testing.sim_cluster import AsyncSimClient
+from kvstore.testing.sim_clients import AsyncSimClient
 from kvstore.testing.sim_transport import SimTransport
 from tests.support.client.failover import prepare_applications, run_until
 

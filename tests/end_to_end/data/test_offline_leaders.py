@@ -27,7 +27,7 @@ from kvstore.core.errors import (
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
-from kvstore.server.offline_leaders import home_cluster, sync_service
+from kvstore.server.offline_leaders import home_cluster, sync_progress, sync_service
 from tests.support.cli.fake_client import CommandLine
 
 pytestmark = pytest.mark.cluster
@@ -60,7 +60,7 @@ def test_the_first_sync_waits_for_a_replica_that_connects_later(cluster, notes, 
         await exchange(self, name, node)
 
     monkeypatch.setattr(home_cluster.HomeClusterClient, "_exchange", slow_at_n3)
-    monkeypatch.setattr(home_cluster, "CONNECTING_S_MAX", TIMEOUT_S)
+    monkeypatch.setattr(sync_progress, "CONNECTING_S_MAX", TIMEOUT_S)
     with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as laptop:
         laptop.put("a", b"1")
         laptop.sync(timeout=TIMEOUT_S)

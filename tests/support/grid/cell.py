@@ -3,11 +3,7 @@
 import asyncio
 
 from kvstore import codecs
-from kvstore.client.arguments.config import parse_url
 from kvstore.core.limits import VALUE_BYTES_MAX
-from kvstore.sim.machine import NullObserver
-from kvstore.sim.offline_machine import OfflineMachine
-from kvstore.testing.sim_cluster import AsyncSimClient, SimClient
 
 KEYSPACE = "grid"
 DEVICE = "laptop"
@@ -28,13 +24,15 @@ class Cell:
         self.home = DEVICE if kind.mode == "offline" else "n1"
         self._tasks = []
         if kind.mode == "offline":
-            join_device(cluster, KEYSPACE)
-        self.client = SimClient(async_client_at(cluster, self.home), cluster._loop)
+            self.client = cluster.device(DEVICE, keyspace=KEYSPACE)
+            self._async_device = cluster.run(cluster.async_device(DEVICE, keyspace=KEYSPACE))
+        else:
+            self.client = cluster.client(near=self.home)
         self.here = space_of(self.client)
         self.there = space_of(cluster.client(near="n2"))
 
     def async_space(self, place):
-        return space_of(async_client_at(self.cluster, place))
+        return space_of(self._async_device if place == DEVICE else self.cluster.async_client(near=place))
 
     # A value is written in the way that the kind has for it, so that scenarios about other things need not differ.
 
@@ -122,29 +120,6 @@ class Cell:
             task.cancel()
         if self._tasks:
             self.cluster.run(asyncio.wait(self._tasks))
-
-
-def join_device(cluster, keyspace):
-    """Start an offline leader, and wait until it has joined the keyspace."""
-    device = OfflineMachine(cluster._cluster, DEVICE, NullObserver())
-    device.start()
-    device.join(keyspace)
-    end = cluster.now + PATIENCE_S
-    while not device.has_joined:
-        assert cluster.now < end, "the offline leader never joined"
-        cluster.sleep(0.1)
-    cluster.sleep(0.3)
-    return device
-
-
-def async_client_at(cluster, place):
-    """Return a client of a node, or of the offline leader."""
-    if place != DEVICE:
-        return cluster.async_client(near=place)
-    name = f"client {len(cluster._clients) + 1}"
-    client = AsyncSimClient(cluster._cluster, cluster._loop, name, "", parse_url(f"kv://{DEVICE}:1/"))
-    cluster._clients.append(client)
-    return client
 
 
 def space_of(client, keyspace=KEYSPACE):

@@ -3,7 +3,7 @@
 from kvstore.client.arguments.config import parse_url
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
-from kvstore.testing.sim_cluster import AsyncSimClient, SimClient
+from kvstore.testing.sim_clients import AsyncSimClient, SimClient
 
 
 def leader_at(cluster, node):
