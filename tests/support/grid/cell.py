@@ -1,6 +1,7 @@
 """What a scenario of the conformance grid works with: a simulated cluster, a keyspace of one kind, and two clients."""
 
 import asyncio
+from contextlib import nullcontext
 
 from kvstore import codecs
 from kvstore.core.limits import VALUE_BYTES_MAX
@@ -83,7 +84,9 @@ class Cell:
 
     def race(self, work):
         """Run `work(space, number)` here and there at the same time."""
-        return self.together(work(self.async_space(self.home), 0), work(self.async_space("n2"), 1))
+        # A local write is so quick that it could reach n2 before that of n2's client, and would not be concurrent.
+        with self.client.offline() if self.home == DEVICE else nullcontext():
+            return self.together(work(self.async_space(self.home), 0), work(self.async_space("n2"), 1))
 
     def background(self, work):
         task = self.cluster._loop.create_task(work)
