@@ -40,7 +40,7 @@ from tests.support.seeds import heavy_after
 PROGRAMS = int(os.environ.get("KVSTORE_PROGRAMS", 25))
 LEADER = Kind("leader")
 NOT_CALLED = {
-    "they read and write no keys": "info where partitions keyspace remaining",
+    "they read and write no keys": "info where partitions keyspace remaining claims claim_of",
     "they show how keys are stored": "replicas why_not_gc history outcome",
     "they wait, and have workloads in the chaos harness": "watch mirror lock lease election queue",
     "they are loops over other calls": "parameters to_arrow write_arrow keys values",
