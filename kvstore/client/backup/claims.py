@@ -1,14 +1,15 @@
 """Claims (`core/claims.py`) in backups, restores and copies.
 
 Claims are in the metadata, so no log of a partition has them. A backup lists them before and after its instant. It
-stores them in a block, because a restore or a prune holds the manifests of a whole chain in memory.
+stores them in a block, because a restore or a prune holds the manifests of a whole chain in memory. For an instant
+between two backups, only the restored keys show the claims.
 """
 
 from asyncio import to_thread
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import batched
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -21,22 +22,16 @@ from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.manifest import Block, Manifest
 from kvstore.client.values import codecs
-from kvstore.core.claims import CATALOG, Claim, Claims
+from kvstore.core.claims import CATALOG, CLAIMS_MAX, PROTECTED, Claim, Claims, claim_of
 from kvstore.core.errors import InvalidRequest, PermissionDenied, UnknownKeyspace, reason_of
 from kvstore.core.format_levels import CLAIMS
 from kvstore.core.staged_names import final_name
+from kvstore.layers.documents.stored_rows import catalog_in
+from kvstore.layers.queues.layout import DUE, KEY_END
 
 
-class SavedClaims(NamedTuple):
-    """What one backup has of the claims of a keyspace."""
-
-    present: Claims = ()
-    """Those at its end. One `is_checked` only if it has been so since the beginning."""
-    removed: Claims = ()
-    """Those that ended while it ran."""
-
-    def store(self, writer: BlockWriter) -> Block | None:
-        return writer.add(msgspec.msgpack.encode(self)) if any(self) else None
+def store_claims(claims: Claims, writer: BlockWriter) -> Block | None:
+    return writer.add(msgspec.msgpack.encode(claims)) if claims else None
 
 
 def whole_keyspace(calls: Calls, name: str) -> KeyspaceView[bytes]:
@@ -65,8 +60,8 @@ class ClaimTracker:
     def __init__(self, calls: Calls) -> None:
         self._calls = calls
         self._epochs: dict[int, int] = {}
-        self.saved: dict[int, SavedClaims] = {}
-        """By the id of the keyspace."""
+        self.saved: dict[int, Claims] = {}
+        """By the id of the keyspace. One `is_checked` only if it has been so since the beginning."""
 
     async def update(self, keyspace_id: int, name: str) -> None:
         """Call it after fetching the latest ring."""
@@ -76,12 +71,8 @@ class ClaimTracker:
 
         with suppress(UnknownKeyspace):  # it was dropped just now, after the instant
             listed = await all_claims(whole_keyspace(self._calls, name))
-            before = self.saved.get(keyspace_id, SavedClaims(listed))
-            kept = set(before.present)
-            ended = set(unchecked(before.present + before.removed)) - set(unchecked(listed))
-
-            present = tuple(each if each in kept else _unchecked(each) for each in listed)
-            self.saved[keyspace_id] = SavedClaims(present, tuple(sorted(ended, key=msgspec.structs.astuple)))
+            kept = set(self.saved.get(keyspace_id, listed))
+            self.saved[keyspace_id] = tuple(each if each in kept else _unchecked(each) for each in listed)
             self._epochs[keyspace_id] = epoch
 
 
@@ -92,34 +83,32 @@ async def restore_claims(
     view: KeyspaceView[bytes], catalog: Catalog, manifest: Manifest, keyspace_id: int, instant: int
 ) -> list[str]:
     """Give a filled keyspace the claims that it had at an instant. Return warnings."""
-    claims = await to_thread(_claims_since, catalog, manifest, keyspace_id, instant)
-
-    if instant < manifest.instant:  # a collection that had no index yet had no claim
-        catalogs = [each.prefix + CATALOG for each in claims if each.layer == "documents"]
-        found = await AsyncDataSpace(view).get_many(catalogs) if catalogs else {}
-        claims = tuple(each for each in claims if each.layer != "documents" or each.prefix + CATALOG in found)
+    keyspace = manifest.keyspace(keyspace_id)
+    if instant < manifest.instant and await may_have_claims(view, view.deadline(None)):
+        claims = await _claims_shown_by_keys(AsyncDataSpace(view))
+    elif keyspace is not None and keyspace.claims is not None:
+        block = await to_thread(read_block, catalog.target, manifest, keyspace.claims)
+        claims = msgspec.msgpack.decode(block, type=Claims)
+    else:
+        claims = ()
 
     return await set_claims(view, claims) if claims else []
 
 
-def _claims_since(catalog: Catalog, newest: Manifest, keyspace_id: int, instant: int) -> Claims:
-    """Return the claims that were seen from an instant to the end of a backup. Raises BackupError."""
-    seen: set[Claim] = set()
-    for manifest in catalog.chain(newest):
-        if (keyspace := manifest.keyspace(keyspace_id)) is None:
+async def _claims_shown_by_keys(space: AsyncDataSpace[bytes]) -> Claims:
+    """Return a claim for each collection that has an index, and for each queue that has a job."""
+    found: set[Claim] = set()
+    async for key in space.scan(keys_only=True):
+        if key.endswith(CATALOG) and catalog_in(await space.get(key, b"")):
+            found.add(Claim(key.removesuffix(CATALOG), "documents"))
+        elif (end := KEY_END.search(key)) is not None and end[0].startswith(DUE.encode()):
+            found.add(Claim(key[: end.start()], "queue"))
+        if len(found) > CLAIMS_MAX:  # `set_claims` warns of that
             break
 
-        saved = SavedClaims()
-        if keyspace.claims is not None:
-            saved = msgspec.msgpack.decode(read_block(catalog.target, manifest, keyspace.claims), type=SavedClaims)
-        if instant == newest.instant:
-            return saved.present
-
-        seen.update(unchecked(saved.present))
-        if manifest.instant <= instant:
-            break
-        seen.update(saved.removed)
-    return tuple(sorted(seen, key=msgspec.structs.astuple))
+    # The key of a document or of an index entry may end like a catalog or a job.
+    claims = tuple(sorted(found, key=msgspec.structs.astuple))
+    return tuple(each for each in claims if claim_of(claims, each.prefix + PROTECTED[each.layer][0]) == each)
 
 
 async def set_claims(view: KeyspaceView[Any], claims: Claims) -> list[str]:

@@ -128,6 +128,32 @@ def test_an_earlier_instant_has_the_claims_that_were_removed_since(cluster, db, 
     assert [each.prefix for each in db.claims()] == [b"plain/"]
 
 
+def test_an_instant_has_the_claims_that_began_and_ended_between_two_backups(cluster, tmp_path):
+    db = cluster.client()
+    db.backup(tmp_path)
+    fill(db).documents("users/", User).put(f"2/due/{0:016x}/a/000000/waiting", User("Like a job"))
+    instant = db.put("last/indexes", b"no catalog")
+    cluster.sleep(1)
+    db.delete_range(everything=True)
+    db.backup(tmp_path, incremental=True)
+
+    assert not db.restore(tmp_path, at=instant, replace=True).warnings
+    check(db, UNCHECKED)
+
+
+def test_an_instant_has_no_claims_that_began_later(db, tmp_path):
+    users = db.documents("users/", User)
+    users.drop_index("name")
+    db.backup(tmp_path)
+    instant = db.put("bills/due/january", b"plain")
+    users.create_index("name")
+    db.queue("bills").put(b"job")
+    db.backup(tmp_path, incremental=True)
+
+    db.restore(tmp_path, at=instant, replace=True)
+    assert db.claims() == [Claim(b"mails/", "queue")]
+
+
 def test_a_cluster_below_the_level_restores_the_keys_with_a_warning(tmp_path, monkeypatch):
     with SimCluster(1) as cluster:
         fill(cluster.client()).backup(tmp_path)
