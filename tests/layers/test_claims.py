@@ -269,6 +269,26 @@ def test_layers_work_during_an_outage_of_the_metadata_and_claim_afterwards(clust
     assert [claim.prefix for claim in space.claims()] == [b"mails/", b"users/"]
 
 
+def test_the_last_index_is_dropped_during_an_outage_and_the_next_drop_ends_the_claim(cluster, db):
+    db.create_keyspace("single", replicas=1, partitions=1)
+    space = db.keyspace("single")
+    users = space.documents("users/", dict)
+    users.create_index("email")
+    others = [node for node in cluster.nodes if node != space.where("key").leader]
+    cluster.kill(*others)
+
+    began = cluster.now
+    users.drop_index("email")
+    assert cluster.now - began < 3
+    assert space.get("users/indexes") == b"{}" and space.claims() == [USERS]
+
+    for node in others:
+        cluster.start(node, wait=False)
+    cluster.sleep(30)
+    users.drop_index("email")
+    assert not space.claims()
+
+
 def test_an_index_is_checked_if_its_claim_has_come_late(cluster, db):
     db.create_keyspace("single", replicas=1, partitions=1)
     space = db.keyspace("single")

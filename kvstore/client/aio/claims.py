@@ -6,6 +6,7 @@ A layer works without its claim, so an outage of the metadata only postpones it.
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import batched
 from math import inf
 from typing import Any, Final
@@ -15,13 +16,21 @@ from kvstore.client.routes.known_claims import KnownClaim
 from kvstore.client.rpc.admin_calls import call_admin
 from kvstore.client.rpc.request_batch import copy_error
 from kvstore.core.claims import PROTECTED, Claim, Claims, Layer, claim_of
-from kvstore.core.errors import InvalidRequest, KvError, NotYetAvailable, UnknownKeyspace
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    KvError,
+    NotYetAvailable,
+    OutcomeUnknown,
+    Unavailable,
+    UnknownKeyspace,
+)
 from kvstore.core.format_levels import CLAIMS
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.wire.claims import decode_claims, encode_claims
 
 WAIT_S: Final = 2.0
-"""Seconds for which the first writes of a layer wait for its claim."""
+"""Seconds for which the first writes of a layer wait for its claim, and its last one for the removal."""
 ATTEMPT_S: Final = 10.0
 CONFIRM_S: Final = 60.0
 """Seconds after which a writer asks for its claim again, because another client may have removed it."""
@@ -58,10 +67,10 @@ async def add_claims(
         await call_admin(view.runtime, request, deadline, repeatable=True)
 
 
-async def remove_claims(view: KeyspaceView[Any], claims: Sequence[Claim]) -> None:
+async def remove_claims(view: KeyspaceView[Any], claims: Sequence[Claim], timeout_s: float | None = None) -> None:
     for some in batched(claims, CHANGED_MAX, strict=False):
         request = pb.ChangeClaimsRequest(keyspace=view.keyspace, removed=encode_claims(some))
-        await call_admin(view.runtime, request, view.deadline(None), repeatable=True)
+        await call_admin(view.runtime, request, view.deadline(timeout_s), repeatable=True)
 
         route = await view.route(view.deadline(None))
         for claim in some:
@@ -69,9 +78,10 @@ async def remove_claims(view: KeyspaceView[Any], claims: Sequence[Claim]) -> Non
 
 
 async def release_claim(view: KeyspaceView[Any], layer: Layer) -> bool:
-    """Remove the claim of the layer at the prefix of a view, and return whether it had one."""
+    """Remove the claim of the layer at the prefix of a view, and return whether it had one. An outage leaves it."""
     own = await _find_own(view, layer, view.deadline(None))
-    await remove_claims(view, [] if own is None else [own])
+    with suppress(Unavailable, DeadlineExceeded, OutcomeUnknown):
+        await remove_claims(view, [] if own is None else [own], WAIT_S)
     return own is not None
 
 

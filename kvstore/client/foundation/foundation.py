@@ -128,7 +128,7 @@ class Foundation[V]:
             await keep_claimed(self._view, layer, waits=False)
 
     async def release_claim(self, layer: Layer) -> bool:
-        """Allow plain writes again, and return whether there was a claim. Raises the errors of an admin call."""
+        """Allow plain writes again, and return whether there was a claim. An outage of the metadata leaves it."""
         return await release_claim(self._view, layer)
 
     async def known_claim(self, layer: Layer) -> KnownClaim:
