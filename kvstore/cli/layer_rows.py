@@ -16,13 +16,17 @@ from kvstore.cli.context import CommandRefused
 from kvstore.cli.error_messages import describe_error
 from kvstore.cli.file_formats.expiry import NEVER
 from kvstore.cli.file_formats.pairs import Pair
+from kvstore.client.aio.claims import keep_claimed
+from kvstore.client.aio.view import view_of
+from kvstore.client.api.space import AsyncSpace
 from kvstore.client.basics.distinct_keys import DistinctKeys
 from kvstore.client.basics.failed_keys import error_of_some
+from kvstore.client.foundation.transactions import as_layer
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.transaction import TransactionSpace
 from kvstore.client.values import codecs
 from kvstore.core.claims import Claims, claim_of
-from kvstore.core.errors import DuplicateValue, InvalidRequest, KvError, TransactionTooLarge
+from kvstore.core.errors import DuplicateValue, InvalidRequest, TransactionTooLarge
 from kvstore.layers.documents import stored_rows
 from kvstore.layers.documents.entries import IndexCatalog
 from kvstore.layers.documents.layout import CATALOG, DocumentKey
@@ -131,7 +135,8 @@ class LayerRows:
             collection = next((prefix for prefix in possible_prefixes(pair.key) if prefix in collections), None)
             if collection is None:
                 queue = _queue_of(pair, claims, layers)
-                groups.setdefault((None, queue), []).append(pair if queue is None else replace(pair, expires=NEVER))
+                stays = queue is not None and pair.expires is None  # despite a default ttl
+                groups.setdefault((None, queue), []).append(replace(pair, expires=NEVER) if stays else pair)
             elif self._is_document(collection, pair):
                 groups.setdefault((collection, None), []).append(pair)
 
@@ -208,14 +213,15 @@ def _documents_of(collection: bytes, pairs: list[Pair]) -> dict[bytes, StoredDoc
     }
 
 
-def put_jobs(view: Space[bytes], queue: bytes, pairs: list[Pair], tx: TransactionSpace[bytes] | None = None) -> None:
-    """Write jobs, dead letters and notes under their own keys. The error's `failed` has their stored keys."""
-    store = view.queue(queue.removesuffix(b"/"))._inner._store  # noqa: SLF001
-    jobs = {pair.key.removeprefix(queue): pair.value for pair in pairs}
-    try:
-        view._thread.run(store.put_copies(jobs, None if tx is None else tx._inner))  # noqa: SLF001
-    except KvError as error:
-        if not (failed := error.facts.get("failed")):
-            raise
-        errors = {queue + key: each for key, each in failed.items()}
-        raise error_of_some(errors, len(jobs), has_written=len(failed) < len(jobs)) from error
+def for_jobs(view: Space[bytes]) -> Space[bytes]:
+    """Return a space whose writes a claimed queue accepts."""
+    return Space(AsyncSpace(view_of(view).of_layer()), view._thread)  # noqa: SLF001
+
+
+def for_jobs_in(tx: TransactionSpace[bytes]) -> TransactionSpace[bytes]:
+    return TransactionSpace(as_layer(tx._inner), tx._thread)  # noqa: SLF001
+
+
+def claim_queue(view: Space[bytes], queue: bytes) -> None:
+    """Raises InvalidRequest at a limit. An outage leaves the claim to the queue's next write."""
+    view._thread.run(keep_claimed(view_of(view.space(queue)), "queue", asks_now=True))  # noqa: SLF001

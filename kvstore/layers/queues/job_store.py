@@ -120,16 +120,6 @@ class JobStore:
         """Return the ttl with which a job outlasts the default of its keyspace."""
         return TTL_MS_MAX / 1000 if (await self.keys.info()).ttl_ms else None
 
-    async def put_copies(self, jobs: Mapping[bytes, bytes], tx: AsyncTransactionSpace[Any] | None) -> None:
-        """Add the jobs, dead letters and notes of another queue under the keys that they have there."""
-        await self.base.claim("queue")
-        ttl = await self.ttl()
-        if tx is None:
-            await self.keys.put_many(jobs, ttl=ttl)
-        else:
-            for key, data in jobs.items():
-                await self.base.keys_in(tx).put(key, data, ttl=ttl)
-
     def transaction(self) -> AsyncTransaction[bytes]:
         """Begin a transaction that takes no locks, because a worker that dies would leave them behind."""
         return self.keys.transaction(strategy="optimistic", level="snapshot")

@@ -2,7 +2,7 @@
 
 import json
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from itertools import count
 
 import pytest
@@ -232,8 +232,29 @@ def test_a_queue_is_claimed_and_outlasts_a_default_ttl(node, run, source, option
     assert done.code == 0, done.err
     assert target.claims() == source.claims() != []
     assert set(source.scan()) <= set(target.scan())
-    tomorrow = datetime.now(UTC) + timedelta(days=1)
-    assert [record.key for record in target.scan_records() if record.expires < tomorrow] == [b"cats/dead/1"]
+    assert [key for key in source.scan(keys_only=True) if target.read(key).expires] == [b"cats/dead/1"]
+
+
+@pytest.mark.parametrize("options", [(), ("--all-or-nothing",)])
+def test_a_new_queue_keeps_its_stray_keys(source, target, transfer, options, monkeypatch):
+    monkeypatch.setattr(import_keys, "BATCH_KEYS", 1)
+    source.put("bills/due/2027-01", b"stray")
+    source.queue("bills").put(b"job")
+
+    done = transfer(*options)
+    assert done.code == 0, done.err
+    assert dict(target.scan()) == dict(source.scan()) and target.claims() == source.claims()
+
+
+@pytest.mark.parametrize("options", [(), ("--all-or-nothing",)])
+def test_a_dead_letter_keeps_its_expiry(source, target, transfer, options):
+    source.queue("mails").put(b"dead")
+    source.queue("mails").take().reject("no address")
+    (key,) = source.scan("mails/dead/", keys_only=True)
+    source.expire(key, "30d")
+
+    assert transfer(*options).code == 0
+    assert target.read(key).expires == source.read(key).expires is not None
 
 
 def test_a_row_that_is_no_job_does_not_enter_a_claimed_queue(run, target):
