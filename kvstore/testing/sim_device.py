@@ -25,7 +25,7 @@ STATUS_WAIT_S: Final = 5.0
 """How long `sync_status` waits for a device without power, as other calls do by default."""
 
 
-class SimDevice:
+class SimDevice(HomeLink):
     """The machine of one device, and the `HomeLink` of its databases. Raises KvError if it cannot join."""
 
     def __init__(

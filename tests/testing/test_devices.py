@@ -58,6 +58,31 @@ def test_offline_writes_wait_until_sync(cluster, office, tablet):
     assert tablet.sync_status().waiting_writes == 0
 
 
+def test_a_device_stays_offline_until_the_outer_block_ends(cluster, office, tablet):
+    with tablet.offline():
+        with tablet.offline():
+            tablet.put("lunch", b"pizza")
+        cluster.sleep(3)
+        assert office.get("lunch") is None
+
+    tablet.sync()
+    assert office.get("lunch") == b"pizza"
+
+
+def test_a_closed_device_is_opened_and_not_started(cluster, office, tablet):
+    with tablet.offline():
+        tablet.put("lunch", b"pizza")
+        tablet.close()
+
+    with pytest.raises(errors.InvalidRequest, match="open it again with device"):
+        cluster.start("tablet")
+    cluster.sleep(3)
+    assert office.get("lunch") is None
+
+    cluster.device("tablet", keyspace="notes").sync()
+    assert office.get("lunch") == b"pizza"
+
+
 def test_an_asynchronous_database_has_the_same_calls(cluster, office):
     async def use():
         first, second = await asyncio.gather(*(cluster.async_device("tablet", keyspace="notes") for _ in range(2)))
