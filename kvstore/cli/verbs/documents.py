@@ -1,6 +1,7 @@
 """kvstore documents: lists collections and their indexes, and finds, gets, puts and deletes their documents."""
 
 from collections.abc import Callable, Coroutine, Iterator
+from dataclasses import replace
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -174,6 +175,8 @@ def delete(context: Context, parsed: Parsed) -> CliResult:
 _COLLECTION: Final = Argument(
     "collection", ArgumentType.KEY, may_be_empty=True, help="the whole prefix of the collection, such as users/"
 )
+_WRITTEN: Final = replace(_COLLECTION, may_be_empty=False)
+"""An unset variable of a script must not choose the collection that a command writes."""
 _KEY: Final = Argument("key", help="the key of the document in its collection")
 
 COMMANDS = (
@@ -236,7 +239,7 @@ COMMANDS = (
         section="data",
         writes=True,
         creates_database=True,
-        arguments=(_COLLECTION, _KEY, Argument("document", ArgumentType.VALUE, metavar="JSON|-|@FILE")),
+        arguments=(_WRITTEN, _KEY, Argument("document", ArgumentType.VALUE, metavar="JSON|-|@FILE")),
         options=(
             Option("if_absent", kind=ArgumentType.FLAG, group="condition", help="only if the document does not exist"),
             Option("if_version", kind=ArgumentType.VERSION, group="condition", help="only if it has this version"),
@@ -254,7 +257,7 @@ COMMANDS = (
         delete,
         section="data",
         writes=True,
-        arguments=(_COLLECTION, _KEY),
+        arguments=(_WRITTEN, _KEY),
         examples=(Example("documents del users/ 1"),),
         about="Exit code 3: the document does not exist.",
     ),

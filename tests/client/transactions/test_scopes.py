@@ -79,7 +79,7 @@ REFUSED = {
     "election": (lambda db: db.election("e").campaign(b"1"), ELSEWHERE),
 }
 NOT_TRIED = {
-    "they are allowed": "info where replicas partitions why_not_gc outcome watch mirror",
+    "they are allowed": "info where replicas partitions why_not_gc outcome watch mirror claims claim_of",
     "they take the path of one above": "edit read_stored register multi_register flag maximum minimum map",
     "they are loops over other calls": "parameters to_arrow write_arrow mapping",
 }
