@@ -45,6 +45,7 @@ FOR_LAYERS = (
     "clocks",
     "data_model",
     "partitioning",
+    "indexing",
     "transactions.messages.DURATION_MS_MAX",
     "transactions.messages.OPERATIONS_MAX",
 )

@@ -29,6 +29,7 @@ TIERS = (  # lowest tier first; packages of one tier do not import each other
         "kvstore.replication.multileader",
         "kvstore.replication.leaderless",
         "kvstore.planning",
+        "kvstore.indexing",
     ),
     ("kvstore.node",),
     ("kvstore.tls", "kvstore.faults"),
@@ -65,6 +66,7 @@ IO_MODULES = frozenset(
     | {"datetime", "logging", "random", "secrets", "time", "uuid"}
 )
 ALLOWED_TYPES = ("random.Random",)  # the type may be imported for annotations; the generator is passed as an argument
+PARSES_TIMES = "kvstore.indexing.index_terms"  # it reads the times in documents with `datetime`, and never a clock
 
 CLIENT_LAYERS = "kvstore.layers"  # has its place inside the order of the client
 GENERATED = "kvstore.v1"
@@ -114,7 +116,7 @@ def violations_of(here: str, there: str) -> Iterator[str]:
         yield f"{here} imports {there}, which is not in a lower tier"
     if is_in(there, (GENERATED,)) and TIER_OF[home] <= TIER_OF["kvstore.sim"] and not is_in(here, USES_PROTOBUF):
         yield f"{here} imports generated code: {there}"
-    if not is_pure(here):
+    if not is_pure(here) or (here, top) == (PARSES_TIMES, "datetime"):
         return
     if (top in IO_MODULES or package == "kvstore.system") and there not in ALLOWED_TYPES:
         yield f"{here} imports an I/O module: {there}"

@@ -8,7 +8,8 @@ from msgspec import structs
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true, wrap_with
 from kvstore.client.foundation.foundation import Foundation
-from kvstore.layers.documents import document_format, documents, index_format
+from kvstore.indexing import index_format
+from kvstore.layers.documents import document_format, documents
 from kvstore.layers.documents import entries as document_entries
 from kvstore.layers.documents import indexes as document_indexes
 from kvstore.layers.documents import pages as document_pages

@@ -30,7 +30,7 @@ from kvstore.gateway.http.schema import (
     data_of,
     space_of,
 )
-from kvstore.layers.documents.index_terms import Reading
+from kvstore.indexing.index_terms import Reading
 from kvstore.layers.documents.json_documents import Expected, IndexInfo, JsonDocuments, Where
 from kvstore.layers.documents.json_values import exact_json
 from kvstore.server.http.messages import JSON, Response

@@ -7,10 +7,10 @@
 `batches`, `clearing`  many documents in each transaction, for `put_many` and a backfill; the steps of `clear`
 `checks`, `refusals`   the mistakes in queries that only stored values show
 `schema`, `query`      from arguments to a query; the indexes that can answer it
-`pages`, `paths`       a page and its cursor; a path through a document
+`pages`                a page and its cursor
 `stored_rows`          the writes of `import` and the console, which know only stored keys
 `layout`               all kinds of stored keys
-`document_format`, `index_format`, `index_terms`  the stored forms of a document, an index, and a value in an entry
+`document_format`                                 the stored form of a document; `kvstore.indexing` has that of an index
 `field_types`, `field_forms`                      how the values of a field compare; their forms in JSON
 `json_documents`, `json_schema`, `json_values`    the same calls for callers that have JSON text and no type
 """

@@ -9,8 +9,8 @@ from typing import Final
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ranges import range_after
-from kvstore.layers.documents.index_format import Column
-from kvstore.layers.documents.index_terms import Tag
+from kvstore.indexing.index_format import Column
+from kvstore.indexing.index_terms import Tag
 from kvstore.layers.documents.query import Query, Source, Wanted
 from kvstore.layers.documents.refusals import may_be_other_values, texts_in, undeclared_error
 from kvstore.layers.documents.search import Match, Tx, search

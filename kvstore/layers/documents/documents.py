@@ -24,6 +24,7 @@ from kvstore.client.values import codecs
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed
 from kvstore.data_model.commands import StoredValue
 from kvstore.data_model.edits import Expire
+from kvstore.indexing.index_format import ID_BYTES, Index, name_of
 from kvstore.layers.documents import document_format as form
 from kvstore.layers.documents import indexes as document_indexes
 from kvstore.layers.documents.batches import run_in_batches
@@ -31,7 +32,6 @@ from kvstore.layers.documents.checks import check_time_zones, check_undeclared_t
 from kvstore.layers.documents.claiming import before_write
 from kvstore.layers.documents.clearing import clear_in_steps
 from kvstore.layers.documents.entries import read_catalog, read_documents, update_entries
-from kvstore.layers.documents.index_format import ID_BYTES, Index, name_of
 from kvstore.layers.documents.layout import DocumentKey, key_bytes_below, sorted_bytes_below
 from kvstore.layers.documents.pages import Page, cursor_of, position_of
 from kvstore.layers.documents.query import Query, sources_for

@@ -10,15 +10,13 @@ from kvstore.client.foundation.transactions import is_serializable, keyspace_of,
 from kvstore.client.values import codecs
 from kvstore.core.errors import DuplicateValue, TransactionTooLarge, WrongMode
 from kvstore.data_model.commands import StoredValue
-from kvstore.layers.documents.index_format import Index, parsed
+from kvstore.indexing.index_format import ENTRIES_MAX, Index, parsed
+from kvstore.indexing.paths import Terms, shared_parents
 from kvstore.layers.documents.layout import CATALOG, DocumentKey, IndexEntry
-from kvstore.layers.documents.paths import Terms, shared_parents
 from kvstore.layers.documents.search import Tx
 
 EXPIRY_MARGIN_MS: Final = 120_000
 """Entries outlive their document by this time: its ttl starts at the commit, and clocks differ."""
-ENTRIES_MAX: Final = 4_000
-"""The entries of one document in all indexes. Deleting one may take a read and a write, and all fit a transaction."""
 IndexCatalog = dict[str, Index]
 CATALOG_CODEC: Final = codecs.typed_json(IndexCatalog)
 

@@ -20,9 +20,9 @@ from msgspec.inspect import CollectionType, DecimalType
 from kvstore.client.values.pydantic_models import STORED_FORM, declared_fields, is_model, json_text_of, json_value_of
 from kvstore.client.values.round_trip import change_of
 from kvstore.core.errors import CodecError, InvalidRequest
+from kvstore.indexing.index_format import whole_as_integer
 from kvstore.layers.documents.document_format import Field, as_json, types_in
 from kvstore.layers.documents.field_types import check_condition
-from kvstore.layers.documents.index_format import whole_as_integer
 from kvstore.layers.documents.refusals import RANGE_ADVICE
 
 _COLLECTIONS: Final = list, tuple, set, frozenset

@@ -12,8 +12,8 @@ from msgspec import inspect
 
 from kvstore.client.values.pydantic_models import is_datetime_type, is_model, with_model_fields
 from kvstore.core.errors import InvalidRequest
+from kvstore.indexing.index_terms import Reading, term_of
 from kvstore.layers.documents.document_format import OBJECT_TYPES, Field, as_json, types_in
-from kvstore.layers.documents.index_terms import Reading, term_of
 from kvstore.layers.documents.refusals import undeclared_error
 
 _BINARY: Final = bytes, bytearray, memoryview

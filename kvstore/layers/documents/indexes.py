@@ -13,10 +13,10 @@ from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.foundation.transactions import is_in_keyspace, keyspace_of, put_until
 from kvstore.client.values import codecs
 from kvstore.core.errors import InvalidRequest, TransactionTooLarge
+from kvstore.indexing.index_format import Index
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.claiming import mend_indexes, remember
 from kvstore.layers.documents.entries import IndexCatalog, read_catalog, read_documents, update_entries
-from kvstore.layers.documents.index_format import Index
 from kvstore.layers.documents.layout import CATALOG, DROPPED, DocumentKey, IndexEntry
 from kvstore.layers.documents.search import Tx
 

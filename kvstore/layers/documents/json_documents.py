@@ -18,10 +18,10 @@ from kvstore.client.foundation.transactions import keyspace_of
 from kvstore.client.values.records import Record
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError, InvalidRequest, PreconditionFailed
+from kvstore.indexing.index_format import Index, name_of
+from kvstore.indexing.index_terms import Reading
 from kvstore.layers.documents.documents import _ANY, AsyncDocuments
 from kvstore.layers.documents.entries import read_catalog, read_documents
-from kvstore.layers.documents.index_format import Index, name_of
-from kvstore.layers.documents.index_terms import Reading
 from kvstore.layers.documents.json_schema import JsonSchema
 from kvstore.layers.documents.json_values import JsonText, check_kinds
 from kvstore.layers.documents.layout import DocumentKey

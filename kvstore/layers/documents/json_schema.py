@@ -7,11 +7,11 @@ from typing import Any, Final
 from msgspec import inspect, json
 
 from kvstore.core.errors import InvalidRequest
+from kvstore.indexing.index_format import Column, Index
+from kvstore.indexing.index_terms import Reading
+from kvstore.indexing.paths import single_values
 from kvstore.layers.documents.document_format import Field, as_json
-from kvstore.layers.documents.index_format import Column, Index
-from kvstore.layers.documents.index_terms import Reading
 from kvstore.layers.documents.json_values import KINDS, typed_value
-from kvstore.layers.documents.paths import single_values
 from kvstore.layers.documents.query import Query
 from kvstore.layers.documents.refusals import may_be_other_values, undeclared_error
 from kvstore.layers.documents.schema import Fields, Schema

@@ -16,9 +16,9 @@ import msgspec
 
 from kvstore.client.values.codecs import json_form
 from kvstore.core.errors import CodecError, InvalidRequest
-from kvstore.layers.documents.index_format import Column, Document
-from kvstore.layers.documents.index_terms import Reading, term_of
-from kvstore.layers.documents.paths import values_at
+from kvstore.indexing.index_format import Column, Document
+from kvstore.indexing.index_terms import Reading, term_of
+from kvstore.indexing.paths import values_at
 
 DEPTH_MAX: Final = 200
 """How deep a decoder can go depends on its stack. A document that one of them cannot read would get no entries."""

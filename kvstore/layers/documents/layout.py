@@ -8,15 +8,14 @@
 TERMS has one term (`index_terms.py`) for each column of the index.
 """
 
-from hashlib import blake2b
 from typing import ClassVar, Final
 
 from msgspec import Struct
 
 from kvstore.core.errors import KeyTooLarge
 from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.layers.documents.index_format import HASH_BYTES, ID_BYTES, Index
-from kvstore.layers.documents.paths import Terms
+from kvstore.indexing.index_format import HASH_BYTES, ID_BYTES, Index
+from kvstore.indexing.paths import Terms
 
 CATALOG: Final = b"indexes"
 DROPPED: Final = b"dropped"
@@ -45,10 +44,7 @@ class IndexEntry(Struct, frozen=True):
     """The key of the document. A unique entry has none, so that all documents with these terms meet in it."""
 
     def encode(self) -> bytes:
-        name = b"".join(self.terms) + self.key
-        if len(name) > self.index.sorted_bytes:
-            name = name[: self.index.sorted_bytes] + blake2b(name, digest_size=HASH_BYTES).digest()
-        return self.prefix_of(self.index.id) + name
+        return self.prefix_of(self.index.id) + self.index.entry_name(self.terms, self.key)
 
     @classmethod
     def prefix_of(cls, index_id: str) -> bytes:

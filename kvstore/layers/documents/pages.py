@@ -20,7 +20,7 @@ from msgspec import msgpack
 from kvstore.client.arguments.keys import Key, encode_key_part
 from kvstore.client.values.codecs import V
 from kvstore.core.errors import InvalidRequest
-from kvstore.layers.documents.index_format import Column
+from kvstore.indexing.index_format import Column
 from kvstore.layers.documents.query import Query
 
 _MARK: Final = "~c1."

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ranges import is_within
-from kvstore.layers.documents.index_format import Column, Document, Index
-from kvstore.layers.documents.index_terms import MISSING
-from kvstore.layers.documents.paths import Reader, Terms, paired_terms, shared_parents, values_at
+from kvstore.indexing.index_format import Column, Document, Index
+from kvstore.indexing.index_terms import MISSING
+from kvstore.indexing.paths import Reader, Terms, paired_terms, shared_parents, values_at
 
 
 class Wanted(NamedTuple):

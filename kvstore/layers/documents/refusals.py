@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvstore.core.errors import InvalidRequest
-from kvstore.layers.documents.index_format import Column, parsed
-from kvstore.layers.documents.paths import values_at
+from kvstore.indexing.index_format import Column, parsed
+from kvstore.indexing.paths import values_at
 
 _DECIMAL: Final = r"-?(0|[1-9]\d*)(\.\d+)?(E[+-]\d+)?"
 _DURATION: Final = r"-?P(?=.*\d)(\d+Y)?(\d+D)?(T(\d+H)?(\d+M)?([\d.]+S)?)?"

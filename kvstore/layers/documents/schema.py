@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.ranges import range_after
+from kvstore.indexing.index_format import Column
+from kvstore.indexing.index_terms import Reading, term_of
+from kvstore.indexing.paths import shared_parents
 from kvstore.layers.documents.document_format import Field, field_at, fields_of
 from kvstore.layers.documents.field_forms import bound_form, is_written_by_pydantic, stored_default, stored_forms
 from kvstore.layers.documents.field_types import check_bound, is_undeclared, may_be_list, scalars_of
-from kvstore.layers.documents.index_format import Column
-from kvstore.layers.documents.index_terms import Reading, term_of
-from kvstore.layers.documents.paths import shared_parents
 from kvstore.layers.documents.query import Query, Wanted
 from kvstore.layers.documents.refusals import ends_with_operator, operator_error, undeclared_error
 

@@ -21,7 +21,7 @@ from kvstore.client.foundation.foundation import Foundation
 from kvstore.core.errors import RequestTooLarge
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.ranges import range_after
-from kvstore.layers.documents.index_format import parsed
+from kvstore.indexing.index_format import parsed
 from kvstore.layers.documents.layout import DocumentKey, IndexEntry
 from kvstore.layers.documents.query import Query, Source
 

@@ -12,10 +12,10 @@ from kvstore.client.arguments.times import Ttl
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.core.claims import Claims, claim_of
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, PermissionDenied
+from kvstore.indexing.index_format import ID_BYTES, Index, parsed
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.documents import AsyncDocuments
 from kvstore.layers.documents.entries import CATALOG_CODEC, IndexCatalog, read_catalog, read_documents
-from kvstore.layers.documents.index_format import ID_BYTES, Index, parsed
 from kvstore.layers.documents.indexes import create_index
 from kvstore.layers.documents.json_documents import JsonDocuments
 from kvstore.layers.documents.json_values import JsonText

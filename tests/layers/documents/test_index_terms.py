@@ -8,7 +8,7 @@ from itertools import product
 import msgspec
 import pytest
 
-from kvstore.layers.documents.index_terms import MISSING, inverted, term_of
+from kvstore.indexing.index_terms import MISSING, inverted, term_of
 
 EAST, WEST = timezone(timedelta(hours=5, minutes=30)), timezone(timedelta(hours=-8))
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)

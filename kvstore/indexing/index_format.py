@@ -1,7 +1,7 @@
 """An index as the catalog stores it, and the terms that it has for a document (pure).
 
-Terms are computed from the stored JSON and the catalog alone, so a writer maintains the entries (`layout.py`) also if
-its type lacks the field.
+Terms are computed from the stored JSON and the catalog alone, so a writer maintains the entries also if its type
+lacks the field.
 """
 
 from hashlib import blake2b
@@ -11,14 +11,15 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
-from kvstore.client.values.codecs import json, json_form
-from kvstore.core.errors import CodecError, InvalidRequest
+from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.layers.documents.index_terms import MISSING, Reading, inverted, term_of
-from kvstore.layers.documents.paths import COMBINATIONS_MAX, Reader, Terms, paired_terms, single_values, values_at
+from kvstore.indexing.index_terms import MISSING, Reading, inverted, term_of
+from kvstore.indexing.paths import COMBINATIONS_MAX, Reader, Terms, paired_terms, single_values, values_at
 
 ID_BYTES: Final = 16
 HASH_BYTES: Final = 16
+ENTRIES_MAX: Final = 4_000
+"""The entries of one document in all indexes. Deleting one may take a read and a write, and all fit a transaction."""
 Document = dict[str, Any]
 
 
@@ -114,7 +115,7 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
 
     def term(self, column: Column, value: Any) -> bytes:
         if self.is_hashed:
-            return blake2b(json_form(whole_as_integer(value)), digest_size=HASH_BYTES).hexdigest().encode()
+            return blake2b(msgspec.json.encode(whole_as_integer(value)), digest_size=HASH_BYTES).hexdigest().encode()
         return column.term(value)
 
     def is_unique(self, terms: Terms) -> bool:
@@ -134,6 +135,13 @@ class Index(Struct, forbid_unknown_fields=True, omit_defaults=True):
         if self.is_paired:
             return paired_terms(document, [Reader(each.path, each.default, each.terms_of) for each in self.columns])
         return [*islice(product(*(sorted(column.terms(document)) for column in self.columns)), COMBINATIONS_MAX)]
+
+    def entry_name(self, terms: Terms, key: bytes) -> bytes:
+        """Return the bytes by which an entry is sorted."""
+        name = b"".join(terms) + key
+        if len(name) > self.sorted_bytes:
+            return name[: self.sorted_bytes] + blake2b(name, digest_size=HASH_BYTES).digest()
+        return name
 
     def check(self, key: bytes, document: Document | None) -> None:
         """Raise InvalidRequest if the index cannot take a document."""
@@ -155,8 +163,8 @@ def name_of(columns: tuple[Column, ...]) -> str:
 def parsed(data: bytes | None) -> Document | None:
     """Return a stored document; None if it is absent or no JSON object."""
     try:
-        document = data and json.decode(data)
-    except CodecError:
+        document = data and msgspec.json.decode(data)
+    except ValueError, RecursionError:
         return None
     return document if isinstance(document, dict) else None
 
