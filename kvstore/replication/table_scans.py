@@ -85,6 +85,17 @@ class SkippingTable(Protocol):
         ...
 
 
+class IndexedTable(Protocol):
+    """A table that derives indexes from its records. Their entries are never replicated or repaired."""
+
+    def entry_page(self, start: bytes, end: bytes, index: bytes, limit: int) -> tuple[Records, bytes]:
+        """Return pairs of an entry and a key for the records of a range, and the entry up to which they are complete.
+
+        Raises Corruption, or InvalidRequest if the table cannot keep this index.
+        """
+        ...
+
+
 class LoadingTable(Protocol):
     """A table whose records may have to come from the disk. After False, a reader asks again at its next tick."""
 

@@ -23,16 +23,18 @@ class GetDocumentRequest(_message.Message):
     def __init__(self, collection: _Optional[_Union[Collection, _Mapping]] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class GetDocumentReply(_message.Message):
-    __slots__ = ("exists", "json", "version", "expires_ms")
+    __slots__ = ("exists", "json", "version", "expires_ms", "siblings")
     EXISTS_FIELD_NUMBER: _ClassVar[int]
     JSON_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     exists: bool
     json: str
     version: str
     expires_ms: int
-    def __init__(self, exists: _Optional[bool] = ..., json: _Optional[str] = ..., version: _Optional[str] = ..., expires_ms: _Optional[int] = ...) -> None: ...
+    siblings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, exists: _Optional[bool] = ..., json: _Optional[str] = ..., version: _Optional[str] = ..., expires_ms: _Optional[int] = ..., siblings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PutDocumentRequest(_message.Message):
     __slots__ = ("collection", "key", "json", "if_absent", "if_version", "ttl_ms", "keep_ttl")
@@ -125,12 +127,14 @@ class DocumentsReply(_message.Message):
     def __init__(self, documents: _Optional[_Iterable[_Union[Document, _Mapping]]] = ..., cursor: _Optional[str] = ...) -> None: ...
 
 class Document(_message.Message):
-    __slots__ = ("key", "json")
+    __slots__ = ("key", "json", "siblings")
     KEY_FIELD_NUMBER: _ClassVar[int]
     JSON_FIELD_NUMBER: _ClassVar[int]
+    SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     json: str
-    def __init__(self, key: _Optional[bytes] = ..., json: _Optional[str] = ...) -> None: ...
+    siblings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, key: _Optional[bytes] = ..., json: _Optional[str] = ..., siblings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CountDocumentsRequest(_message.Message):
     __slots__ = ("collection", "where", "kinds", "order_by", "start", "end")

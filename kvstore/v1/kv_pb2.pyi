@@ -830,7 +830,7 @@ class Read(_message.Message):
     def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., to_first_leader: _Optional[bool] = ..., digests: _Optional[int] = ..., is_validated: _Optional[bool] = ..., caller_wall: _Optional[int] = ...) -> None: ...
 
 class Page(_message.Message):
-    __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "may_be_empty", "spans", "beside", "omit", "caller_wall")
+    __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "may_be_empty", "spans", "beside", "omit", "caller_wall", "index")
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -846,6 +846,7 @@ class Page(_message.Message):
     BESIDE_FIELD_NUMBER: _ClassVar[int]
     OMIT_FIELD_NUMBER: _ClassVar[int]
     CALLER_WALL_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
     start: bytes
     end: bytes
     limit: int
@@ -861,7 +862,8 @@ class Page(_message.Message):
     beside: _containers.RepeatedScalarFieldContainer[int]
     omit: int
     caller_wall: int
-    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., may_be_empty: _Optional[bool] = ..., spans: _Optional[bool] = ..., beside: _Optional[_Iterable[int]] = ..., omit: _Optional[int] = ..., caller_wall: _Optional[int] = ...) -> None: ...
+    index: bytes
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., may_be_empty: _Optional[bool] = ..., spans: _Optional[bool] = ..., beside: _Optional[_Iterable[int]] = ..., omit: _Optional[int] = ..., caller_wall: _Optional[int] = ..., index: _Optional[bytes] = ...) -> None: ...
 
 class PageReply(_message.Message):
     __slots__ = ("rows", "more", "resume", "spans", "counted")

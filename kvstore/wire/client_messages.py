@@ -97,6 +97,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 tuple(page.beside),
                 page.omit,
                 page.caller_wall,
+                page.index,
             )
 
         case "history":
@@ -178,6 +179,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.page.beside.extend(request.beside)
             call.page.omit = request.omit
             call.page.caller_wall = request.caller_wall
+            call.page.index = request.index
 
         case HistoryRequest():
             call.history.SetInParent()

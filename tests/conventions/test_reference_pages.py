@@ -16,6 +16,7 @@ from kvstore.core import errors, limits
 from kvstore.gateway import takers
 from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.node import config
+from kvstore.node.causal.derived_indexes import INDEXES_MAX
 from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX
 from kvstore.partitioning.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import RECORD_BYTES_MAX, SIBLINGS_MAX
@@ -63,6 +64,7 @@ SIZES = {
         f"{PARTITIONS.keyspace_partitions_max}",
         f"{PARTITIONS.partitions_max}",
     ],
+    "indexes without a leader": [f"{INDEXES_MAX}", f"{PARTITIONS.index_bytes_max // MIB} MiB"],
     "replicas of a partition": [f"{REPLICAS_MAX}"],
     "nodes of a cluster": [f"{config.MEMBERS_MAX}"],
     "`ttl`": [f"{limits.TTL_MS_MAX // YEAR_MS} years"],

@@ -7,7 +7,6 @@ from typing import Any
 from msgspec import structs
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true, wrap_with
-from kvstore.client.foundation.foundation import Foundation
 from kvstore.indexing import index_format
 from kvstore.layers.documents import document_format, documents
 from kvstore.layers.documents import entries as document_entries
@@ -15,7 +14,9 @@ from kvstore.layers.documents import indexes as document_indexes
 from kvstore.layers.documents import pages as document_pages
 from kvstore.layers.documents import query as document_query
 from kvstore.layers.documents import search as document_search
+from kvstore.node.causal.derived_indexes import DerivedIndexes
 from kvstore.node.requests import write_intake
+from kvstore.replication.leaderless import range_reads
 
 
 def _as_for_reads(read_catalog: Callable[..., Any]) -> Callable[..., Any]:
@@ -34,8 +35,24 @@ async def _accept_any_text(*arguments: Any) -> None:
     return None
 
 
-async def _scan_outside(tx: Any, what: Any, limit: int) -> list[tuple[bytes, bytes]]:
-    return [row async for row in Foundation.of(tx).keys.scan(start=what.start, end=what.end, limit=limit)]
+def _scan_outside(rows: Any, start: bytes, end: bytes, limit: int) -> Any:
+    return rows._base.keys.scan(start=start, end=end, limit=limit)
+
+
+def _with_first_sibling(values_of: Callable[..., Any]) -> Callable[..., Any]:
+    def mutated(*arguments: Any) -> Any:
+        values = values_of(*arguments)
+        return values._replace(documents=values.documents and values.documents[:1])
+
+    return mutated
+
+
+def _of_one_replica(entries_of_all: Callable[..., Any]) -> Callable[..., Any]:
+    def mutated(state: Any, page: Any, answered: int) -> Any:
+        page.responses.clear()
+        return entries_of_all(state, page, answered)
+
+    return mutated
 
 
 def _with_whole_keys(ranges_of: Callable[..., Any]) -> Callable[..., Any]:
@@ -109,7 +126,7 @@ RULES = (
     Rule(
         "pages-of-documents-are-validated",
         "The keys of `find` and `page` are read in the transaction; only the choice of an index is made outside.",
-        replace_with(document_search, "_scan", _scan_outside),
+        replace_with(document_search.TransactionRows, "scan", _scan_outside),
     ),
     Rule(
         "indexes-answer-only-what-they-list",
@@ -155,5 +172,21 @@ RULES = (
         "cursors-belong-to-their-query",
         "A page refuses the cursor of a query with other conditions.",
         wrap_with(document_pages, "_seal_of", _without_conditions),
+    ),
+    Rule(
+        "derived-indexes-follow-their-rows",
+        "A replica without a leader changes its indexes with each record, whatever brings it.",
+        replace_with(DerivedIndexes, "on_change", do_nothing),
+    ),
+    Rule(
+        "derived-indexes-list-all-siblings",
+        "A replica without a leader has the entries of each sibling of a document.",
+        wrap_with(DerivedIndexes, "_values_of", _with_first_sibling),
+    ),
+    Rule(
+        "queries-list-the-entries-of-a-quorum",
+        "A leaderless query reads the documents that any replica of its read quorum lists.",
+        wrap_with(range_reads, "_entries_of_all", _of_one_replica),
+        mode="leaderless",
     ),
 )

@@ -48,6 +48,9 @@ class _Collection:
             given, other = map(self._context.key_text, (self._prefix, meant))
             raise CommandRefused(f"{given} has no index, but {other} has; nothing was written", "add the / at its end")
 
+    def note_conflict(self, key: bytes) -> None:
+        self._context.defer_note(f"{self._context.key_text(key)} has further siblings: documents put replaces all")
+
     def note_if_unknown(self) -> None:
         """Any prefix is a collection, so only the lack of indexes hints at a mistake in it."""
         if not self.indexes():
@@ -123,12 +126,16 @@ def _matches(
         if order_by or not where:
             raise
         # An index with further fields has no pages in the order of the keys. Any other mistake is raised again.
-        page = Page(collection.run(lambda documents: documents.find(where, kinds=kinds)))
+        page = collection.run(lambda documents: documents.find(where, kinds=kinds))
 
-    yield from page.items()
-    while page.cursor is not None:
+    while True:
+        for key, document in page.items():
+            if key in page.conflicts:
+                collection.note_conflict(key)
+            yield key, document
+        if page.cursor is None:
+            return
         page = page_after(page.cursor)
-        yield from page.items()
 
 
 def get(context: Context, parsed: Parsed) -> CliResult:

@@ -28,6 +28,8 @@ from kvstore.core.ids import ClientId
 from kvstore.core.staged_names import final_name
 lazy from kvstore.client.foundation.lock_table import LockTable
 lazy from kvstore.client.foundation.turn import Turn
+lazy from kvstore.client.rpc.entry_scan import Entries, EntryScan
+lazy from kvstore.indexing.entry_pages import EntryRange
 
 
 class Foundation[V]:
@@ -109,6 +111,20 @@ class Foundation[V]:
         route = self._runtime.cluster_map.used_routes.get(self.keyspace)
         return route is not None and route.version_id_of(self.prefix + key) == version.group
 
+    def decoded[W](self, prefix: bytes, codec: Codec[W]) -> AsyncDataSpace[W]:
+        """Return those of `keys` that have a further prefix, with a codec, so that a resolver gets its values."""
+        return AsyncDataSpace(self._view.below(prefix, codec))
+
+    async def entries(self, prefix: bytes, wanted: EntryRange, limit: int, patience_s: float) -> Entries:
+        """Without a leader: return the first entries that the replicas derive from the documents below a prefix.
+
+        `patience_s` is how long it waits for replicas that build the index.
+        """
+        view = self._view
+        documents = view.range_of(prefix, b"", b"", limit, keys_only=False)
+        scan = EntryScan(self._runtime, view.route, documents, view.options, lambda: view.deadline(None))
+        return await scan.entries(wanted, self.clock() + patience_s)
+
     # --- claims -------------------------------------------------------------------------------------------------------
 
     def as_layer(self) -> "Foundation[V]":
@@ -168,6 +184,10 @@ class Foundation[V]:
     def reads_the_past(self) -> bool:
         """Whether the application has asked for a snapshot, with `as_of`."""
         return self._view.options.snapshot is not None
+
+    @property
+    def has_session(self) -> bool:
+        return self._view.options.session is not None
 
     @property
     def timeout_s(self) -> float:

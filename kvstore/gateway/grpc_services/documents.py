@@ -1,6 +1,6 @@
 """The service Documents. It translates messages; the layer runs in the caller's client."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from google.protobuf.message import Message
@@ -11,19 +11,25 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_record
 from kvstore.gateway.grpc_services.sessions import write_once
-from kvstore.gateway.http.documents import collections_below
-from kvstore.gateway.http.schema import ITEMS_MAX, check_result_size
+from kvstore.gateway.http.documents import collections_below, siblings_in
+from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.layers.documents.json_documents import Expected, JsonDocuments, Where
 from kvstore.layers.documents.json_values import exact_json
+from kvstore.layers.documents.pages import Page
 from kvstore.v1 import documents_pb2 as pb
 
 PAGE_DOCUMENTS_DEFAULT: Final = 100
 
 
 async def get(call: Call, request: pb.GetDocumentRequest) -> pb.GetDocumentReply:
-    record = encode_record(await _documents(call, request.collection).read(request.key))
+    found = await _documents(call, request.collection).read(request.key)
+    record = encode_record(found)
     return pb.GetDocumentReply(
-        exists=record.exists, json=record.value.decode(), version=record.version, expires_ms=record.expires_ms
+        exists=record.exists,
+        json=record.value.decode(),
+        version=record.version,
+        expires_ms=record.expires_ms,
+        siblings=[each.value.decode() for each in record.siblings if found.has_conflict],
     )
 
 
@@ -57,7 +63,7 @@ async def page(call: Call, request: pb.PageDocumentsRequest) -> pb.DocumentsRepl
     found = await _documents(call, request.collection).page(
         **_query(request), after=request.after or None, limit=request.limit or PAGE_DOCUMENTS_DEFAULT
     )
-    return _reply(found, found.cursor)
+    return _reply(found)
 
 
 async def count(call: Call, request: pb.CountDocumentsRequest) -> pb.CountDocumentsReply:
@@ -118,10 +124,13 @@ def _query(request: pb.PageDocumentsRequest | pb.CountDocumentsRequest) -> dict[
     }
 
 
-def _reply(found: Mapping[bytes, bytes], cursor: str | None = None) -> pb.DocumentsReply:
-    check_result_size(sum(map(len, found.values())))
-    documents = (pb.Document(key=key, json=document.decode()) for key, document in found.items())
-    return pb.DocumentsReply(documents=documents, cursor=cursor)
+def _reply(found: Page[bytes]) -> pb.DocumentsReply:
+    siblings = siblings_in(found)
+    documents = (
+        pb.Document(key=key, json=document.decode(), siblings=map(bytes.decode, siblings.get(key, ())))
+        for key, document in found.items()
+    )
+    return pb.DocumentsReply(documents=documents, cursor=found.cursor)
 
 
 type _Functions = dict[str, Callable[[Call, Any], Awaitable[Message]]]

@@ -1,8 +1,9 @@
 """Documents, their queries and their indexes. It translates requests; the layer runs in the caller's client."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
+from itertools import chain
 from typing import Annotated, Any, Final
 
 from msgspec import Meta, Raw, field
@@ -33,6 +34,7 @@ from kvstore.gateway.http.schema import (
 from kvstore.indexing.index_terms import Reading
 from kvstore.layers.documents.json_documents import Expected, IndexInfo, JsonDocuments, Where
 from kvstore.layers.documents.json_values import exact_json
+from kvstore.layers.documents.pages import Page
 from kvstore.server.http.messages import JSON, Response
 
 CollectionInUrl = Annotated[
@@ -97,10 +99,11 @@ class NewIndex(Input):
 
 
 class FoundDocument(Output):
-    """A document with its key."""
+    """A document with its key. If it has concurrent values that differ, `siblings` has all, the oldest first."""
 
     key: Data
     document: Annotated[Raw, Meta(extra_json_schema={"type": "object"})]
+    siblings: list[Annotated[Raw, Meta(extra_json_schema={"type": "object"})]] | None = None
 
 
 class FoundDocuments(Output):
@@ -110,10 +113,20 @@ class FoundDocuments(Output):
     cursor: str | None = None
 
     @classmethod
-    def of(cls, found: Mapping[bytes, bytes], cursor: str | None = None) -> "FoundDocuments":
-        check_result_size(sum(map(len, found.values())))
-        documents = [FoundDocument(key=data_of(key), document=Raw(text)) for key, text in found.items()]
-        return cls(documents=documents, cursor=cursor)
+    def of(cls, page: Page[bytes]) -> "FoundDocuments":
+        siblings = siblings_in(page)
+        documents = [
+            FoundDocument(key=data_of(key), document=Raw(text), siblings=list(map(Raw, siblings.get(key, ()))) or None)
+            for key, text in page.items()
+        ]
+        return cls(documents=documents, cursor=page.cursor)
+
+
+def siblings_in(page: Page[bytes]) -> dict[bytes, list[bytes]]:
+    """Return the siblings of each document in conflict. Raises RequestTooLarge if the page with them is too large."""
+    siblings = {key: [each.value for each in record.siblings] for key, record in page.conflicts.items()}
+    check_result_size(sum(map(len, chain(page.values(), *siblings.values()))))
+    return siblings
 
 
 class DocumentCount(Output):
@@ -153,14 +166,14 @@ async def get_document(
     """Read a document."""
     with _documents(call, keyspace, collection, query) as documents:
         record = await documents.read(bytes_of(key))
-    if record.content is None:
+    if (document := record.value) is None:  # siblings that differ raise ConflictError
         raise NotFound
 
     conditions = Conditions.of(call.request)
     conditions.check_match(record)
     if conditions.is_excluded(record):
         return Response(b"", HTTPStatus.NOT_MODIFIED, headers=record_headers(record))
-    return Response(record.content, content_type=JSON, headers=record_headers(record))
+    return Response(document, content_type=JSON, headers=record_headers(record))
 
 
 async def put_document(
@@ -221,7 +234,7 @@ async def page_documents(
     after = None if body.after is None else bytes_of(body.after)
     with _documents(call, keyspace, collection, query) as documents:
         page = await documents.page(**_query(body), after=after, limit=int(body.limit))
-    return FoundDocuments.of(page, page.cursor)
+    return FoundDocuments.of(page)
 
 
 async def count_documents(

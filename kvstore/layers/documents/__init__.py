@@ -1,6 +1,7 @@
 """Documents: typed values whose indexes change in the same transaction.
 
 `documents`, `search`  the calls; the rounds of `find`, `page` and `count`
+`causal`               the same collection in a keyspace without a leader
 `entries`              the index entries that a write changes
 `indexes`              creating, rebuilding and dropping an index
 `claiming`             the claim of a collection, and the check of indexes that were built without one

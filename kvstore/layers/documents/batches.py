@@ -34,10 +34,10 @@ async def run_in_batches(
             else:
                 await space.run_transaction(work, batch)
         except KvError as error:
-            if _depends_on_documents(error) and len(batch) > 1:
+            if depends_on_documents(error) and len(batch) > 1:
                 size = len(batch) // 2
                 continue
-            if stops_early or not _depends_on_documents(error):
+            if stops_early or not depends_on_documents(error):
                 return failed | dict.fromkeys(keys[done:], error)
             failed[batch[0]] = error
 
@@ -46,7 +46,7 @@ async def run_in_batches(
     return failed
 
 
-def _depends_on_documents(error: KvError) -> bool:
+def depends_on_documents(error: KvError) -> bool:
     if isinstance(error, InvalidRequest):
         return "key" in error.facts
     return isinstance(error, TransactionError | DuplicateValue | CodecError)

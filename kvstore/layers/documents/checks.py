@@ -13,22 +13,24 @@ from kvstore.indexing.index_format import Column
 from kvstore.indexing.index_terms import Tag
 from kvstore.layers.documents.query import Query, Source, Wanted
 from kvstore.layers.documents.refusals import may_be_other_values, texts_in, undeclared_error
-from kvstore.layers.documents.search import Match, Tx, search
+from kvstore.layers.documents.search import Match, Rows, search
 
 SAMPLE_DOCUMENTS: Final = 100
 """The number of documents that stand for a query, or for the collection."""
 _OTHER_TIME: Final = {Tag.NAIVE_TIME: (Tag.AWARE_TIME, "with"), Tag.AWARE_TIME: (Tag.NAIVE_TIME, "without")}
 
 
-async def check_time_zones(tx: Tx, source: Source, query: Query) -> None:
+async def check_time_zones(rows: Rows, source: Source, query: Query) -> None:
     """Raise InvalidRequest if a result is empty because either the arguments or the documents have no time zone."""
     for column, own in _times_in(query):
         other, advice = _OTHER_TIME[own]
-        if await _with_kind(tx, source, query, column, other) and not await _with_kind(tx, source, query, column, own):
+        if await _with_kind(rows, source, query, column, other) and not await _with_kind(
+            rows, source, query, column, own
+        ):
             raise InvalidRequest(f"{column.path!r} has times {advice} a time zone: pass a time {advice} one")
 
 
-async def check_undeclared_text(tx: Tx, source: Source, query: Query, needs_order: bool) -> None:
+async def check_undeclared_text(rows: Rows, source: Source, query: Query, needs_order: bool) -> None:
     """Raise InvalidRequest if a field without a type is compared, and all its text may stand for other values."""
     for column in query.undeclared:
         is_first = column == query.order[0]
@@ -37,10 +39,10 @@ async def check_undeclared_text(tx: Tx, source: Source, query: Query, needs_orde
 
         # An index lists the text of its first column together. That of a later column may be anywhere.
         if is_first:
-            first = await _with_kind(tx, source, query, column, Tag.TEXT)
+            first = await _with_kind(rows, source, query, column, Tag.TEXT)
         else:
-            first, _ = await search(tx, [source], query, b"", SAMPLE_DOCUMENTS, True)
-        if _has_only_doubtful_text(column, first) and not await _has_plain_text(tx, source, query, column):
+            first, _ = await search(rows, [source], query, b"", SAMPLE_DOCUMENTS, True)
+        if _has_only_doubtful_text(column, first) and not await _has_plain_text(rows, source, query, column):
             consequence = "and its text may be times, durations or decimals, which sort differently"
             raise undeclared_error(column.path, consequence)
 
@@ -50,16 +52,16 @@ def _has_only_doubtful_text(column: Column, matches: list[Match]) -> bool:
     return bool(texts) and all(map(may_be_other_values, texts))
 
 
-async def _has_plain_text(tx: Tx, source: Source, query: Query, column: Column) -> bool:
+async def _has_plain_text(rows: Rows, source: Source, query: Query, column: Column) -> bool:
     """Return whether other text shows that a field has mere text, such as titles of which the first is "1984"."""
 
     def is_shown_by(matches: list[Match]) -> bool:
         return not all(map(may_be_other_values, texts_in(column, [match.data for match in matches])))
 
-    of_collection, _ = await search(tx, [Source()], Query((), ()), b"", SAMPLE_DOCUMENTS, True)
+    of_collection, _ = await search(rows, [Source()], Query((), ()), b"", SAMPLE_DOCUMENTS, True)
     if is_shown_by(of_collection):
         return True
-    return is_shown_by(await _with_kind(tx, source, query, column, Tag.TEXT, SAMPLE_DOCUMENTS))
+    return is_shown_by(await _with_kind(rows, source, query, column, Tag.TEXT, SAMPLE_DOCUMENTS))
 
 
 def _times_in(query: Query) -> Iterator[tuple[Column, Tag]]:
@@ -74,7 +76,9 @@ def _is_range_of(query: Query, kind: Tag) -> bool:
     return bool(query.high) and query.low.startswith(query.order[0].directed(bytes([kind])))
 
 
-async def _with_kind(tx: Tx, source: Source, query: Query, column: Column, kind: Tag, limit: int = 1) -> list[Match]:
+async def _with_kind(
+    rows: Rows, source: Source, query: Query, column: Column, kind: Tag, limit: int = 1
+) -> list[Match]:
     """Return the first documents of a source that have a value of one kind in a column."""
     columns = source.index.columns if source.index else ()
     seekable = [(each.path, each.reading) for each in columns[: len(source.paths) + 1]]
@@ -87,5 +91,5 @@ async def _with_kind(tx: Tx, source: Source, query: Query, column: Column, kind:
     else:  # it reads at most the documents that the query itself has to read
         probe = query._replace(wanted=(Wanted(column, [], (column.directed(bytes([kind])),)),))
 
-    found, _ = await search(tx, [source], probe, b"", limit, True)
+    found, _ = await search(rows, [source], probe, b"", limit, True)
     return found

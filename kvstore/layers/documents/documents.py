@@ -1,6 +1,7 @@
 """AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/guides/documents.md` has the rules.
 
 This layer maintains documents and their indexes (`layout.py`) with transactions. The nodes only know its claim.
+Without a leader, the calls lead to `causal.py` instead.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -14,6 +15,7 @@ from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpa
 from kvstore.client.arguments.expiry_changes import ExpiryCondition, expire_of
 from kvstore.client.arguments.kept_expiry import keeps_expiry
 from kvstore.client.arguments.keys import Key, encode_key, list_of_keys
+from kvstore.client.arguments.options import ConflictResolution
 from kvstore.client.arguments.times import Ttl, ttl_ms_of
 from kvstore.client.basics.argument_checks import check_limit
 from kvstore.client.basics.callers import independent
@@ -21,28 +23,34 @@ from kvstore.client.basics.failed_keys import error_of_some
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.foundation.transactions import all_or_nothing, as_layer, keyspace_of, undivided
 from kvstore.client.values import codecs
-from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed
+from kvstore.client.values.records import Record, Sibling
+from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed, WrongMode
 from kvstore.data_model.commands import StoredValue
 from kvstore.data_model.edits import Expire
 from kvstore.indexing.index_format import ID_BYTES, Index, name_of
 from kvstore.layers.documents import document_format as form
 from kvstore.layers.documents import indexes as document_indexes
 from kvstore.layers.documents.batches import run_in_batches
+from kvstore.layers.documents.causal import CausalCollection, for_replacement
 from kvstore.layers.documents.checks import check_time_zones, check_undeclared_text
 from kvstore.layers.documents.claiming import before_write
 from kvstore.layers.documents.clearing import clear_in_steps
-from kvstore.layers.documents.entries import read_catalog, read_documents, update_entries
+from kvstore.layers.documents.entries import IndexCatalog, read_catalog, read_documents, update_entries
 from kvstore.layers.documents.layout import DocumentKey, key_bytes_below, sorted_bytes_below
 from kvstore.layers.documents.pages import Page, cursor_of, position_of
 from kvstore.layers.documents.query import Query, sources_for
 from kvstore.layers.documents.schema import Schema
-from kvstore.layers.documents.search import Match, Tx, search
+from kvstore.layers.documents.search import Match, Rows, TransactionRows, Tx, search
 
 _ANY = object()
 
 
 class AsyncDocuments[V]:
-    """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode outside leader mode.
+    """Documents of one type. With a leader, each call is a transaction, or part of one.
+
+    Without a leader, each call has the guarantees of the plain reads and writes there, and so sees no single instant.
+    A query matches a document by any of its siblings, applies no resolver, and marks it in `conflicts`. Unique indexes,
+    transactions and keyspaces of CRDTs raise WrongMode.
 
     Prefix and key have at most 426 bytes together. A document has at most 4,000 index entries; above 2,000 it may have
     to be deleted before other values can replace all of them. Whole objects and nested lists are not indexed, so `find`
@@ -53,6 +61,7 @@ class AsyncDocuments[V]:
 
     def __init__(self, space: AsyncDataSpace[bytes] | Tx, kind: type[V]) -> None:
         """`space` has the keys of the collection: in the application's transaction, or outside of any."""
+        self._unmarked = Foundation.of(space)
         space = as_layer(space)
         self._base = Foundation.of(space)
         if self._base.reads_the_past:
@@ -64,15 +73,30 @@ class AsyncDocuments[V]:
         self._kind = kind
 
     async def get(self, key: Key) -> V | None:
-        """Return a document, or None if it does not exist."""
+        """Return a document, or None if it does not exist. Siblings raise ConflictError, unless there is a resolver."""
+        if causal := await self._causal():
+            return await causal.documents.get(encode_key(key))
+
         data = await self._read(lambda tx: tx.get(DocumentKey(encode_key(key)).encode()))
         return None if data is None else self._decode(encode_key(key), data)
+
+    async def read(self, key: Key) -> Record[V]:
+        """Return the record of a document, with its version, its expiry and all its siblings."""
+        name = encode_key(key)
+        if causal := await self._causal():
+            return await causal.documents.read(name)
+
+        record = await self._read(lambda tx: tx.read(DocumentKey(name).encode()))
+        return record.decoded(partial(self._decode, name), name)
 
     async def get_many[K: (str, bytes)](self, keys: Iterable[K]) -> dict[K, V]:
         """Return the documents that exist, in the given order, as of one instant. They are read together."""
         names = {key: encode_key(key) for key in list_of_keys(keys)}
-        stored = {name: DocumentKey(name).encode() for name in names.values()}
+        if causal := await self._causal():
+            documents = await causal.documents.get_many(names.values())
+            return {key: documents[name] for key, name in names.items() if name in documents}
 
+        stored = {name: DocumentKey(name).encode() for name in names.values()}
         found = await self._read(lambda tx: tx.get_many(stored.values()))
         return {key: self._decode(name, found[stored[name]]) for key, name in names.items() if stored[name] in found}
 
@@ -80,8 +104,14 @@ class AsyncDocuments[V]:
         """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue.
 
         With `if_absent=True` it raises PreconditionFailed if the key has a document, which is in `error.current`. That
-        error does not fail a transaction.
+        error does not fail a transaction. Without a leader, a put replaces the siblings that it finds, and `if_absent`
+        needs a leaderless keyspace with `transactions=True`.
         """
+        if causal := await self._causal():
+            self._check_key(encode_key(key))
+            await causal.put(encode_key(key), document, ttl, if_absent=if_absent)
+            return
+
         await self._put(encode_key(key), document, ttl, None if if_absent else _ANY)
 
     async def put_many[K: (str, bytes)](
@@ -105,12 +135,22 @@ class AsyncDocuments[V]:
         def work(tx: Tx, names: Sequence[bytes]) -> Awaitable[int]:
             return self._replace(tx, {name: encoded[name] for name in names}, ttl, _ANY, False)
 
-        if failed := await run_in_batches(self._space, work, list(encoded), stops_early=False):
+        if causal := await self._causal():
+            failed = await causal.put_many({name: documents[key] for name, key in given.items()}, ttl)
+        else:
+            failed = await run_in_batches(self._space, work, list(encoded), stops_early=False)
+        if failed:
             errors = {given[name]: error for name, error in failed.items()}
             raise error_of_some(errors, len(encoded), has_written=len(failed) < len(encoded))
 
     async def update(
-        self, key: Key, change: Callable[[V | None], V], *, ttl: Ttl | None = None, keep_ttl: bool | None = None
+        self,
+        key: Key,
+        change: Callable[[V | None], V],
+        *,
+        ttl: Ttl | None = None,
+        keep_ttl: bool | None = None,
+        resolver: ConflictResolution | None = None,
     ) -> V:
         """Read a document, change it, and `put` the result, in one transaction. Returns the new document.
 
@@ -119,8 +159,15 @@ class AsyncDocuments[V]:
         `change` gets None if the key has no document. It may be called several times, so it should have no side
         effects; its exceptions are passed on. If the document expires, the call needs `ttl` or `keep_ttl`, as the
         `update` of a key does.
+
+        Without a leader it is that `update`: siblings need a `resolver`, here or in the space, and the result replaces
+        them. Concurrent updates become siblings.
         """
         name = encode_key(key)
+        if await self._causal():
+            self._check_key(name)
+            new: V = await self._for_replacement().update(name, change, ttl=ttl, keep_ttl=keep_ttl, resolver=resolver)
+            return new
 
         async def work(tx: AsyncTransaction[bytes]) -> V:
             with independent():  # as for a plain `update`, `change` may use the client
@@ -136,8 +183,30 @@ class AsyncDocuments[V]:
                 await self._put(name, document, ttl, old, keep_ttl=is_kept)
                 return document
 
+    async def resolve(
+        self, record: Record[V], document: V | Sibling[V], *, ttl: Ttl | None = None, keep_ttl: bool | None = None
+    ) -> None:
+        """Replace the siblings of a record by one document, or by one of them, as the `resolve` of a key does.
+
+            found = await orders.find(status="open")
+            for record in found.conflicts.values():
+                await orders.resolve(record, record.siblings[-1])
+
+        Siblings that were written after the record was read remain. Raises WrongMode in a keyspace with a leader.
+        """
+        if not isinstance(record, Record):
+            raise InvalidRequest("resolve takes a record of `read` or of `conflicts`; with a key, use put")
+        if not await self._causal():
+            raise WrongMode("documents have siblings only without a leader, and outside of transactions: use put")
+
+        documents = self._for_replacement()
+        await documents.read(record.key)
+        await documents.resolve(record, document, ttl=ttl, keep_ttl=keep_ttl)
+
     async def delete(self, key: Key) -> bool:
         """Delete a document and its index entries. Returns whether it existed."""
+        if causal := await self._causal():
+            return await causal.documents.delete(encode_key(key))
         return await self._write({encode_key(key): None}, None, _ANY) > 0
 
     async def clear(self) -> int:
@@ -147,7 +216,9 @@ class AsyncDocuments[V]:
         meanwhile may remain. An error after the first deletion is OutcomeUnknown (`.facts["deleted"]` documents at
         least are deleted): call it again. In a transaction it deletes all or none, within the limits of that.
         """
-        await self._read(read_catalog)  # a keyspace without a leader is refused also if it is empty
+        if causal := await self._causal():
+            return await causal.clear()
+        await self._read(read_catalog)  # a session, or a transaction without a leader, is refused also if it is empty
 
         def delete(tx: Tx, keys: Sequence[bytes]) -> Awaitable[int]:
             return self._replace(tx, dict.fromkeys(keys), None, _ANY, False)
@@ -178,7 +249,7 @@ class AsyncDocuments[V]:
         """Remove the expiry of a document and of its index entries. Returns whether it had one."""
         return await self._change_expiry(encode_key(key), Expire())
 
-    async def find(self, /, **fields: Any) -> dict[bytes, V]:
+    async def find(self, /, **fields: Any) -> Page[V]:
         """Return the documents that have all these values, by key, as of one instant.
 
         One of the fields needs an index that begins with it. Of several indexes it uses the most selective one. A value
@@ -220,7 +291,7 @@ class AsyncDocuments[V]:
         low = b"" if after is None else position_of(after, query, self._base.prefix) + b"\0"
 
         matches, following = await self._search(query, low, limit, needs_order=True)
-        page = Page({key: self._decode(key, data) for _, key, data in matches})
+        page = self._page_of(matches)
         if following is not None:
             page.cursor = cursor_of(matches[-1].position, following, query, self._base.prefix)
         return page
@@ -254,22 +325,44 @@ class AsyncDocuments[V]:
         A finished index is left as it is, unless `rebuild` is set, or a release before 1.0 has created it. After an
         error, such as DuplicateValue, call this again or drop the index. If a document would get too many entries, the
         call raises TransactionTooLarge with its key, and removes the new index.
+
+        Without a leader, each replica builds the index in its memory, at this call or at the first query that it gets.
         """
         random_id = self._base.rng.getrandbits(4 * ID_BYTES)
         columns, is_paired = self._schema.index(field)
         new = Index.of(columns, bool(unique), is_paired, random_id, sorted_bytes_below(self._base.prefix))
-        await document_indexes.create_index(self._plain_space(), new, rebuild)
+        if causal := await self._causal():
+            await causal.create_index(new)
+        else:
+            await document_indexes.create_index(self._plain_space(), new, rebuild)
 
     async def drop_index(self, field: str | Sequence[str]) -> None:
         """Remove the index that `create_index` makes of this argument, if it exists, and then its entries.
 
         If that is interrupted, the next `create_index` or `drop_index` on this prefix deletes the other entries.
         """
-        await document_indexes.drop_index(self._plain_space(), name_of(self._schema.columns(field)))
+        name = name_of(self._schema.columns(field))
+        if causal := await self._causal():
+            await causal.drop_index(name)
+        else:
+            await document_indexes.drop_index(self._plain_space(), name)
 
-    def _encode(self, key: bytes, document: V) -> bytes:
+    async def _causal(self) -> CausalCollection[V] | None:
+        """Return the collection if its keyspace has no leader, and this is no transaction."""
+        if isinstance(self._space, AsyncTransactionSpace) or not (info := await self._base.info()).is_leaderless:
+            return None
+        # Its writes have no mark, so a claim refuses them if a keyspace with a leader has just taken the name.
+        return CausalCollection(self._unmarked, info, self._codec)
+
+    def _for_replacement(self) -> AsyncDataSpace[V]:
+        return for_replacement(self._unmarked, self._codec)
+
+    def _check_key(self, key: bytes) -> None:
         if len(key) > (limit := key_bytes_below(self._base.prefix)):
             raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(key)}", key=key)
+
+    def _encode(self, key: bytes, document: V) -> bytes:
+        self._check_key(key)
         return self._codec.encode(document)
 
     def _decode(self, key: bytes, data: bytes) -> V:
@@ -278,12 +371,18 @@ class AsyncDocuments[V]:
         except CodecError as error:
             raise codecs.unreadable_value(key, error) from None
 
-    async def _find(self, fields: Mapping[str, Any]) -> dict[bytes, V]:
+    async def _find(self, fields: Mapping[str, Any]) -> Page[V]:
         if not fields:
             raise InvalidRequest("find needs a field that has an index (create_index): to list all documents, use page")
 
         matches, _ = await self._search(self._schema.query(fields, None, None, None))
-        return {key: self._decode(key, data) for _, key, data in sorted(matches, key=lambda match: match.key)}
+        return self._page_of(sorted(matches, key=lambda match: match.key))
+
+    def _page_of(self, matches: list[Match]) -> Page[V]:
+        page = Page({key: self._decode(key, data) for _, key, data, _ in matches})
+        if conflicts := {key: record for _, key, _, record in matches if record is not None}:
+            page.conflicts = {key: each.decoded(partial(self._decode, key), key) for key, each in conflicts.items()}
+        return page
 
     async def _search(
         self,
@@ -294,20 +393,25 @@ class AsyncDocuments[V]:
         needs_order: bool = False,
         keeps_data: bool = True,
     ) -> tuple[list[Match], bytes | None]:
+        async def search_in(rows: Rows, catalog: IndexCatalog) -> tuple[list[Match], bytes | None]:
+            sources = sources_for(catalog.values(), query, needs_order)
+            if limit == 0:
+                return [], None
+
+            is_first_page = not low
+            if is_first_page:
+                await check_undeclared_text(rows, sources[0], query, needs_order)
+            matches, following = await search(rows, sources, query, low, limit, keeps_data)
+            if is_first_page and not matches:
+                await check_time_zones(rows, sources[0], query)
+            return matches, following
+
         async def work(tx: Tx) -> tuple[list[Match], bytes | None]:
             async with undivided(tx):  # it must not see a document without its entries
-                sources = sources_for((await read_catalog(tx)).values(), query, needs_order)
-                if limit == 0:
-                    return [], None
+                return await search_in(TransactionRows(tx), await read_catalog(tx))
 
-                is_first_page = not low
-                if is_first_page:
-                    await check_undeclared_text(tx, sources[0], query, needs_order)
-                matches, following = await search(tx, sources, query, low, limit, keeps_data)
-                if is_first_page and not matches:
-                    await check_time_zones(tx, sources[0], query)
-                return matches, following
-
+        if causal := await self._causal():
+            return await search_in(causal, await causal.catalog() if query.wanted or query.order else {})
         return await self._read(work)
 
     async def _read_for_update(self, key: bytes, ttl: Ttl | None, keep_ttl: bool | None) -> tuple[bytes | None, bool]:
@@ -370,6 +474,8 @@ class AsyncDocuments[V]:
         return len(before)
 
     async def _change_expiry(self, key: bytes, edit: Expire) -> bool:
+        if causal := await self._causal():
+            return (await causal.documents.edit(key, edit)).changed
         if not isinstance(self._space, AsyncTransactionSpace):
             return await self._space.run_transaction(_edit_expiry, key, edit)
 

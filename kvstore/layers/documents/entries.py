@@ -35,7 +35,7 @@ async def read_catalog(tx: Tx, for_write: bool = False) -> IndexCatalog:
     """Read the indexes. A write must conflict with their change, also at level `snapshot`."""
     info = await keyspace_of(tx)
     if info.is_leaderless:
-        raise WrongMode(f"keyspace {info.name!r} is {info.mode}, and documents need a keyspace with a leader")
+        raise WrongMode(f"keyspace {info.name!r} is {info.mode}: use its documents outside of transactions")
 
     read = tx.get_for_update if for_write and not is_serializable(tx) else tx.get
     return CATALOG_CODEC.decode(await read(CATALOG, b"{}"))

@@ -3,7 +3,9 @@
 It runs the code of `AsyncDocuments`. A document is stored byte for byte as it was given, and replaces all fields.
 """
 
+from asyncio import gather
 from collections.abc import Awaitable, Callable, Mapping
+from copy import copy
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -20,8 +22,9 @@ from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError, InvalidRequest, PreconditionFailed
 from kvstore.indexing.index_format import Index, name_of
 from kvstore.indexing.index_terms import Reading
+from kvstore.layers.documents.causal import CausalCollection
 from kvstore.layers.documents.documents import _ANY, AsyncDocuments
-from kvstore.layers.documents.entries import read_catalog, read_documents
+from kvstore.layers.documents.entries import IndexCatalog, read_catalog, read_documents
 from kvstore.layers.documents.json_schema import JsonSchema
 from kvstore.layers.documents.json_values import JsonText, check_kinds
 from kvstore.layers.documents.layout import DocumentKey
@@ -92,7 +95,7 @@ class JsonDocuments:
     async def delete(self, key: Key, *, if_version: Expected = OMITTED) -> bool:
         return await self._texts.write(encode_key(key), None, None, _Condition(if_version, keep_ttl=False))
 
-    async def find(self, where: Where, *, kinds: Kinds | None = None) -> dict[bytes, bytes]:
+    async def find(self, where: Where, *, kinds: Kinds | None = None) -> Page[bytes]:
         return await self._ask(kinds, lambda texts: texts.find_where(where))
 
     async def page(self, where: Where | None = None, *, kinds: Kinds | None = None, **options: Any) -> Page[bytes]:
@@ -105,7 +108,7 @@ class JsonDocuments:
 
     async def indexes(self) -> list[IndexInfo]:
         """Return the indexes in the order of their names."""
-        catalog = await self._texts.in_snapshot(read_catalog)
+        catalog = await self._texts.catalog()
         return sorted(map(IndexInfo.of, catalog.values()), key=lambda index: index.name)
 
     async def create_index(
@@ -118,7 +121,7 @@ class JsonDocuments:
         rebuild: bool = False,
     ) -> None:
         """Create the index that Python makes for a type whose fields have these kinds and defaults."""
-        catalog = await self._texts.in_snapshot(read_catalog)
+        catalog = await self._texts.catalog()
         texts = self._texts.with_schema(JsonSchema(catalog.values(), kinds, defaults))
         await texts.create_index(fields, unique=unique, rebuild=rebuild)
 
@@ -135,6 +138,8 @@ class JsonDocuments:
             return await query(_Texts(tx, schema))
 
         with held_bytes_max.set(HELD_BYTES_MAX):
+            if await self._texts.lacks_leader():
+                return await query(self._texts.with_schema(JsonSchema((await self._texts.catalog()).values(), kinds)))
             return await self._texts.in_snapshot(work)
 
 
@@ -167,22 +172,49 @@ class _Texts(AsyncDocuments[bytes]):
         self._checks_kinds = checks_kinds
 
     def with_schema(self, schema: JsonSchema) -> "_Texts":
-        return _Texts(self._space, schema)
+        texts = copy(self)
+        texts._schema = schema  # noqa: SLF001 - it is of this class
+        return texts
+
+    async def lacks_leader(self) -> bool:
+        return await self._causal() is not None
+
+    async def catalog(self) -> IndexCatalog:
+        causal = await self._causal()
+        return await (causal.catalog() if causal else self._read(read_catalog))
 
     async def in_snapshot[T](self, work: Callable[[Tx], Awaitable[T]]) -> T:
         return await self._read(work)
 
-    async def read(self, key: bytes) -> Record[bytes]:
-        async def work(tx: Tx) -> Record[bytes]:
-            await read_catalog(tx)  # it refuses a keyspace without a leader
-            return await tx.read(DocumentKey(key).encode())
-
-        return (await self._read(work)).decoded(lambda data: self._decode(key, data), key)
-
     async def write(self, key: bytes, document: bytes | None, ttl: Ttl | None, condition: _Condition) -> bool:
-        return bool(await self._write({key: None if document is None else self._encode(key, document)}, ttl, condition))
+        data = None if document is None else self._encode(key, document)
+        if causal := await self._causal():
+            return await self._write_without_leader(causal, key, data, ttl, condition)
+        return bool(await self._write({key: data}, ttl, condition))
 
-    async def find_where(self, where: Where) -> dict[bytes, bytes]:
+    async def _write_without_leader(
+        self, causal: CausalCollection[bytes], key: bytes, data: bytes | None, ttl: Ttl | None, condition: _Condition
+    ) -> bool:
+        """A condition needs what a plain write needs for it: a leaderless keyspace with transactions."""
+        documents = causal.documents
+        if data is None:
+            return await documents.delete(key, if_version=condition.version)
+
+        current, catalog = await gather(documents.read(key), causal.catalog())
+        if self._checks_kinds:
+            check_kinds(key, data, current.content, [column for each in catalog.values() for column in each.columns])
+
+        if condition.version is not OMITTED:
+            if current.expires is not None and ttl is None and condition.keep_ttl is not False:
+                raise InvalidRequest(f"{key!r} expires: a conditional write needs ttl or keep_ttl=false here", key=key)
+            await documents.put(key, data, if_version=condition.version, ttl=ttl)
+        elif condition.keep_ttl:
+            await documents.resolve(current, data, ttl=ttl, keep_ttl=True)
+        else:
+            await documents.put(key, data, replace=True, ttl=ttl)
+        return current.exists
+
+    async def find_where(self, where: Where) -> Page[bytes]:
         return await self._find(where)
 
     def _encode(self, key: bytes, document: bytes) -> bytes:

@@ -4,6 +4,7 @@
     IndexEntry   index/ ID TERMS [KEY]   an entry of an index, with the document's key as its value
     CATALOG      indexes                 a JSON object whose values are the indexes (`index_format.py`)
     DROPPED      dropped                 a JSON list of the ids that have left the catalog, while they have entries
+    INDEXES      indexes/ ID             without a leader: one index, in place of the three kinds of keys above
 
 TERMS has one term (`index_terms.py`) for each column of the index.
 """
@@ -18,6 +19,7 @@ from kvstore.indexing.index_format import HASH_BYTES, ID_BYTES, Index
 from kvstore.indexing.paths import Terms
 
 CATALOG: Final = b"indexes"
+INDEXES: Final = b"indexes/"
 DROPPED: Final = b"dropped"
 
 

@@ -10,6 +10,7 @@ the right document.
 
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import unquote_to_bytes
@@ -19,6 +20,7 @@ from msgspec import msgpack
 
 from kvstore.client.arguments.keys import Key, encode_key_part
 from kvstore.client.values.codecs import V
+from kvstore.client.values.records import Record
 from kvstore.core.errors import InvalidRequest
 from kvstore.indexing.index_format import Column
 from kvstore.layers.documents.query import Query
@@ -35,9 +37,13 @@ class Page(dict[bytes, V]):
     """The result of `Documents.page`: a `dict` of documents by key, in the order of the query.
 
     `cursor` is the `after` of the next page, as text that a URL can have unchanged. It is None on the last page.
+
+    Without a leader, `conflicts` has the record of each of these documents whose siblings differ, for `resolve`. The
+    page itself has the sibling that matches first.
     """
 
     cursor: str | None = None
+    conflicts: Mapping[bytes, Record[V]] = frozendict()
 
 
 def cursor_of(position: bytes, following: bytes, query: Query, prefix: bytes) -> str:

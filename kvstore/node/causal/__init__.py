@@ -16,6 +16,8 @@ Its data:
     flush.py             writes records to their rows
     merkle_tree.py       the tree with which replicas compare their records
     deleted_runs.py      lets scans skip tombstones
+    derived_indexes.py   the indexes of documents that queries have asked for
+    sorted_pairs.py      keeps their entries in order
     stop_summary.py      what a replica keeps over an orderly restart
 
 Its change feed:

@@ -27,8 +27,10 @@ from kvstore.clocks.causality import EMPTY_VERSIONS, Versions
 from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.ranges import KeyRange
 from kvstore.data_model.log_entries import LogPosition
 from kvstore.node.causal.deleted_runs import DeletedRuns
+from kvstore.node.causal.derived_indexes import DerivedIndexes
 from kvstore.node.causal.flush import CausalFlush
 from kvstore.node.causal.operations import RecentOperations
 from kvstore.node.leader.rows.meta_rows import PartitionMeta, load_meta
@@ -98,6 +100,8 @@ class CausalState:
         self._prefix = value_prefix(storage_id)
         self.tree: RecordObserver | None = None
         """Gets every change; also those of the replayed log, if it is set before that."""
+        self.indexes: DerivedIndexes | None = None
+        """Gets every change, too. It begins without any index, so it needs none of those before."""
 
         self._dirty: dict[bytes, bytes] = {}
         """Removed records are b"", here and in `_flushing`."""
@@ -183,6 +187,8 @@ class CausalState:
             self.tree.on_change(key, before, record)
         if self._deleted.blocks:
             self._deleted.forget(key)
+        if self.indexes is not None and self.indexes.by_name:
+            self.indexes.on_change(key, record)
         dirty[key] = record
         self.dirty_rows += 1
         self.dirty_bytes += len(key) + len(record) + ROW_OVERHEAD_BYTES
@@ -195,6 +201,9 @@ class CausalState:
             self.tree.on_changes(keys, hashes, old, new)
         for key in keys if self._deleted.blocks else ():
             self._deleted.forget(key)
+        if self.indexes is not None and self.indexes.by_name:
+            for key, record in zip(keys, records, strict=True):
+                self.indexes.on_change(key, record)
         dirty = self._dirty
         self._fresh_keys += [key for key in keys if key not in dirty]
         if len(self._fresh_keys) >= SORTED_RUN_KEYS:
@@ -241,6 +250,11 @@ class CausalState:
             records.append((key, _verified(key, found) if is_row else found))
             size += row_size
         return records, b""
+
+    def entry_page(self, start: bytes, end: bytes, index: bytes, limit: int) -> tuple[list[Record], bytes]:
+        """Return a page of the entries that an index has for a range of records (`derived_indexes.py`)."""
+        assert self.indexes is not None, "a replica serves pages only after it has opened"
+        return self.indexes.page(self, KeyRange(start, end), index, min(limit or PAGE_ROWS_MAX, PAGE_ROWS_MAX))
 
     def deleted_run(self, start: bytes, end: bytes, rows_max: int = RUN_ROWS_MAX) -> DeletedRun:
         """Return tombstones with which a range begins, not always all. It reads about `rows_max` rows at most."""

@@ -195,6 +195,8 @@ class PageRequest(msgspec.Struct, frozen=True, gc=False):
     """The rows that the answer may leave out (`ranges.Omit`)."""
     caller_wall: int = 0
     """As in `WriteRequest`."""
+    index: bytes = b""
+    """Without a leader: an encoded `EntryRange`, whose entries are wanted in place of the rows."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, gc=False):

@@ -101,6 +101,8 @@ class FetchPage(msgspec.Struct, frozen=True, gc=False):
     run_end: bytes = b""
     run_digest: int = 0
     """The sender's `DeletedRun` from `start` on, if any. A receiver with the same one begins its page behind it."""
+    index: bytes = b""
+    """The `entries` of a `PageRequested`."""
 
 
 class PageFetched(msgspec.Struct, frozen=True, gc=False):
@@ -113,6 +115,8 @@ class PageFetched(msgspec.Struct, frozen=True, gc=False):
     gc_epoch: int = msgspec.field(default=0, name="tag")
     skips_run: bool = False
     """Whether the page begins behind the run of tombstones in the request."""
+    refusal: str = ""
+    """Why the replica cannot keep the index of the request."""
 
 
 class FetchOperations(msgspec.Struct, frozen=True, gc=False):

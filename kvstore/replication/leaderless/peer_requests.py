@@ -3,7 +3,7 @@
 It answers only after its fsync, so that no crash takes back what a quorum has counted.
 """
 
-from kvstore.core.errors import Corruption
+from kvstore.core.errors import Corruption, InvalidRequest, reason_of
 from kvstore.core.ids import Instant, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.replication.leaderless.effects import Effects
@@ -63,7 +63,25 @@ def _has_same_run(state: ReplicaState, message: FetchPage) -> bool:
     return state.table.deleted_run(message.start, message.run_end, rows_max) == (message.run_end, message.run_digest)
 
 
+def _on_fetch_entries(state: ReplicaState, sender: NodeId, message: FetchPage, out: Effects) -> None:
+    entries: list[tuple[bytes, bytes]] = []
+    upto, refusal = b"", ""
+    try:
+        entries, upto = state.table.entry_page(message.start, message.end, message.index, message.limit)
+    except Corruption:
+        return  # the requester will ask another replica
+    except InvalidRequest as error:
+        refusal = reason_of(error)
+
+    page = PageFetched(message.id, entries, upto, state.is_recovering, state.gc_epochs.voted_on_disk, refusal=refusal)
+    out.send_after_fsync.append((sender, page))
+
+
 def on_fetch_page(state: ReplicaState, sender: NodeId, message: FetchPage, out: Effects) -> None:
+    if message.index:
+        _on_fetch_entries(state, sender, message, out)
+        return
+
     table = state.table
     skips_run = message.run_digest != 0 and _has_same_run(state, message)
     start = message.run_end if skips_run else message.start

@@ -9,6 +9,7 @@ from kvstore.core.errors import Corruption, KvError
 from kvstore.core.request_failures import before_any_change
 from kvstore.replication.multileader.effects import Effects, PageDone, PageRequested, ReadDone, ReadRequested, Refused
 from kvstore.replication.multileader.state import ReplicaState
+from kvstore.replication.table_scans import Records
 
 
 def on_read_requested(state: ReplicaState, request: ReadRequested, out: Effects) -> None:
@@ -28,14 +29,21 @@ def on_page_requested(state: ReplicaState, request: PageRequested, out: Effects)
     try:
         _check_readable(state)
         with before_any_change:
-            start = state.table.deleted_run(request.start, request.end).end if request.omit else request.start
-            records, upto = state.table.page(start, request.end, request.limit, request.bytes_max)
-        state.row_repair.check_range(state, request.start, upto or request.end)
+            records, upto = _page_of(state, request)
+        state.row_repair.check_range(state, request.start, request.end if request.entries else upto or request.end)
     except KvError as error:
         _note_damage(state, error)
         out.replies.append((request.request_id, Refused(error)))
         return
-    state.reads.answer_after(state.log.last, request.request_id, PageDone(records, upto, request.omit), out)
+    page = PageDone(records, upto, request.omit, has_entries=bool(request.entries))
+    state.reads.answer_after(state.log.last, request.request_id, page, out)
+
+
+def _page_of(state: ReplicaState, request: PageRequested) -> tuple[Records, bytes]:
+    if request.entries:
+        return state.table.entry_page(request.start, request.end, request.entries, request.limit)
+    start = state.table.deleted_run(request.start, request.end).end if request.omit else request.start
+    return state.table.page(start, request.end, request.limit, request.bytes_max)
 
 
 def _check_readable(state: ReplicaState) -> None:

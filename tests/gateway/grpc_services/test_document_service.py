@@ -135,3 +135,23 @@ async def test_a_collection_is_listed_with_its_whole_prefix(cluster, call, prefi
 async def test_a_mistake_is_refused(call, offers, method, fields):
     async with refused(errors.InvalidRequest, Status.INVALID_ARGUMENT):
         await call(method, **fields)
+
+
+async def test_without_a_leader_a_document_has_its_siblings(db, call):
+    await db.create_keyspace("sites", mode="multileader", partitions=1)
+    collection = {"keyspace": "sites", "prefix": b"offers/"}
+    both = ['{"shop": "a"}', '{"shop": "b"}']
+    await call("CreateIndex", collection=collection, fields=["shop"])
+    await call("Put", collection=collection, key=b"1", json=both[0])
+    await db.keyspace("sites").put("offers/doc/1", both[1].encode())
+
+    (found,) = (await call("Find", collection=collection, where=both[0])).documents
+    read = await call("Get", collection=collection, key=b"1")
+    assert (found.json, found.siblings, read.json, read.siblings) == (both[0], both, "", both)
+
+    with pytest.raises(grpc.RpcError, match="condition"):
+        await call("Put", collection=collection, key=b"2", json=both[0], if_absent=True)
+    await call("Put", collection=collection, key=b"1", json=both[1], ttl_ms=600_000)
+    await call("Put", collection=collection, key=b"1", json=both[0], keep_ttl=True)
+    read = await call("Get", collection=collection, key=b"1")
+    assert (read.json, read.siblings) == (both[0], []) and read.expires_ms

@@ -205,10 +205,26 @@ async def test_a_result_has_a_limit(api, path, photos, monkeypatch):
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-async def test_documents_need_a_leader(api, mode):
-    for method, route in (("GET", "keys/1"), ("PUT", "keys/1"), ("POST", "page"), ("GET", "indexes")):
-        answer = await api.send(method, f"{mode}/documents/photos/{route}", b"{}")
-        assert answer.problem == (422, "WrongMode"), route
+async def test_without_a_leader_a_page_has_the_siblings_and_a_put_settles_them(api, mode):
+    photos = f"{mode}/documents/photos"
+    assert (await api.send("POST", f"{photos}/indexes", b'{"fields": "owner"}')).status == 204
+    assert (await api.send("PUT", f"{photos}/keys/1", b'{"owner": "ann"}')).status == 204
+    await api.send("PUT", f"{mode}/keys/photos%2Fdoc%2F1", b'{"owner": "bob"}')  # a plain put adds a sibling
+
+    async def found():
+        return (await api.send("POST", f"{photos}/page", b'{"where": {"owner": "ann"}}')).json["documents"]
+
+    assert await found() == [
+        {"key": "1", "document": {"owner": "ann"}, "siblings": [{"owner": "ann"}, {"owner": "bob"}]}
+    ]
+    assert (await api.send("GET", f"{photos}/keys/1")).problem == (409, "ConflictError")
+
+    await api.send("PUT", f"{photos}/keys/1", b'{"owner": "ann", "seen": true}')
+    assert await found() == [{"key": "1", "document": {"owner": "ann", "seen": True}}]
+    assert (await api.send("DELETE", f"{photos}/keys/1")).json == {"deleted": True} and await found() == []
+
+    unique = await api.send("POST", f"{photos}/indexes", b'{"fields": "name", "unique": true}')
+    assert unique.problem == (422, "WrongMode")
 
 
 @pytest.mark.parametrize("fields", ["shop, -sku", "shop,-sku", ["shop, -sku"]])

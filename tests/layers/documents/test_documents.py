@@ -257,19 +257,6 @@ def test_a_field_may_have_any_name(db):
     assert links.find(self="/1") == {b"1": {"self": "/1"}}
 
 
-@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_modes_without_transactions_are_refused(cluster, mode):
-    cluster.client().create_keyspace(mode, mode=mode, partitions=1)
-    db = cluster.client().keyspace(mode)
-    users = db.documents("u/", User)
-    for call in (users.get, users.delete, users.create_index, users.drop_index, lambda key: users.put(key, User(key))):
-        with pytest.raises(errors.WrongMode, match=f"is {mode}"):
-            call("name")
-    with pytest.raises(errors.WrongMode):
-        users.find(name="Ada")
-    assert list(db.scan()) == []
-
-
 def test_mistakes_are_refused(db, users):
     for error, message, call in [
         (errors.InvalidRequest, "create_index", lambda: users.find(tags="cat")),

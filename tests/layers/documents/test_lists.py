@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from kvstore import errors
+from kvstore.indexing import index_format
 from kvstore.layers.documents import entries as document_entries
-from kvstore.layers.documents import layout
 from kvstore.layers.documents import search as document_search
 from kvstore.testing import SimCluster
 from tests.support.client.past_claims import past_claims
@@ -194,6 +194,6 @@ def test_a_stored_document_that_is_too_large_to_delete_says_what_to_do(db, booki
 
 def test_too_many_entries_are_refused_before_any_is_built(bookings, monkeypatch):
     bookings.create_index(("rows", "tags", "text"))
-    monkeypatch.setattr(layout, "blake2b", lambda *arguments, **options: pytest.fail("a long entry was built"))
+    monkeypatch.setattr(index_format, "blake2b", lambda *arguments, **options: pytest.fail("a long entry was built"))
     with pytest.raises(errors.TransactionTooLarge):
         bookings.put("a", {"rows": [*range(200)], "tags": [*range(200)], "text": "x" * 1_000})

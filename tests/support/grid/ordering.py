@@ -3,7 +3,7 @@ so that the grid sees the refusal of that call.
 """
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
@@ -44,9 +44,22 @@ INCREMENTS = Feature(
 EXPIRY_CHANGES = Feature("Changing an expiry")
 EXPIRING_COUNTERS = Feature("Counters with a `ttl`", CRDTS.refusals)
 BOUNDED_COUNTERS = Feature("Counters with bounds", (NEEDS_LEADER,))
-DOCUMENTS = Feature("Documents with indexes", (NEEDS_LEADER,))
-JSON_DOCUMENTS = Feature("[Documents over HTTP and gRPC](../guides/documents.md#other-languages)", (NEEDS_LEADER,))
-DOCUMENT_COMMANDS = Feature("Documents on the command line (`kvstore documents`)", (NEEDS_LEADER,))
+WITHOUT_CRDTS = Refusal(WITH_CRDTS, "siblings, lww or a merge function", elsewhere=Kind("multileader", "siblings"))
+INDEX_REFUSALS = (
+    WITHOUT_CRDTS,
+    Refusal(
+        frozenset({Kind("leaderless", "merge")}),
+        "read=1, or use a multileader keyspace",
+        errors.ConsistencyNotSupported,
+        elsewhere=Kind("multileader", "merge"),
+    ),
+)
+DOCUMENTS = Feature("Documents with indexes", INDEX_REFUSALS)
+UNIQUE_INDEXES = Feature(
+    "Unique indexes, and claims of collections", (replace(WITHOUT_CRDTS, elsewhere=LEADER), NEEDS_LEADER)
+)
+JSON_DOCUMENTS = Feature("[Documents over HTTP and gRPC](../guides/documents.md#other-languages)", INDEX_REFUSALS)
+DOCUMENT_COMMANDS = Feature("Documents on the command line (`kvstore documents`)", (WITHOUT_CRDTS,))
 PARAMETERS = Feature("Parameter server", (NEEDS_LEADER,))
 RANGE_DELETES = Feature("Deleting a range")
 ATOMIC_RANGE_DELETES = Feature(
@@ -202,12 +215,21 @@ class Customer:
     city: str
 
 
-@DOCUMENTS.scenario("documents", "claims", "claim_of")
+@DOCUMENTS.scenario("documents")
 def a_document_is_found_by_its_field(cell):
     customers = cell.here.documents("customers/", Customer)
     customers.create_index("city")
     customers.put("ada", Customer("London"))
     assert customers.find(city="London") == {b"ada": Customer("London")}
+
+
+@UNIQUE_INDEXES.scenario("claims", "claim_of")
+def a_unique_index_refuses_a_second_holder(cell):
+    customers = cell.here.documents("customers/", Customer)
+    customers.create_index("city", unique=True)
+    customers.put("ada", Customer("London"))
+    with pytest.raises(errors.DuplicateValue):
+        customers.put("bob", Customer("London"))
     assert cell.there.claim_of("customers/doc/ada") in cell.there.claims()
 
 

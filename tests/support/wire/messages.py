@@ -57,6 +57,8 @@ def drawn(kind: type[Any], **given: st.SearchStrategy[Any]) -> st.SearchStrategy
         known["quota_exemptions"] = st.lists(st.text(max_size=6), max_size=2).map(tuple)
     if kind is requests.ReadRequest:
         known["digests"] = U32
+    if kind is requests.PageRequest:
+        known["omit"] = U32
     if kind is requests.Receipt:
         known["sloppy"] = st.booleans()
         known["repaired_nodes"] = known["answered_by"] = st.lists(st.text(max_size=6), max_size=3).map(tuple)
