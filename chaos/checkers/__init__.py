@@ -11,6 +11,7 @@
 `set_and_counter`        sets and counters lose no acknowledged update
 `locks`                  grants of a lock do not overlap, and a resource accepts no write of an earlier holder
 `indexes`                the indexes of a collection agree with its documents
+`queries`                without a leader, the queries of documents agree with scans
 `raft_configuration`     our rules for changes of a Raft group's members give the results of etcd's test files
 
 Leaderless keys are checked by what each write's client had read (`chaos.models.causal_register`):

@@ -101,10 +101,10 @@ class Documents(Workload):
                 # Calls in flight may fail at a restore, and a second one would drop the keyspace that the first fills.
                 if not self.config.uses_defaults and not self._restoring.locked():
                     async with self._restoring:
-                        await _record(me, kind, None, None, _back_up_and_restore(me))
+                        await record_write(me, kind, None, None, _back_up_and_restore(me))
             case _:
                 key = me.rng.choice(KEYS)
-                await _record(me, kind, key, None, _write_document(me, kind, key))
+                await record_write(me, kind, key, None, _write_document(me, kind, key))
 
     def _draw_claimed_key(self, rng: Random) -> bytes:
         documents = [f"doc/{key}".encode() for key in KEYS]
@@ -148,7 +148,9 @@ def check_refusals(history: Sequence[Operation]) -> Verdict:
 # --- calls ------------------------------------------------------------------------------------------------------------
 
 
-async def _record(me: RecordingClient, kind: str, key: Hashable, input: Hashable, write: Awaitable[object]) -> None:
+async def record_write(
+    me: RecordingClient, kind: str, key: Hashable, input: Hashable, write: Awaitable[object]
+) -> None:
     """Record a write. The refusals that the workload provokes are its output."""
 
     async def result() -> CallResult:
@@ -163,7 +165,7 @@ async def _record(me: RecordingClient, kind: str, key: Hashable, input: Hashable
     await me.call(kind, key, input, result())
 
 
-def _draw_user(rng: Random) -> User:
+def draw_user(rng: Random) -> User:
     email, badge = (rng.choice(VALUES[field]) if rng.random() < 0.8 else None for field in UNIQUE_FIELDS)
     tags = rng.choices(VALUES["tags"], k=rng.randint(0, 2))
     return User(email, badge, rng.choice(VALUES["city"]), rng.choice(VALUES["rank"]), tags)
@@ -172,7 +174,7 @@ def _draw_user(rng: Random) -> User:
 async def _write_document(me: RecordingClient, kind: str, key: str) -> None:
     rng = me.rng
     users = me.db.documents(PREFIX, User)
-    user = _draw_user(rng)
+    user = draw_user(rng)
 
     async def swap(tx: AsyncTransaction[bytes], keys: list[str]) -> None:
         found = await tx.documents(PREFIX, User).get_many(keys)
@@ -209,14 +211,14 @@ async def _change_index(me: RecordingClient, kind: str) -> None:
         change = users.drop_index(columns)
     else:
         change = users.create_index(columns, unique=columns[0] in UNIQUE_FIELDS, rebuild=rebuilds)
-    await _record(me, kind, ", ".join(columns), "rebuild" if rebuilds else None, change)
+    await record_write(me, kind, ", ".join(columns), "rebuild" if rebuilds else None, change)
 
 
 async def _write_plainly(me: RecordingClient, kind: str, key: bytes) -> None:
     """Write past the layer. If the nodes accept that, the value is one that the layer and the checker can read."""
     db = me.db
     value = {b"indexes": b"{}", b"dropped": b"[]"}.get(key.removeprefix(PREFIX.encode()))
-    value = value or msgspec.json.encode(_draw_user(me.rng))
+    value = value or msgspec.json.encode(draw_user(me.rng))
 
     async def put_in(tx: AsyncTransaction[bytes]) -> None:
         await tx.put(key, value)
@@ -232,7 +234,7 @@ async def _write_plainly(me: RecordingClient, kind: str, key: bytes) -> None:
     if kind == "trespass":
         calls["delete_prefix"] = lambda: db.delete_range(key[: me.rng.randint(len(PREFIX) + 1, len(key))])
     name = me.rng.choice(list(calls))
-    await _record(me, kind, key, name, calls[name]())
+    await record_write(me, kind, key, name, calls[name]())
 
 
 async def _back_up_and_restore(me: RecordingClient) -> None:

@@ -1,6 +1,7 @@
 """The list of workloads, and the choice of the one that fits a name and a replication mode."""
 
 from chaos.workloads.atomic_pairs import AtomicPairs
+from chaos.workloads.causal_documents import CausalDocuments
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.causal_transactions import CausalTransactions
 from chaos.workloads.consumer_group import ConsumerGroups
@@ -28,6 +29,7 @@ WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
     Deletes, Edits, AtomicPairs, ConsumerGroups, CausalTransactions, LeaderlessAppends, Checkouts, Queues, Mirrors,
     Elections, Seats, LeaderlessSeats, ExpiringCrdts, Renewals, WaitingCalls, Outbox, Documents,
+    CausalDocuments,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

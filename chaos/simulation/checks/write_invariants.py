@@ -59,7 +59,8 @@ def _broken_rules(
         if all(remembered) or (is_remembered and not is_one_write):
             yield "a remembered operation is written again"
         is_first_attempt = not request.attempt.is_retry and not any(remembered)
-        if writer.settings.lww and is_first_attempt and ruling.after.siblings != (sibling,):
+        is_new_value = is_first_attempt and not ruling.write.renewed  # a renewal leaves the last writer as it is
+        if writer.settings.lww and is_new_value and ruling.after.siblings != (sibling,):
             yield "a new write loses against a value of its own replica"
 
     timestamps = [each.write.sibling.timestamp for each in rulings if each.write is not None]

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from chaos.checkers import indexes
+from chaos.checkers import indexes, queries
 from chaos.checkers.indexes import COMPLETE, NO_ORPHANS, QUERIES, UNIQUE, Snapshot
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome, to_json_lines
@@ -95,3 +95,31 @@ def test_a_seed_determines_a_run_with_restores(monkeypatch):
     _, played = run_seed(0, seconds=2)
     assert any(each.kind == "restore" for each in played.history)
     assert run_seed(0, seconds=2)[1] == played
+
+
+@pytest.mark.detects("derived-indexes-follow-their-rows")
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_documents_without_a_leader_under_faults(mode):
+    recording, _ = run_simulated(RunPlan("sim", mode, "documents", "partition", seconds=2, seed=1, nodes=3))
+    assert recording.answer is Answer.VALID, recording.check_results
+    assert [each.check for each in recording.check_results if each.verdict.is_unchecked] == []
+
+
+@pytest.mark.parametrize(
+    "found, expected",
+    [
+        ([(b"b", "2"), (b"a", "1"), (b"new", "0")], []),
+        ([(b"a", "1"), (b"b", "2")], [queries.COMPLETE]),
+        ([(b"b", "2")], [queries.COMPLETE]),
+        ([(b"b", "2"), (b"a", "1"), (b"new", "Lima")], [queries.MATCHING]),
+    ],
+)
+def test_the_checker_of_queries_objects_to_a_wrong_result(found, expected):
+    def text(rank):
+        return json.dumps({"city": "Lima" if rank == "Lima" else "Oslo", "rank": rank}).encode()
+
+    steady = ((b"a", (text("1"),)), (b"b", (text("0"), text("Lima"), text("2"))))
+    result = queries.Result("city", "Oslo", "rank", tuple((key, text(rank)) for key, rank in found))
+    audit = Operation("c1", "audit", "users/", None, queries.Audit(steady, (result,)), 1, 2, Outcome.OK)
+    recorded = read_history("\n".join(to_json_lines([audit]))).operations
+    assert [name for name, verdict in queries.check(recorded).items() if verdict.findings] == expected
