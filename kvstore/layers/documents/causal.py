@@ -49,9 +49,13 @@ class _KeepingCodec[V]:
 
     def encode(self, document: V) -> bytes:
         data = self._codec.encode(document)
-        for stored in dict.fromkeys(reversed(self._read)):  # the newest sibling that has a field decides on it
-            data = form.replacement(stored, self._codec.decode(stored), data, self._codec)
+        siblings = {stored: self._codec.decode(stored) for stored in reversed(self._read)}
         self._read = []
+
+        # A sibling that was chosen keeps its own fields. Otherwise the newest one that has a field decides on it.
+        chosen = [stored for stored, old in siblings.items() if old == document] if len(siblings) > 1 else []
+        for stored in chosen[:1] or siblings:
+            data = form.replacement(stored, siblings[stored], data, self._codec)
         return data
 
 

@@ -37,7 +37,7 @@ from kvstore.layers.documents.claiming import before_write
 from kvstore.layers.documents.clearing import clear_in_steps
 from kvstore.layers.documents.entries import IndexCatalog, read_catalog, read_documents, update_entries
 from kvstore.layers.documents.layout import DocumentKey, key_bytes_below, sorted_bytes_below
-from kvstore.layers.documents.pages import Page, cursor_of, position_of
+from kvstore.layers.documents.pages import Conflicts, Page, cursor_of, position_of
 from kvstore.layers.documents.query import Query, sources_for
 from kvstore.layers.documents.schema import Schema
 from kvstore.layers.documents.search import Match, Rows, TransactionRows, Tx, search
@@ -90,7 +90,7 @@ class AsyncDocuments[V]:
         return record.decoded(partial(self._decode, name), name)
 
     async def get_many[K: (str, bytes)](self, keys: Iterable[K]) -> dict[K, V]:
-        """Return the documents that exist, in the given order, as of one instant. They are read together."""
+        """Return the documents that exist, in the given order. With a leader they are of one instant."""
         names = {key: encode_key(key) for key in list_of_keys(keys)}
         if causal := await self._causal():
             documents = await causal.documents.get_many(names.values())
@@ -192,7 +192,8 @@ class AsyncDocuments[V]:
             for record in found.conflicts.values():
                 await orders.resolve(record, record.siblings[-1])
 
-        Siblings that were written after the record was read remain. Raises WrongMode in a keyspace with a leader.
+        Siblings that were written after the record was read remain. Stored fields that the type lacks come from the
+        sibling that equals the document, or else from the newest that has them. Raises WrongMode with a leader.
         """
         if not isinstance(record, Record):
             raise InvalidRequest("resolve takes a record of `read` or of `conflicts`; with a key, use put")
@@ -250,7 +251,7 @@ class AsyncDocuments[V]:
         return await self._change_expiry(encode_key(key), Expire())
 
     async def find(self, /, **fields: Any) -> Page[V]:
-        """Return the documents that have all these values, by key, as of one instant.
+        """Return the documents that have all these values, by key. With a leader they are of one instant.
 
         One of the fields needs an index that begins with it. Of several indexes it uses the most selective one. A value
         is that of the field, and passes through its validators and its serializer. One that the field's type
@@ -269,7 +270,7 @@ class AsyncDocuments[V]:
         after: Key | None = None,
         limit: int = 100,
     ) -> Page[V]:
-        """Return the first `limit` documents of a query, as of one instant.
+        """Return the first `limit` documents of a query. With a leader they are of one instant.
 
             page = await photos.page({"owner": "ann"}, order_by="-taken", limit=20)
             more = await photos.page({"owner": "ann"}, order_by="-taken", limit=20, after=page.cursor)
@@ -304,7 +305,7 @@ class AsyncDocuments[V]:
         start: Any = None,
         end: Any = None,
     ) -> int:
-        """Return the number of documents on all pages of a query, as of one instant.
+        """Return the number of documents on all pages of a query. With a leader it is that of one instant.
 
             await photos.count({"owner": "ann"}, order_by="-taken", start=monday)
 
@@ -381,7 +382,7 @@ class AsyncDocuments[V]:
     def _page_of(self, matches: list[Match]) -> Page[V]:
         page = Page({key: self._decode(key, data) for _, key, data, _ in matches})
         if conflicts := {key: record for _, key, _, record in matches if record is not None}:
-            page.conflicts = {key: each.decoded(partial(self._decode, key), key) for key, each in conflicts.items()}
+            page.conflicts = Conflicts(conflicts, self._decode)
         return page
 
     async def _search(

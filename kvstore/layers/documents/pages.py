@@ -10,8 +10,9 @@ the right document.
 
 import re
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 from urllib.parse import unquote_to_bytes
 from zlib import crc32
@@ -44,6 +45,29 @@ class Page(dict[bytes, V]):
 
     cursor: str | None = None
     conflicts: Mapping[bytes, Record[V]] = frozendict()
+
+
+class Conflicts(Mapping[bytes, Record[V]]):
+    """Decodes a record when it is used, so that a sibling which does not fit the type does not fail its page."""
+
+    def __init__(self, records: Mapping[bytes, Record[bytes]], decode: Callable[[bytes, bytes], V]) -> None:
+        self._records = records
+        self._decode = decode
+
+    def __getitem__(self, key: bytes) -> Record[V]:
+        return self._records[key].decoded(partial(self._decode, key), key)
+
+    def __contains__(self, key: object) -> bool:
+        return key in self._records
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._records)
+
+    def __len__(self) -> int:
+        return len(self._records)
+
+    def __repr__(self) -> str:
+        return repr(self._records)
 
 
 def cursor_of(position: bytes, following: bytes, query: Query, prefix: bytes) -> str:

@@ -348,3 +348,28 @@ def test_queries_agree_with_scans_at_sites_and_devices_after_faults(kv_sim):
     for space in spaces:
         for status in ("open", "done"):
             assert listed(space.documents("orders/", Order), status) == scanned(space, status)
+
+
+@pytest.mark.parametrize("chosen", [0, 1])
+def test_a_chosen_sibling_keeps_its_own_unknown_fields(cluster, chosen):
+    space = keyspace(cluster)
+    siblings = [Order("done", 1), Order("cancelled", 2, ["late"])]
+    for order in siblings:
+        add_sibling(space, "a", order)
+
+    old = space.documents("orders/", OldOrder)
+    record = old.read("a")
+    old.resolve(record, record.siblings[chosen])
+    assert space.documents("orders/", Order).get("a") == siblings[chosen]
+
+
+def test_a_page_survives_a_sibling_that_does_not_fit_the_type(cluster):
+    space = keyspace(cluster)
+    orders = orders_in(space)
+    add_sibling(space, "a", Order("open", 1))
+    space.put("orders/doc/a", b'{"status": "done", "created": "never"}')
+
+    page = orders.page({"status": "open"}, order_by="-created")
+    assert page == {b"a": Order("open", 1)} and b"a" in page.conflicts
+    with pytest.raises(errors.CodecError):
+        page.conflicts[b"a"]
