@@ -17,6 +17,8 @@ BUILDING: Final = b"\0"
 UNLISTED: Final = b""
 """Stands for the entries of a document that a replica could not derive. Every page has these documents."""
 RANGE_BYTES_MAX: Final = 16 << 10
+COLUMNS_MAX: Final = 64
+"""The work for one entry grows with the columns, and a replica derives all entries of a document at once."""
 
 
 class EntryRange(msgspec.Struct, array_like=True):
@@ -42,4 +44,6 @@ class EntryRange(msgspec.Struct, array_like=True):
 
         if index.is_hashed or index.unique or not 0 < index.sorted_bytes <= KEY_BYTES_MAX:
             raise InvalidRequest("a replica derives only an index that has columns, sorts them, and is not unique")
+        if len(index.columns) > COLUMNS_MAX:
+            raise InvalidRequest(f"an index without a leader has at most {COLUMNS_MAX} fields: index fewer of them")
         return cls(index, start, end)

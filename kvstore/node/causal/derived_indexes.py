@@ -17,7 +17,7 @@ import msgspec
 from kvstore.clocks.encoding import decode, visible_at
 from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.errors import Corruption, InvalidRequest, Overloaded
-from kvstore.core.ids import Instant, Millis, NodeId
+from kvstore.core.ids import Instant, KeyspaceId, Millis, NodeId
 from kvstore.core.ranges import KeyRange, is_within
 from kvstore.core.text_format import quoted
 from kvstore.crdt.merge_functions.merger import Merger
@@ -30,6 +30,10 @@ SLICE_EFFORT: Final = 1_000
 """The records and entries that a node derives for the requests of one step, in about 10 ms."""
 SLICE_RECORDS: Final = SLICE_EFFORT // 2
 SLICE_BYTES: Final = 1 << 20
+WRITE_EFFORT: Final = 32
+"""What each write may derive besides that. Otherwise ordinary writes would leave queries ever more to do."""
+DUE: Final = 1
+"""Stands for the expiry of a record that a write had no time to derive. The next query derives it before it answers."""
 EXPIRY_MARGIN_MS: Final = 120_000
 """Entries outlive their value by this time, because the clock of the read's coordinator decides on its expiry."""
 UNLISTED_MAX: Final = 100
@@ -38,6 +42,8 @@ INDEXES_MAX: Final = 64
 """The indexes of one replica. Each write is compared with their ranges."""
 IN_USE_MS: Final = 60_000
 """An index that was used within this time does not give way to another. Neither would ever be complete."""
+REFUSED_MS: Final = 1_000
+"""An index that did not fit is refused for this time, because the same query may still reach further partitions."""
 IDLE_MS: Final = 24 * 3_600_000
 """An index that was not used for this time is dropped. No node learns of `drop_index`."""
 INDEX_BYTES: Final = 2 << 10
@@ -69,9 +75,11 @@ class _Listed(NamedTuple):
 class DerivedIndex:
     """One index of the records in one range of one replica."""
 
-    def __init__(self, index: Index, keys: KeyRange, owner: "dict[_Name, DerivedIndex]", name: "_Name") -> None:
+    def __init__(self, index: Index, keyspace: KeyspaceId, owner: "dict[_Name, DerivedIndex]", name: "_Name") -> None:
         self.index = index
-        self.keys = keys
+        self.keys = keys = name[0]
+        self.full_name = (keyspace, name)
+        """It is the same in all partitions of the keyspace."""
         self._owner = owner
         self._name = name
         self.used_at = Millis(0)
@@ -152,6 +160,11 @@ def _size_of(key: bytes, listed: _Listed) -> int:
     return DOCUMENT_BYTES + len(key) + ENTRY_BYTES * pairs + sum(map(len, listed.entries))
 
 
+def _effort_of(record: bytes) -> int:
+    """Return the effort of a record in one index, without its entries."""
+    return 1 + len(record) * SLICE_EFFORT // SLICE_BYTES
+
+
 class IndexMemory:
     """Keeps the indexes of all replicas of a node within one limit, and their builds within a part of each step."""
 
@@ -161,6 +174,7 @@ class IndexMemory:
         self.size_bytes = 0
         self._sizes: dict[DerivedIndex, int] = {}
         """In the order of their last use."""
+        self._refused_until: dict[tuple[KeyspaceId, _Name], int] = {}
         self._effort = 0
         self._effort_at = Millis(0)
 
@@ -181,6 +195,8 @@ class IndexMemory:
         """Count the present size of an index, and drop others or itself as necessary. Return whether it stays."""
         self.size_bytes += index.size_bytes - self._sizes[index]
         self._sizes[index] = index.size_bytes
+        if now < self._refused_until.get(index.full_name, 0):
+            self.drop(index)
 
         while index in self._sizes:
             oldest = next(iter(self._sizes))
@@ -188,10 +204,17 @@ class IndexMemory:
             if now - oldest.used_at >= (IN_USE_MS if is_full else IDLE_MS):
                 self.drop(oldest)
             elif is_full:
-                self.drop(index)
+                self._refuse(index, now)
             else:
                 return True
         return False
+
+    def _refuse(self, index: DerivedIndex, now: Millis) -> None:
+        """Drop an index in all partitions. The others would keep their memory, although a query needs them all."""
+        self._refused_until = {name: until for name, until in self._refused_until.items() if now < until}
+        self._refused_until[index.full_name] = now + REFUSED_MS
+        for other in [each for each in self._sizes if each.full_name == index.full_name]:
+            self.drop(other)
 
     def drop(self, index: DerivedIndex) -> None:
         self.size_bytes -= self._sizes.pop(index)
@@ -201,8 +224,9 @@ class IndexMemory:
 class DerivedIndexes:
     """The indexes of one replica."""
 
-    def __init__(self, memory: IndexMemory, clock: HybridClock, merger: Merger | None) -> None:
+    def __init__(self, memory: IndexMemory, keyspace: KeyspaceId, clock: HybridClock, merger: Merger | None) -> None:
         self._memory = memory
+        self._keyspace = keyspace
         self._clock = clock
         self._merger = merger
         self.by_name: dict[_Name, DerivedIndex] = {}
@@ -213,8 +237,11 @@ class DerivedIndexes:
         """Handle that the keyspace may have another merge function."""
         if merger is not self._merger:
             self._merger = merger
-            for index in list(self.by_name.values()):
-                self._memory.drop(index)
+            self.drop_all()
+
+    def drop_all(self) -> None:
+        for index in list(self.by_name.values()):
+            self._memory.drop(index)
 
     def on_change(self, key: bytes, record: bytes) -> None:
         """Handle the new record of a key; b"" if it has none."""
@@ -222,9 +249,17 @@ class DerivedIndexes:
         if not indexes:
             return
 
-        values = self._values_of(record, indexes)
+        values: _Values | None = None
+        allowance = WRITE_EFFORT
         for index in indexes:
-            index.replace(key, values)
+            if not self._memory.has_time(self.now.monotonic):
+                index.replace(key, _Values([], changes_at=DUE))
+                continue
+            values = values or self._values_of(record, indexes)
+            effort = _effort_of(record) + index.replace(key, values)
+            self._memory.spend(max(effort - allowance, 0))
+            allowance = max(allowance - effort, 0)
+
         for index in indexes:
             if index in self.by_name.values():  # another may just have taken its room
                 self._memory.keeps(index, self.now.monotonic)
@@ -253,7 +288,7 @@ class DerivedIndexes:
 
         if name not in self.by_name:
             self._make_room()
-            self.by_name[name] = DerivedIndex(definition, keys, self.by_name, name)
+            self.by_name[name] = DerivedIndex(definition, self._keyspace, self.by_name, name)
         self._memory.on_used(self.by_name[name], self.now.monotonic)
         return self.by_name[name]
 
@@ -279,8 +314,8 @@ class DerivedIndexes:
         return index.unread is None
 
     def _expire_some(self, table: Table, index: DerivedIndex) -> bool:
-        """Derive some records again of which a value has expired. Return whether no more are left."""
-        now = self._expiry_time()
+        """Derive some records again that are `DUE` or have an expired value. Return whether no more are left."""
+        now = max(self._expiry_time(), DUE)
         due = takewhile(lambda pair: pair[0] <= now, index.expiries.starting_at(0))
         keys = [key for _, key in islice(due, SLICE_RECORDS)]
         if not keys:
@@ -294,8 +329,7 @@ class DerivedIndexes:
         for key, record in records:
             if not self._memory.has_time(self.now.monotonic):
                 return key
-            share_of_bytes = len(record) * SLICE_EFFORT // SLICE_BYTES
-            self._memory.spend(1 + share_of_bytes + index.replace(key, self._values_of(record, [index])))
+            self._memory.spend(_effort_of(record) + index.replace(key, self._values_of(record, [index])))
         return None
 
     def _expiry_time(self) -> Millis:

@@ -1,7 +1,7 @@
 """Documents in keyspaces without a leader, whose replicas derive the indexes from their own rows."""
 
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, make_dataclass, replace
 from random import Random
 from uuid import uuid4
 
@@ -266,6 +266,60 @@ def test_an_index_that_does_not_fit_is_refused_until_another_is_idle(cluster, mo
     cluster.sleep(4)
     orders.create_index("created")
     assert list(orders.find(created=3)) == [b"o3"]
+
+
+def test_a_node_that_refuses_an_index_leaves_its_memory_to_other_keyspaces(cluster, monkeypatch):
+    monkeypatch.setattr(derived_indexes, "DOCUMENT_BYTES", 10 << 20)  # 25 documents fit
+    small, large = (keyspace(cluster, name=name, partitions=8).documents("orders/", Order) for name in ("a", "b"))
+    small.put_many({f"o{number}": Order("open", number) for number in range(24)})
+    large.put_many({f"o{number}": Order("open", number) for number in range(40)})
+    cluster.settle()
+
+    with pytest.raises(errors.InvalidRequest, match=r"raise limits\.index_bytes_max"):
+        large.create_index("created")
+    small.create_index("created")
+    assert list(small.find(created=3)) == [b"o3"]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_split_and_dropped_partitions_release_their_indexes(cluster, mode, monkeypatch):
+    monkeypatch.setattr(derived_indexes, "DOCUMENT_BYTES", 20 << 20)  # 12 documents fit
+    for _ in range(2):
+        orders = orders_in(keyspace(cluster, mode, partitions=2))
+        orders.put_many({f"o{number}": Order("open", number) for number in range(10)})
+        assert len(listed(orders)) == 10
+
+        cluster.client().alter_keyspace("work", partitions=4)
+        assert len(listed(orders)) == 10
+        cluster.client().drop_keyspace("work")
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_write_leaves_to_the_next_query_what_it_has_no_time_for(cluster, mode, monkeypatch):
+    monkeypatch.setattr(derived_indexes, "SLICE_EFFORT", 8)
+    orders = keyspace(cluster, mode, partitions=1).documents("orders/", Order)
+    orders.create_index("tags")
+    derived = []
+    combinations = derived_indexes.Index.combinations
+    monkeypatch.setattr(derived_indexes.Index, "combinations", lambda *given: derived.append(1) or combinations(*given))
+
+    orders.put_many({f"o{number}": Order(tags=["old"]) for number in range(20)})
+    assert len(derived) >= 20  # ordinary documents do not wait
+
+    derived.clear()
+    orders.put_many({f"o{number}": Order(tags=list(map(str, range(50)))) for number in range(20)})
+    assert len(derived) < 20
+    assert len(orders.find(tags="7")) == 20 and not orders.find(tags="old")
+
+
+def test_an_index_has_a_limited_number_of_fields(cluster):
+    names = [f"f{number}" for number in range(65)]
+    wide = keyspace(cluster).documents("wide/", make_dataclass("Wide", [(name, int, 0) for name in names]))
+    with pytest.raises(errors.InvalidRequest, match="at most 64 fields"):
+        wide.create_index(names)
+
+    wide.create_index(names[:64])
+    assert not wide.find(f0=0)
 
 
 def test_a_replica_has_a_limited_number_of_indexes(cluster, monkeypatch):
