@@ -98,7 +98,7 @@ class CausalDocuments(Workload):
 
     def _is_steady(self, record: Record[bytes], later: Record[bytes] | None, me: RecordingClient) -> bool:
         """Return whether all reads between the two scans that have found these records must find the first, too."""
-        if me.is_final:  # nobody writes, but a version still changes when replicas collect what is deleted
+        if me.is_final:  # no client writes, but a version still changes when replicas collect what is deleted
             return later is not None and _values_of(later) == _values_of(record)
         if later != record:
             return False

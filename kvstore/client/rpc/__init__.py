@@ -9,5 +9,5 @@ failover      `silence`, `spare_sessions`; `connection_errors` explains why no n
 direct calls  `direct_calls`, `direct_channel`, `direct_protocols`: the thread of a synchronous caller does the I/O
 decisions     `proximity`, `retry_policy`, `request_timeouts`, `write_attempts`, `slow_coordinator`, `seen_positions`
 transports    `transport` (the interface), `grpc_transport`, `framed_transport`, `transfers`
-other calls   `bulk`, `scan`, `page_merger`, `sibling_search`, `long_polls`, `replica_reads`
+other calls   `bulk`, `scan`, `page_merger`, `sibling_search`, `entry_scan`, `long_polls`, `replica_reads`
 """

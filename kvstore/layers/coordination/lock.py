@@ -409,12 +409,12 @@ class AsyncLock:
         own.is_release_unconfirmed = False
 
     async def holder(self, *, timeout: Duration | None = None) -> Any:
-        """Return the `value` of whoever holds the lock, decoded by the space's codec; None if the lock is free."""
+        """Return the `value` of the lock's holder, decoded by the space's codec; None if the lock is free."""
         stored = (await self._read(self._base.deadline(timeout))).value
         return None if stored is None else self._codec.decode(to_plain_value(stored))
 
     async def force_release(self, *, timeout: Duration | None = None) -> bool:
-        """End the lock or leadership of whoever holds it, and return whether this call has ended one.
+        """End the lock or leadership of its present holder, and return whether this call has ended one.
 
         Another client can then acquire it, before the former holder notices at its next renewal. Raises WrongType if
         the key holds a plain value, such as the lock of `SET NX` or of a client of 1.0, which `delete` removes.

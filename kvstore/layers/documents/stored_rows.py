@@ -73,7 +73,7 @@ async def _is_collection(space: AsyncDataSpace[bytes], claims: Claims, prefix: b
     if (claim := claim_of(claims, prefix + CATALOG)) is not None:
         return (claim.prefix, claim.layer) == (prefix, "documents")
 
-    with suppress(PermissionDenied, KeyTooLarge):  # whoever cannot read a catalog cannot use its collection either
+    with suppress(PermissionDenied, KeyTooLarge):  # a user who cannot read a catalog cannot use its collection
         row = await space.read_stored(prefix + CATALOG)
         return row is not None and bool(catalog_in(row.value))
     return False
