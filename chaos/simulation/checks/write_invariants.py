@@ -8,9 +8,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from chaos.mutations.patching import replaced
 from chaos.simulation.checks.oracle import Violation
-from kvstore.clocks.causality import covers
+from kvstore.clocks.causality import Sibling, Versions, covers
 from kvstore.core.ids import Instant
 from kvstore.replication.leaderless import writes as leaderless_writes
 from kvstore.replication.multileader import writes as multileader_writes
@@ -43,6 +45,7 @@ def _broken_rules(
     is_one_write = request.atomic and writer.settings.lww
 
     counter = writer.counter
+    latest: dict[bytes, Versions] = {}
     for proposal, ruling, is_remembered in zip(proposals, rulings, remembered, strict=True):
         if is_remembered and not ruling.is_accepted:
             yield "the retry of a write is refused"
@@ -59,8 +62,14 @@ def _broken_rules(
         if all(remembered) or (is_remembered and not is_one_write):
             yield "a remembered operation is written again"
         is_first_attempt = not request.attempt.is_retry and not any(remembered)
-        is_new_value = is_first_attempt and not ruling.write.renewed  # a renewal leaves the last writer as it is
-        if writer.settings.lww and is_new_value and ruling.after.siblings != (sibling,):
+        before = latest.get(proposal.command.key, proposal.known)
+        after = latest[proposal.command.key] = ruling.after
+        if renewed := ruling.write.renewed:  # its `sibling` only carries a dot, and is not stored
+            if _without_expiry(after) != _without_expiry(before):
+                yield "a renewal changes more than the expiry"
+            if not all(each in after.siblings for each in renewed):
+                yield "a renewal loses against an expiry of its own replica"
+        elif writer.settings.lww and is_first_attempt and after.siblings != (sibling,):
             yield "a new write loses against a value of its own replica"
 
     timestamps = [each.write.sibling.timestamp for each in rulings if each.write is not None]
@@ -70,3 +79,7 @@ def _broken_rules(
         yield "an atomic batch has several timestamps"
     if is_one_write and 0 < len(timestamps) < len(rulings):
         yield "a part of an atomic batch competes alone"
+
+
+def _without_expiry(versions: Versions) -> list[Sibling]:
+    return [replace(each, expires=0, renewed=0) for each in versions.siblings]
