@@ -11,6 +11,7 @@
     cluster_state.py       leaders and replication lag, read from the nodes' status
     run.py                 the phases of a run: set-up, faults and pauses, healing, last reads
     member_changes.py      moves of replicas and changes of members beside the faults
+    devices.py             offline leaders that work, go offline and lose power beside the faults
     splits.py              splits of the keyspace beside the faults
     planned.py             planned operations instead of faults, and their stricter verdict
     overload.py            too much work instead of faults; `flood.py` makes the calls

@@ -69,6 +69,8 @@ class RecordingClient:
     is_read_only: bool = False
     is_final: bool = False
     """Whether its calls are final reads."""
+    is_on_device: bool = False
+    """Whether it uses an offline leader, whose one replica answers all its reads."""
     retries: RetryLog = field(default_factory=RetryLog)
 
     @property

@@ -1,7 +1,7 @@
 """One run: clients at work, faults and pauses, a final healing, a quiet phase, and the last reads."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from math import log2
@@ -15,6 +15,7 @@ from chaos.recording import CheckResult
 from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import is_healthy, wait_converged
+from chaos.runner.devices import Device, check_devices
 from chaos.runner.imports import Imports
 from chaos.runner.member_changes import MemberChanges
 from chaos.runner.overload import PAUSE_S, Overload
@@ -76,6 +77,7 @@ class Run:
     load: BackgroundLoad | None = None
     new_worker: Callable[[NodeId], SynchronousWorker] | None = None
     """If set, the clients that take turns are synchronous."""
+    devices: Sequence[Device] = ()
     calls: Calls = field(init=False)
     injector: FaultInjector = field(init=False)
     observer: AsyncClient = field(init=False)
@@ -121,6 +123,8 @@ class Run:
             for idle in (reader, *others):  # connect now: the nodes of their URL may all have left at the end
                 await idle.db.info(timeout=SETUP_TIMEOUT_S)
             await workload.begin(reader)
+            for device in self.devices:
+                await device.join(keyspace, self.calls, clients)
             background_clients = [
                 await caller(f"w{number}", number) for number in range(1, workload.background_clients + 1)
             ]
@@ -137,9 +141,13 @@ class Run:
                     replace(await caller("load"), keyspace=f"load-{mode}", calls=loaded)
                 ):
                     await self._work(callers, disturb)
+                for device in self.devices:
+                    await device.sync()
                 verdict = await wait_converged(self.observer, keyspace, mode, testbed.now)
                 for each in (reader, *others):
                     await workload.finish(each)
+                for device in self.devices:
+                    await device.finish(workload)
             history = await resolve(workload, reader.db, self.calls)
             if any(isinstance(each.fault, SplitKeyspace) for each in self.injector.injected):
                 with suppress(KvError):  # the checks report a cluster that does not answer
@@ -148,8 +156,11 @@ class Run:
             CheckResult(check=CHECK_SERVING, verdict=self._readiness),
             CheckResult(check="all replicas have everything in the end", verdict=verdict),
             *([CheckResult(check=CHECK_CHANGES_END, verdict=self._changes_end)] if self._changes_end else ()),
-            *([CheckResult(check=CHECK_SAME_READS, verdict=check_leaders_agree(history))] if others else ()),
         )
+        if others or self.devices:
+            seen += (CheckResult(check=CHECK_SAME_READS, verdict=check_leaders_agree(history)),)
+        if self.devices:
+            seen += (check_devices(self.devices),)
         if failures := self.calls.errors[RequestFailed.__name__]:
             finding = f"{failures} calls ended with RequestFailed; the logs of the nodes have the cause"
             seen += (CheckResult(check=CHECK_NO_FAILURES, verdict=Verdict(Answer.INVALID, (finding,))),)
@@ -160,7 +171,7 @@ class Run:
         if self.overload is not None:
             seen += (self.overload.check(),)
             moved += self.overload.notes
-        notes = (*moved, *self.injector.refused, *testbed.crash_logs())
+        notes = (*moved, *(device.note for device in self.devices), *self.injector.refused, *testbed.crash_logs())
         return RunResult(
             history, tuple(self.injector.injected), testbed.now(), seen, notes, loaded.history.operations()
         )
@@ -197,6 +208,8 @@ class Run:
         async with asyncio.TaskGroup() as at_work:
             for caller in callers:
                 at_work.create_task(self._run_client(caller))
+            for device in self.devices:
+                at_work.create_task(device.work(self._take_turn, lambda: self._is_over))
             try:
                 await disturb(self)
                 await self.injector.undo(Heal())
@@ -218,10 +231,13 @@ class Run:
 
     async def _run_client(self, caller: RecordingClient) -> None:
         while not self._is_over:
-            await self.clients_active.wait()
-            await self.workload.turn(caller)
-            pause_s = self.workload.pause_s if self.overload is None else PAUSE_S
-            await (asyncio.sleep if self.planned is None else self.planned.pause)(pause_s)
+            await self._take_turn(caller)
+
+    async def _take_turn(self, caller: RecordingClient) -> None:
+        await self.clients_active.wait()
+        await self.workload.turn(caller)
+        pause_s = self.workload.pause_s if self.overload is None else PAUSE_S
+        await (asyncio.sleep if self.planned is None else self.planned.pause)(pause_s)
 
     async def hand_over_partitions(self, seconds: float) -> None:
         """Hand random partitions over to the groups of other nodes, during this time."""

@@ -80,18 +80,19 @@ class Driver:
     # --- the observer of the simulator --------------------------------------------------------------------------------
 
     def started(self, machine: Machine) -> None:
-        self._check(self.invariants.started, machine)
+        self.check(self.invariants.started, machine)
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
-        self._check(self.invariants.stepped, machine, effects)
+        self.check(self.invariants.stepped, machine, effects)
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
-        self._check(self.invariants.replied, machine, request, answer, asked_at)
+        self.check(self.invariants.replied, machine, request, answer, asked_at)
 
     def failed(self, machine: Machine, reason: str) -> None:
         self.invariants.failed(machine, reason)
 
-    def _check(self, check: Callable[[*Arguments], None], *arguments: *Arguments) -> None:
+    def check(self, check: Callable[[*Arguments], None], *arguments: *Arguments) -> None:
+        """Check invariants, unless one was violated before."""
         if not self.checks_steps:
             return
         try:

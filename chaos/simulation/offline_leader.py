@@ -27,16 +27,18 @@ NAME: Final = "laptop"
 class OfflineLeaderInvariants(NullObserver):
     """Checks the offline leader's partitions like others. Its metadata group is separate, and not checked."""
 
-    def __init__(self, invariants: MultileaderInvariants, partition_ids: list[PartitionId]) -> None:
+    def __init__(self, driver: Driver, partition_ids: list[PartitionId]) -> None:
         """`partition_ids` are the cluster's ids of the keyspace's partitions, in their order."""
-        self._invariants = invariants
+        assert isinstance(driver.invariants, MultileaderInvariants), "only multileader keyspaces have offline leaders"
+        self._driver = driver
+        self._invariants = driver.invariants
         self._partition_ids = partition_ids
 
     def started(self, machine: Machine) -> None:
-        self._check(machine)
+        self._driver.check(self._check, machine)
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
-        self._check(machine)
+        self._driver.check(self._check, machine)
 
     def _check(self, machine: Machine) -> None:
         node = machine.node
@@ -57,11 +59,7 @@ class OfflineLeaderDriver:
         self._rng = traffic.cluster.streams.stream(NAME)
         driver = traffic.cluster.observer
         assert isinstance(driver, Driver), "the driver has built the cluster"
-        invariants = driver.invariants
-        assert isinstance(invariants, MultileaderInvariants), "only multileader keyspaces have offline leaders"
-        self._machine = OfflineMachine(
-            traffic.cluster, NAME, OfflineLeaderInvariants(invariants, traffic.partition_ids)
-        )
+        self._machine = OfflineMachine(traffic.cluster, NAME, OfflineLeaderInvariants(driver, traffic.partition_ids))
 
     async def run(self) -> None:
         """Use the offline leader until the run is closed; then connect it."""

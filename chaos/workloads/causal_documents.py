@@ -39,6 +39,7 @@ class CausalDocuments(Workload):
     about = "queries of documents agree with scans, also with siblings, merged values and expiry"
     modes = (LEADERLESS, MULTILEADER)
     clients = 4
+    devices = ("tablet", "phone")
     pause_s = 0.1
     provoked_errors = (SiblingsExceeded,)
     mix = (
@@ -104,9 +105,10 @@ class CausalDocuments(Workload):
             return False
 
         config = self.config
-        # Reads of a majority never go back, but each coordinator has its own time for an expiry.
+        # Reads of a device or of a majority never go back, but a value may expire between two of them.
         has_majority = config.mode == LEADERLESS and 2 * config.read_quorum > config.copies
-        return has_majority and not config.alters_quorums and all(each.expires is None for each in record.siblings)
+        is_monotonic = me.is_on_device or (has_majority and not config.alters_quorums)
+        return is_monotonic and all(each.expires is None for each in record.siblings)
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)

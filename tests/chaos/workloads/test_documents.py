@@ -9,10 +9,12 @@ from chaos.checkers.indexes import COMPLETE, NO_ORPHANS, QUERIES, UNIQUE, Snapsh
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome, to_json_lines
 from chaos.readers import read_history
-from chaos.runner import run
+from chaos.runner import devices, run, run_config
 from chaos.runner.run_config import RunPlan
 from chaos.runner.sim_run import run_simulated
+from chaos.workloads.causal_documents import CausalDocuments
 from chaos.workloads.documents import CLAIMED, Documents, check_refusals
+from kvstore.testing.sim_device import SimDevice
 
 ADA = b'{"email": "e1", "tags": ["old"]}'
 EMAIL = b"index/E\ne1\0\0"
@@ -103,6 +105,37 @@ def test_documents_without_a_leader_under_faults(mode):
     recording, _ = run_simulated(RunPlan("sim", mode, "documents", "partition", seconds=2, seed=1, nodes=3))
     assert recording.answer is Answer.VALID, recording.check_results
     assert [each.check for each in recording.check_results if each.verdict.is_unchecked] == []
+
+
+def run_with_devices(monkeypatch):
+    monkeypatch.setattr(run, "QUIET_PHASE_S", 0.3)
+    monkeypatch.setattr(run_config, "USUAL_PARTITIONS", 1)
+    monkeypatch.setattr(devices, "TURNS_MAX", 4)
+    monkeypatch.setattr(devices, "POWER_ON_S_MAX", 1.5)
+    monkeypatch.setattr(devices, "POWER_OFF_S_MAX", 0.1)
+    monkeypatch.setattr(CausalDocuments, "clients", 1)
+    monkeypatch.setattr(CausalDocuments, "mix", (("put", 1), ("audit", 1)))
+    return run_simulated(RunPlan("sim", "multileader", "documents", "wipe", seconds=3, seed=1, nodes=3))[0]
+
+
+def test_devices_write_and_query_also_offline_and_make_the_final_reads(monkeypatch):
+    recording = run_with_devices(monkeypatch)
+    assert recording.answer is Answer.VALID, recording.check_results
+
+    answered = [each for each in recording.history if each.outcome is Outcome.OK]
+    for name in CausalDocuments.devices:
+        for process in (name, f"{name} offline"):
+            assert {each.kind for each in answered if each.process == process} == {"put", "audit"}
+        assert any(each.output.steady for each in answered if (each.process, each.kind) == (f"{name} offline", "audit"))
+        assert any(each.is_final and each.process.startswith(name) for each in answered)
+        assert any(each.startswith(name) and "power cut" in each for each in recording.notes)
+
+
+@pytest.mark.heavy
+def test_a_device_that_misses_the_last_writes_is_noticed(monkeypatch):
+    monkeypatch.setattr(SimDevice, "go_online", lambda device: None)
+    verdicts = {each.check: each.verdict.answer for each in run_with_devices(monkeypatch).check_results}
+    assert verdicts[devices.CHECK_DEVICES] is verdicts[run.CHECK_SAME_READS] is Answer.INVALID
 
 
 @pytest.mark.parametrize(
