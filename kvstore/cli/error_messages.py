@@ -169,7 +169,7 @@ def report(context: Context, error: KvError | CommandRefused, command: CliComman
     in_shell = context.shell is not None
     settings = context.settings
     if isinstance(error, CommandRefused):
-        lines = [str(error), *([f"  {error.remedy}"] if error.remedy else [])]
+        lines = [str(error), *(f"  {line.lstrip()}" for line in error.remedy.split("\n") if line)]
     else:
         lines = error_lines(error, command, None if in_shell else settings.keyspace)
         if error.code == "NotConnected" and settings.node and context.is_connected:
@@ -179,7 +179,13 @@ def report(context: Context, error: KvError | CommandRefused, command: CliComman
         if settings.verbose:
             facts = " ".join(f"{name}={value!r}" for name, value in error.facts.items() if value is not None)
             lines.append(with_plain_keys(f"  {error.code} {facts}".rstrip()))
-    return print_error(context.terminal, lines, error.exit_code, in_shell)
+    print_error(context.terminal, lines, error.exit_code, in_shell)
+
+    if isinstance(error, CommandRefused):
+        for purpose, whole in error.commands.items():
+            context.terminal.print_note(f"  {purpose}:")
+            context.terminal.print_note(f"    {whole}", folds=False)  # a shell would run each folded line alone
+    return error.exit_code
 
 
 def print_error(terminal: Terminal, lines: Sequence[str], exit_code: int, in_shell: bool = False) -> int:

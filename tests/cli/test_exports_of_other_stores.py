@@ -34,8 +34,8 @@ REDIS = {
 }
 
 
-def read(data: bytes) -> list[Pair | BadLine | Note]:
-    return list(read_pairs(io.BytesIO(data), ReadOptions()))
+def read(data: bytes, **options: Any) -> list[Pair | BadLine | Note]:
+    return list(read_pairs(io.BytesIO(data), ReadOptions(**options)))
 
 
 def read_export(name: str, expiring: bytes = b"") -> tuple[dict[bytes, Any], list[str]]:
@@ -142,9 +142,9 @@ def test_replayed_commands_use_little_memory(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_tables_of_redis_cli() -> None:
     assert read_export("redis-cli.csv")[0] == {b"long": b"x" * 70, b"name": "Grüße".encode(), b"age": b"36"}
-    *_, a, b = read(b'"a","say \\"hi\\"\\n"\n"b","\\xc3\\xbc"\n')
+    *_, a, b = read(b'"a","say \\"hi\\"\\n"\n"b","\\xc3\\xbc"\n', no_header=True)
     assert (a, b) == (Pair(1, b"a", b'say "hi"\n'), Pair(2, b"b", "ü".encode()))
-    assert read(b'"a","C:\\new"\n')[-1] == Pair(1, b"a", b"C:\\new"), "plain CSV has no escapes"
+    assert read(b'"a","C:\\new"\n', no_header=True)[-1] == Pair(1, b"a", b"C:\\new"), "plain CSV has no escapes"
 
 
 def test_exports_of_other_stores() -> None:

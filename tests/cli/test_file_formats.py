@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import json_scanner
 from kvstore.cli.file_formats.expiry import end_of
-from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions
+from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions, Undecided
 from kvstore.cli.file_formats.reading import read_pairs
 from kvstore.cli.verbs.export_keys import Row, write_rows
 
@@ -143,15 +143,12 @@ SEMICOLONS = "key;value\nuser:1;Ada\nuser:2;Jürgen, Zürich\nprice:1;21,5\n"
         "sep=,\n" + TABLE,
         "sep=;\n" + SEMICOLONS,
         "\n \n" + TABLE + ",\n",
-        "Customers 2026,\n\n" + TABLE,
+        f"```csv\n{TABLE}```\n",
+        TABLE.replace("\n", ",\n"),
         SEMICOLONS,
         SEMICOLONS.replace(";", "\t"),
         SEMICOLONS.replace(";", "|"),
-        'value,id,key\nAda,1,user:1\n"Jürgen, Zürich",2,user:2\n"21,5",3,price:1\n',
-        ',key,value\n0,user:1,Ada\n1,user:2,"Jürgen, Zürich"\n2,price:1,"21,5"\n',
-        TABLE.replace("key,value", ",value"),
-        TABLE.replace("key,value", ",0"),
-        ",Customers\n" + TABLE,
+        'value,key\nAda,user:1\n"Jürgen, Zürich",user:2\n"21,5",price:1\n',
     ],
 )
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -170,27 +167,26 @@ def test_columns_are_chosen_by_name_number_or_as_a_whole() -> None:
     people = b"id,Name,city\n7,Ada,London\n"
     assert pairs(people, key_column="id", value_column="name") == [("7", "Ada")]
     assert pairs(people, key_column="id", whole_rows=True) == [("7", '{"id":"7","Name":"Ada","city":"London"}')]
-    assert pairs(b"7,Ada,London\n", key_column="1", value_column="3") == [("7", "London")]
+    assert pairs(b"7,Ada,London\n", key_column="1", value_column="3", no_header=True) == [("7", "London")]
     assert notes(people, key_column="id", value_column="name") == "columns left out: city"
-    with pytest.raises(CommandRefused, match="columns of key and value are not known: the columns are id, Name, city"):
+    with pytest.raises(CommandRefused, match="line 1 is no header with key and value"):
         read(people)
-    with pytest.raises(CommandRefused, match="there is no column mail"):
+    with pytest.raises(CommandRefused, match="no header with mail and value"):
         read(people, key_column="mail")
 
 
-def test_a_table_without_a_header_is_named() -> None:
-    assert pairs(b"from,to\n/a,/b\n") == [("from", "to"), ("/a", "/b")]
-    assert "first row was taken as data (from, to)" in notes(b"from,to\n/a,/b\n")
-    assert pairs(b"sensor:1;21,5\nsensor:2;3,25\n") == [("sensor:1", "21,5"), ("sensor:2", "3,25")]
-    assert pairs(b"a,1,\nb,2,\n") == pairs(b"a, 1\nb, 2\n") == [("a", "1"), ("b", "2")]
-    assert pairs(b"a,1\nkey,value\n") == [("a", "1"), ("key", "value")], "a row after data is data"
+def test_a_table_without_a_header() -> None:
+    assert pairs(b"from,to\n/a,/b\n", no_header=True) == [("from", "to"), ("/a", "/b")]
+    for text in (b"a,1,\nb,2,\n", b"a, 1\nb, 2\n", b"a;1\nb;2\n"):
+        assert pairs(text, no_header=True) == [("a", "1"), ("b", "2")]
+    assert pairs(b"a,1\nkey,value\n", no_header=True) == [("a", "1"), ("key", "value")]
     for text in (b"key,name\na,1\n", b"one\ntwo\n", b"key,key,value\na,b,c\n"):
         with pytest.raises(CommandRefused):
             read(text)
 
 
 def test_escapes_of_scan_are_not_taken_as_text() -> None:
-    _, bad, pair = read(b"a\tone\\ntwo\nb\t2\n")
+    bad, pair = read(b"a\tone\\ntwo\nb\t2\n", no_header=True)
     assert isinstance(bad, BadLine) and bad.line == 1 and pair == Pair(2, b"b", b"2")
     assert pairs(b"key\tvalue\npath\tC:\\temp\n") == [("path", "C:\\temp")]
 
@@ -250,7 +246,8 @@ def test_damaged_json_costs_the_damaged_part() -> None:
 )
 def test_expiry_as_other_programs_write_it(field: str, seconds: int | None) -> None:
     began = datetime.now(UTC).timestamp()
-    (pair,) = read(b'{"key": "k", "value": "v", %s}\n' % field.encode())
+    chosen = field.split('"')[1] if "at" in field.lower() else None
+    (pair,) = read(b'{"key": "k", "value": "v", %s}\n' % field.encode(), expiry_column=chosen)
     assert isinstance(pair, Pair)
     if seconds is None or pair.expires is None:
         assert seconds is pair.expires
@@ -259,7 +256,8 @@ def test_expiry_as_other_programs_write_it(field: str, seconds: int | None) -> N
 
 
 def test_unknown_fields_are_named() -> None:
-    assert notes(b'{"key": "k", "value": "v", "color": "red"}\n') == "fields left out: color (1 line)"
+    line = b'{"key": "k", "value": "v", "color": "red"}\n'
+    assert read(line, value_column="value")[-1] == Note("fields left out: color (1 line)")
     (bad,) = read(b'{"key": "k", "value": null}\n')
     assert isinstance(bad, BadLine) and "null" in bad.reason
 
@@ -348,7 +346,8 @@ def test_backslashes_stay_in_rows_that_redis_cli_cannot_have_written(key, value)
 
 def test_a_late_row_that_redis_cli_has_not_written_keeps_its_text() -> None:
     rows = b'"a","caf\\xc3\\xa9"\n' * 300
-    assert pairs(rows + b'"b","C:\\dir"\n"c","a\\x20b"\n')[-3:] == [("a", "café"), ("b", "C:\\dir"), ("c", "a b")]
+    found = pairs(rows + b'"b","C:\\dir"\n"c","a\\x20b"\n', no_header=True)
+    assert found[-3:] == [("a", "café"), ("b", "C:\\dir"), ("c", "a b")]
 
 
 def test_sqlite(tmp_path: Path) -> None:
@@ -358,13 +357,12 @@ def test_sqlite(tmp_path: Path) -> None:
         db.execute("CREATE TABLE other (id INTEGER, name TEXT)")
         db.execute("INSERT INTO kv VALUES ('a', x'ff', ''), ('b', 1.5, '')")
         db.execute("INSERT INTO other VALUES (7, 'Ada')")
-    note, a, b = read(file.read_bytes())
+    note, a, b = read(file.read_bytes(), value_column="value")
     assert (note, a, b) == (Note("columns left out: note"), Pair(1, b"a", b"\xff"), Pair(2, b"b", b"1.5"))
     assert pairs(file.read_bytes(), key_column="id", value_column="name") == [("7", "Ada")]
-    with pytest.raises(
-        CommandRefused, match=r"no table has the columns id and value \(kv: key, value, note; other: id, name"
-    ):
+    with pytest.raises(CommandRefused, match="more than one table") as refused:
         read(file.read_bytes(), key_column="id")
+    assert refused.value.remedy == "kv: key, value, note\nother: id, name"
 
 
 @pytest.mark.parametrize("head", [b"PK\x03\x04", b"%PDF-1.7", bytes(range(256))])
@@ -400,51 +398,47 @@ NAMES = [("u1", "Lovelace, Ada"), ("oslo", "59.91,10.75")]
 TABBED = "".join(f"{key}\t{value}\n" for key, value in NAMES).encode()
 
 
-@pytest.mark.parametrize("name", ["pairs.tsv", "pairs.TAB", "pairs.txt", "-"])
+@pytest.mark.parametrize("name", ["pairs.tsv", "pairs.TAB"])
 def test_tabs_separate_although_values_have_commas(name: str) -> None:
-    assert pairs(TABBED, name=name) == NAMES
+    assert pairs(TABBED, name=name, no_header=True) == NAMES
 
 
-def test_the_extension_decides_between_commas_and_tabs() -> None:
-    assert pairs(b'a,"x\ty"\n') == [("a", "x\ty")]
-    assert pairs(b"a,x\ty\nb,x\tz\n", name="a.csv") == [("a", "x\ty"), ("b", "x\tz")]
-    assert pairs(b"a,x\ty\nb,x\tz\n", name="a.tsv") == [("a,x", "y"), ("b,x", "z")]
-
-
+@pytest.mark.parametrize("name", ["a.csv", "a.txt", "-"])
 @pytest.mark.parametrize(("separator", "word"), [(b"\t", "tab"), (b";", "semicolon")])
-def test_two_fitting_separators_are_not_guessed(separator: bytes, word: str) -> None:
+def test_two_fitting_separators_are_not_guessed(separator: bytes, word: str, name: str) -> None:
     data = TABBED.replace(b"\t", separator)
-    with pytest.raises(CommandRefused) as refused:
-        read(data, name="a.csv")
-    assert f"--separator {word}" in refused.value.remedy
-    assert pairs(data, name="a.csv", separator=word) == NAMES
+    with pytest.raises(Undecided) as refused:
+        read(data, name=name, no_header=True)
+    assert list(refused.value.choices.values()) == [{"separator": "comma"}, {"separator": word}]
+    assert pairs(data, name=name, separator=word, no_header=True) == NAMES
+    assert pairs(b"key%bvalue\n%b" % (separator, data), name=name) == NAMES
 
 
 @pytest.mark.parametrize("first", ["1", "2", "7"])
 @pytest.mark.parametrize("separator", [",", ";", "\t"])
 def test_a_number_is_a_position(first: str, separator: str) -> None:
     data = f"{first},Oslo,NO\n9,Lima,PE\n".replace(",", separator).encode()
-    assert pairs(data, key_column="1", value_column="2") == [(first, "Oslo"), ("9", "Lima")]
-    assert pairs(data, key_column="1", whole_rows=True) == [
+    assert pairs(data, no_header=True, key_column="1", value_column="2") == [(first, "Oslo"), ("9", "Lima")]
+    assert pairs(data, no_header=True, key_column="1", whole_rows=True) == [
         (first, f'["{first}","Oslo","NO"]'),
         ("9", '["9","Lima","PE"]'),
     ]
     with pytest.raises(CommandRefused, match="there is no column 4"):
-        read(data, key_column="1", value_column="4")
+        read(data, no_header=True, key_column="1", value_column="4")
 
 
 def test_a_number_is_a_position_below_a_header_too() -> None:
     assert pairs(b"city,3,2\nOslo,a,b\n", key_column="city", value_column="2") == [("Oslo", "a")]
-    assert pairs(b"1;Oslo;21,5\n2;Lima;3,0\n", key_column="2", value_column="3") == [("Oslo", "21,5"), ("Lima", "3,0")]
+    assert pairs(b"3,2\nOslo,a\n", header_line=1, key_column="2", value_column="1") == [("a", "Oslo")]
 
 
 def test_a_quotation_mark_does_not_swallow_tab_separated_rows() -> None:
     data = b'a\t"Go, he said\nb\tplain\nc\tand went"\n'
-    (bad,) = (entry for entry in read(data) if isinstance(entry, BadLine))
+    (bad,) = (entry for entry in read(data, name="a.tsv", no_header=True) if isinstance(entry, BadLine))
     assert bad.line == 1 and "--quote none" in bad.reason
-    assert pairs(data, quote="none") == [("a", '"Go, he said'), ("b", "plain"), ("c", 'and went"')]
-    assert pairs(data, name="a.tsv", quote='"') == [("a", "Go, he said\nb\tplain\nc\tand went")]
-    assert pairs(b'a\t"two\nlines"\n') == [("a", "two\nlines")]
+    assert pairs(data, quote="none", no_header=True) == [("a", '"Go, he said'), ("b", "plain"), ("c", 'and went"')]
+    assert pairs(data, name="a.tsv", quote='"', no_header=True) == [("a", "Go, he said\nb\tplain\nc\tand went")]
+    assert pairs(b'a\t"two\nlines"\n', no_header=True) == [("a", "two\nlines")]
 
 
 @pytest.mark.parametrize("journal", ["WAL", "DELETE"])
@@ -473,7 +467,7 @@ def test_a_table_of_sqlite_is_chosen() -> None:
     sql = b"CREATE TABLE a(id, n);\nCREATE TABLE b(id, n);\nINSERT INTO b VALUES (7, 'Ada');\n"
     with pytest.raises(CommandRefused, match="more than one table") as refused:
         read(sql, key_column="id", whole_rows=True)
-    assert "--table a" in refused.value.remedy
+    assert list(refused.value.choices.values()) == [{"records": "a"}, {"records": "b"}]
     assert read(sql, key_column="2", value_column="id", records="B") == [Pair(1, b"Ada", b"7")]
     with pytest.raises(CommandRefused, match="there is no table c: the tables are a, b"):
         read(sql, records="c")
@@ -488,7 +482,7 @@ def test_generated_columns_do_not_shift_the_others():
     sql = (
         b"CREATE TABLE t (id, key AS ('k' || id), size AS (length(value)), value);\nINSERT INTO t VALUES (1, 'tea');\n"
     )
-    assert read(sql)[-1] == Pair(1, b"k1", b"tea")
+    assert read(sql, value_column="value")[-1] == Pair(1, b"k1", b"tea")
     assert read(sql, whole_rows=True)[-1].value == b'{"id":1,"key":"k1","size":3,"value":"tea"}'
 
 

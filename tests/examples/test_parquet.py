@@ -100,7 +100,9 @@ def test_a_keyspace_without_history_is_exported_with_a_consistency(db, line, tmp
     ],
 )
 def test_types_of_other_programs(db, line, cells, stored):
-    done = line("import", "-", stdin=file_of({"Key": [7], "VALUE": cells, "siblings": [1]}))
+    file = file_of({"Key": [7], "VALUE": cells, "siblings": [1]})
+    assert "kvstore import - --value-column VALUE\n" in line("import", "-", stdin=file).err and not db.exists("7")
+    done = line("import", "-", "--value-column", "VALUE", stdin=file)
     assert done.code == 0 and "columns left out: siblings" in done.err and db.get("7") == stored
 
 

@@ -1,6 +1,8 @@
 """The files that import reads and export writes.
 
 pairs.py           what all readers yield: keys with values and expiry, lines that cannot be read, notes
+columns.py         which columns are key, value and expiry, and the choices if that is not evident
+extensions.py      what the name of a file says about its format
 expiry.py          the names and forms of an expiry
 reading.py         detects the format of a file by its name and content, and chooses the reader
 streams.py         decompresses a file and converts its encoding to UTF-8

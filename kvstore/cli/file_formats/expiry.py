@@ -22,6 +22,8 @@ INSTANTS = frozenset(
 DURATIONS = {"ttl": 1.0, "ttl_seconds": 1.0, "ttl_s": 1.0, "expiration_ttl": 1.0, "ttl_ms": 0.001, "pttl": 0.001}
 """Names of fields with the time left, and the unit of a plain number in seconds."""
 EXPIRY_NAMES = INSTANTS | DURATIONS.keys()
+EVIDENT_NAMES = frozenset({"expires", *DURATIONS})
+"""Beside `key` and `value`, these mean the key's expiry. The others may be data, like the expiry of a product."""
 
 _GROUPED = re.compile(r"[1-9]\d{0,2}[.,\s]\d{3}")
 """86.400 and 86,400: a number with a separator of thousands, or with a fraction."""

@@ -19,21 +19,23 @@ MongoDB     {"_id": {"$oid": "65…"}, "name": "Ada"}: the key is the _id, the v
 CouchDB     {"id": "a", "key": "a", "value": {"rev": "1-…"}, "doc": {"_id": "a", …}}: the doc, as for MongoDB
 DynamoDB    {"Item": {"key": {"S": "foo"}, "value": {"N": "1"}}}, or the object in Item alone
 
-Begin at `read_json`: `documents` splits the text, and `_DocumentReader` converts each document.
+Begin at `read_json`: `documents` splits the text, and `_DocumentReader` converts each document. Any line may have a new
+field, so `check_fields` reads the whole file first.
 """
 
 import base64
 import binascii
 import re
 from collections import Counter
-from collections.abc import Generator, Iterator
+from collections.abc import Collection, Generator, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, BinaryIO, NamedTuple
 
 import msgspec
 
 from kvstore.cli.context import CommandRefused
-from kvstore.cli.file_formats.expiry import EXPIRY_NAMES, expiry_from
+from kvstore.cli.file_formats.columns import Header, wanted_columns
+from kvstore.cli.file_formats.expiry import EVIDENT_NAMES, EXPIRY_NAMES, expiry_from
 from kvstore.cli.file_formats.json_scanner import DOCUMENT_BYTES_MAX, REMARKS, Scanner
 from kvstore.cli.file_formats.json_wrappers import (
     Outline,
@@ -51,9 +53,9 @@ from kvstore.cli.file_formats.pairs import (
     Note,
     Pair,
     ReadOptions,
+    Undecided,
     not_utf8,
     quoted_names,
-    undecided_expiry,
 )
 from kvstore.cli.file_formats.streams import HEAD_BYTES, prepended
 from kvstore.cli.formats import bytes_from, format_count, iso_time
@@ -310,8 +312,9 @@ def _unwrapped(document: Any) -> Any:
 _REDIS_DUMP = frozenset({"db", "key", "ttl", "type", "value"})
 
 
-_CONSUL = frozenset({"key", "flags", "value", "namespace", "partition"})
+_CONSUL = frozenset({"key", "flags", "value", "namespace", "partition", "session"})
 _CONSUL_API = frozenset({"Key", "Flags", "Value", "LockIndex"})
+_CLOUDFLARE = frozenset({"key", "value", "base64", "expiration", "expiration_ttl"})
 
 
 class Converted(NamedTuple):
@@ -321,12 +324,12 @@ class Converted(NamedTuple):
     source: str
     origin: str = ""
     """That of `Pair`."""
-    has_users_fields: bool = False
-    """Whether the other fields are data, and not the store's own."""
+    users_fields: Collection[str] = ()
+    """The fields whose names the user has chosen. The store has defined the others."""
 
 
 def decode_pair(fields: dict[str, Any]) -> Converted | None:
-    """Decode a pair of another key-value store; None for other documents. Raises ValueError or CommandRefused."""
+    """Decode a pair of another key-value store; None for other documents. Raises ValueError."""
     if "mod_revision" in fields and "key" in fields:
         if fields.get("lease"):
             raise ValueError("the key has a lease of etcd, and the export does not say when it ends: replace the field "
@@ -334,15 +337,14 @@ def decode_pair(fields: dict[str, Any]) -> Converted | None:
         pair = {"key": {"b64": fields["key"]}, "value": {"b64": _base64(fields.get("value", ""))}}
         return Converted(fields | pair, "export of etcd")
 
-    # Dumps of memcached also have flags, but they have an expiry, too, which Consul lacks.
-    has_flags = type(fields.get("flags")) is int and {"key", "value"} <= fields.keys()
-    if (has_flags and EXPIRY_NAMES.isdisjoint(fields)) or fields.keys() >= _CONSUL_API:
-        return _from_consul(fields, has_other_fields=has_flags and not fields.keys() <= _CONSUL)
+    # With any other field the file is not Consul's, and its values may be base64 only by chance.
+    has_flags = type(fields.get("flags")) is int and {"key", "value"} <= fields.keys() <= _CONSUL
+    if has_flags or fields.keys() >= _CONSUL_API:
+        return _from_consul(fields)
 
-    if isinstance(fields.get("base64"), bool) and {"key", "value"} <= fields.keys():
-        value = {"b64": _base64(fields["value"])} if fields["base64"] else fields["value"]
-        others = {name: field for name, field in fields.items() if name != "base64"}
-        return Converted(others | {"value": value}, "pair of Cloudflare KV", has_users_fields=True)
+    if (isinstance(fields.get("base64"), bool) or "expiration_ttl" in fields) and {"key", "value"} <= fields.keys():
+        value = {"b64": _base64(fields["value"])} if fields.get("base64") is True else fields["value"]
+        return Converted(fields | {"value": value}, "pair of Cloudflare KV", users_fields=fields.keys() - _CLOUDFLARE)
 
     if fields.keys() >= _REDIS_DUMP:
         value = _from_redis(fields["type"], fields["value"])
@@ -350,17 +352,9 @@ def decode_pair(fields: dict[str, Any]) -> Converted | None:
     return None
 
 
-def _from_consul(fields: dict[str, Any], has_other_fields: bool) -> Converted:
+def _from_consul(fields: dict[str, Any]) -> Converted:
     lower = {name.lower(): field for name, field in fields.items()}
-    try:
-        value = _base64(lower["value"] or "")
-    except ValueError:
-        if not has_other_fields:
-            raise
-        # Then the file is not Consul's, and its other values may be base64 only by chance.
-        what = "the fields key, flags and value are those of Consul, but a value is not base64"
-        raise CommandRefused(what, "rename the field flags if the file is not from Consul", REFUSED) from None
-
+    value = _base64(lower["value"] or "")
     origin = ", ".join(f"{name} {lower[name]}" for name in ("partition", "namespace") if lower.get(name))
     return Converted(lower | {"value": {"b64": value}}, "export of Consul", origin)
 
@@ -375,7 +369,8 @@ def convert_document(fields: dict[str, Any]) -> Converted | None:
         return Converted(pair, f"document of {store}")
 
     if is_dynamodb_item(fields):
-        return Converted(plain_json(fields), "item of DynamoDB", has_users_fields=True)
+        item = plain_json(fields)
+        return Converted(item, "item of DynamoDB", users_fields=item)
     return None
 
 
@@ -482,23 +477,69 @@ def _from_dynamodb(value: dict[str, Any]) -> Any:
 
 NAMES = frozenset({"key", "value", "siblings", "keyspace"})
 _OWN = NAMES | {"expires"}
+_NAMES_MAX = 1_000
+"""How many different fields `check_fields` remembers."""
+_NAMES_SHOWN = 20
+_EACH_FIELD = "to take each field as a key"
+
+
+def _documents_of(head: bytes, stream: BinaryIO, options: ReadOptions) -> Iterator[JsonDocument | BadLine | Note]:
+    chosen = {name.lower() for name in (options.key_column, options.value_column) if name}
+    return documents(head, stream, NAMES | _NAMES_OF_OTHER_STORES | chosen, options.records)
+
+
+def check_fields(head: bytes, stream: BinaryIO, options: ReadOptions, *, has_lines: bool) -> None:
+    """Raise CommandRefused unless the fields of all documents are evident, or the options account for them.
+
+    `has_lines`: the file is declared as JSON lines, so one object alone may be one document.
+    """
+    reader = _DocumentReader(options)
+    of_pairs = dict[str, str]()  # each name by its lower case
+    of_others = dict[str, str]()
+    keys = list[str]()
+    for document in _documents_of(head, stream, options):
+        if not isinstance(document, JsonDocument):
+            continue
+        if document.name is not None:
+            keys.append(document.name)
+            if len(keys) == _NAMES_MAX:
+                break
+            continue
+
+        try:
+            names, is_pair = reader.names_in(document.value)
+        except RECORD_ERRORS:  # `read_json` refuses its line
+            continue
+        known = of_pairs if is_pair else of_others
+        for name in names:
+            if len(known) < _NAMES_MAX:
+                known.setdefault(name.lower(), name)
+
+    # Beside pairs, a document without a key or a value is only a bad line.
+    if fields := of_pairs or of_others:
+        Header(list(fields.values()), has_positions=False).choose(options)
+    elif keys and (options.key_column or options.value_column or options.whole_rows or options.expiry_column):
+        what = f"the file is one object without the fields {quoted_names(wanted_columns(options))}"
+        unchosen = dict.fromkeys(("key_column", "value_column", "whole_rows", "expiry_column"))
+        raise Undecided(what, {_EACH_FIELD: unchosen}, f"the fields are {quoted_names(keys[:_NAMES_SHOWN])}")
+    elif keys and has_lines and options.records is None:
+        try:
+            Header(keys[:_NAMES_SHOWN], has_positions=False).choose(options)
+        except Undecided as error:
+            error.choices[_EACH_FIELD] = {"records": "."}
+            raise
 
 
 def read_json(head: bytes, stream: BinaryIO, options: ReadOptions) -> Entries:
-    """Yield the pairs of a JSON file."""
+    """Yield the pairs of a JSON file that has passed `check_fields`."""
     reader = _DocumentReader(options)
-    chosen = {name.lower() for name in (options.key_column, options.value_column) if name}
     has_fields = False
-    for document in documents(head, stream, NAMES | _NAMES_OF_OTHER_STORES | chosen, options.records):
+    for document in _documents_of(head, stream, options):
         if isinstance(document, BadLine | Note):
             yield document
             continue
 
         if document.name is not None and not has_fields:
-            if chosen:
-                what = f"the file is one object without a field {quoted_names(sorted(chosen))}; nothing was written"
-                remedy = "leave the option out to take each field as a key, or name a list of documents with --records"
-                raise CommandRefused(what, remedy, exit_code=REFUSED)
             has_fields = True
             yield Note("the file is one object: each of its fields is a key")
 
@@ -527,21 +568,48 @@ class _DocumentReader:
         if value is not None:
             self._names[value] = "value"
 
-        self._expiry_names = frozenset([options.expiry_column.lower()]) if options.expiry_column else EXPIRY_NAMES
-        self._lacks_chosen_expiry = options.expiry_column is not None
+        self._wanted = {key} if value is None else {key, value}
+        self._chosen_expiry = (options.expiry_column or "").lower()
+        evident = EVIDENT_NAMES if self._has_own_names else frozenset()
+        self._expiry_names = frozenset([self._chosen_expiry]) if self._chosen_expiry else evident
+        self._is_plain = not (self._has_chosen or options.no_expiry or options.expiry_column)
         self._omitted: Counter[str] = Counter()
         self._sources: Counter[str] = Counter()
 
     def notes(self) -> Iterator[Note]:
         for source, count in self._sources.items():
             yield Note(f"{format_count(count, 'document')} read as {source}")
-        if self._lacks_chosen_expiry:
-            yield Note(
-                f"no document has the field {self._options.expiry_column}, so no key got its expiry", is_loss=True
-            )
         if self._omitted:
+            options = self._options
             counts = (f"{name} ({format_count(count, 'line')})" for name, count in self._omitted.most_common())
-            yield Note(f"fields left out: {', '.join(counts)}")
+            # `check_fields` takes names that differ only in case for one field.
+            is_asked = options.value_column or all(name.lower() in EXPIRY_NAMES for name in self._omitted)
+            yield Note(f"fields left out: {', '.join(counts)}", is_loss=not is_asked)
+
+    def names_in(self, document: Any) -> tuple[Collection[str], bool]:
+        """Return the fields that the options must account for, and whether key and value are among them."""
+        fields = _unwrapped(document)
+        if self._is_export(fields):
+            names = ["value" if name == "siblings" else name for name in fields]
+            return names, "key" in names and "value" in names
+
+        converted = self._converted(fields)
+        names = [
+            "value" if self._names.get(name.lower()) == "siblings" else name
+            for name in converted.fields
+            if name in converted.users_fields or name.lower() in (*self._wanted, self._chosen_expiry)
+        ]
+        return names, self._wanted <= set(map(str.lower, names))
+
+    def _is_export(self, fields: dict[str, Any]) -> bool:
+        return self._is_plain and fields.keys() <= _OWN and not is_dynamodb_item(fields)
+
+    def _converted(self, fields: dict[str, Any]) -> Converted:
+        """Return a document as plain JSON. It has no source unless another store has exported it."""
+        if converted := decode_pair(fields) or (None if self._has_chosen else convert_document(fields)):
+            return converted
+        plain = plain_json(fields) if self._has_chosen else fields
+        return Converted(plain, "", users_fields=plain)
 
     def pair(self, document: JsonDocument) -> Pair:
         """Return the pair of a document. Raises ValueError with the reason, and details in a second line."""
@@ -551,39 +619,38 @@ class _DocumentReader:
         fields = given = _unwrapped(document.value)
         if not isinstance(fields, dict):
             raise ValueError('expected an object such as {"key": "a", "value": "b"}')
-        options = self._options
-        is_export = fields.keys() <= _OWN and not is_dynamodb_item(fields)
-        if is_export and not (self._has_chosen or options.no_expiry or options.expiry_column):
+        if self._is_export(fields):
             return self._pair(line, fields, given)
 
-        converted = decode_pair(fields) or (None if self._has_chosen else convert_document(fields))
-        if converted is None:
-            return self._pair(line, self._known(plain_json(fields) if self._has_chosen else fields), given)
-
-        self._sources[converted.source] += 1
-        pair = self._pair(line, self._known(converted.fields, converted.has_users_fields), given)
+        converted = self._converted(fields)
+        if converted.source:
+            self._sources[converted.source] += 1
+        pair = self._pair(line, self._known(converted), given)
         pair.origin = converted.origin
         return pair
 
-    def _known(self, fields: dict[str, Any], counts_omitted: bool = True) -> dict[str, Any]:
+    def _known(self, converted: Converted) -> dict[str, Any]:
         """Return the known fields under the names that an export of kvstore uses, and count the others."""
         options = self._options
         known = dict[str, Any]()
-        for name, value in fields.items():
+        omitted = []
+        for name, value in converted.fields.items():
             lower = name.lower()
             ours = self._names.get(lower)
+            is_users = name in converted.users_fields
+            is_expiry = lower in self._expiry_names or (lower in EXPIRY_NAMES and not is_users)
             if ours is not None and ours not in known:
                 known[ours] = value
-            elif lower in self._expiry_names and not options.no_expiry:
-                if not (self._has_own_names or options.expiry_column):
-                    raise undecided_expiry(name)
-                self._lacks_chosen_expiry = False
+            elif is_expiry and not options.no_expiry:
                 if (expires := expiry_from(lower, value)) is not None:
                     known |= {"expires": expires, "expiry_field": name}
-            elif counts_omitted and not options.whole_rows:
-                self._omitted[name] += 1
+            elif is_users:
+                omitted.append(name)
+
         if options.whole_rows:
-            known["value"] = fields
+            known["value"] = converted.fields
+        elif "key" in known:
+            self._omitted.update(omitted)
         if options.key_column and not isinstance(known.get("key"), str | dict | None):
             known["key"] = bytes_from(known["key"]).decode()
         return known

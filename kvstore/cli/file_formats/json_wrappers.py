@@ -11,9 +11,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.json_scanner import TOKEN
-from kvstore.cli.file_formats.pairs import REFUSED
+from kvstore.cli.file_formats.pairs import Undecided
 
 _COLON = re.compile(rb"\s*:")
 _LIST_OF_OBJECTS = re.compile(rb"\[\s*\{")
@@ -91,18 +90,15 @@ def known_list(head: bytes, outline: Outline) -> str | None:
 
 
 def refuse_unknown_wrapper(outline: Outline) -> None:
-    """Raise CommandRefused if an object consists mainly of one list of objects."""
+    """Raise Undecided if an object consists mainly of one list of objects."""
     lists = outline.lists
     if usual := lists.keys() & _USUAL_LISTS:
         lists = {max(sorted(usual), key=lists.__getitem__): sum(lists.values())}
     for path, length in lists.items():
         others = outline.length - length
         if _NAME_OF_LIST.fullmatch(path) and length > others * (1 if len(lists) == 1 else 4):
-            raise CommandRefused(
-                f"the file is one object that consists mainly of the list {path}; nothing was written",
-                f"add --records {path} to import its elements, or --records . to take each field as a key",
-                exit_code=REFUSED,
-            )
+            choices = {"to import its elements": {"records": path}, "to take each field as a key": {"records": "."}}
+            raise Undecided(f"the file is one object that consists mainly of the list {path}", choices)
 
 
 def paging_fields(name: str, text: bytes) -> dict[str, bytes]:

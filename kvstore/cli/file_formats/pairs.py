@@ -1,13 +1,12 @@
 """What the readers of all file formats share: the pairs that they yield, and their options."""
 
-import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, fields
 from typing import Any
 
 from kvstore.cli import formats
 from kvstore.cli.context import CommandRefused
-from kvstore.cli.file_formats.expiry import EXPIRY_NAMES, Expiry
+from kvstore.cli.file_formats.expiry import Expiry
 from kvstore.cli.lexer import printable
 from kvstore.core.errors import InvalidRequest
 
@@ -65,6 +64,16 @@ class Note:
 
 
 Entries = Iterator[Pair | BadLine | Note]
+Choices = dict[str, dict[str, Any]]
+"""For each purpose, the changes of `ReadOptions` that serve it."""
+
+
+class Undecided(CommandRefused):
+    """A file can be read in several ways, so the user must choose. Readers raise it before their first pair."""
+
+    def __init__(self, what: str, choices: Choices, found: str = "") -> None:
+        super().__init__(what, found, REFUSED)
+        self.choices = choices
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,6 +85,8 @@ class ReadOptions:
     quote: str | None = None
     """The quotation mark of a table, or `none`."""
     encoding: str | None = None
+    header_line: int | None = None
+    no_header: bool = False
     key_column: str | None = None
     value_column: str | None = None
     whole_rows: bool = False
@@ -93,23 +104,6 @@ class ReadOptions:
                 what = f"--{option.name.replace('_', '-')} has no effect on {source}; nothing was written"
                 raise CommandRefused(what, "leave it out", exit_code=REFUSED)
 
-    def find_expiry(self, names: Sequence[str], key: int, value: int | None) -> int | None:
-        """Return the index of the column with the expiry of a table. Raises CommandRefused if that is not known."""
-        if self.expiry_column is not None:
-            chosen = find_column(names, self.expiry_column)
-            if chosen is None:
-                what = f"there is no column {self.expiry_column}: the columns are {quoted_names(names)}"
-                raise CommandRefused(what, "give --expiry-column a name of the header", exit_code=REFUSED)
-            return chosen
-
-        others = (at for at in range(len(names)) if at not in (key, value))
-        found = next((at for at in others if names[at].lower() in EXPIRY_NAMES), None)
-        if found is None or self.no_expiry:
-            return None
-        if value is None or (names[key].lower(), names[value].lower()) != ("key", "value"):
-            raise undecided_expiry(names[found])
-        return found
-
     def key(self, text: str) -> bytes:
         """Return the key that a text denotes. Raises ValueError if it is not in the key format."""
         if self.key_format == "text":
@@ -120,12 +114,6 @@ class ReadOptions:
             raise ValueError(str(error)) from error
 
 
-def undecided_expiry(name: str) -> CommandRefused:
-    """Only beside `key` and `value` does such a name mean that the key expires. The expiry of a product is data."""
-    remedy = f"add --no-expiry if it is data, or --expiry-column {name} if the keys are to be deleted then"
-    return CommandRefused(f"{name} may be data, or the time when a key expires", remedy, exit_code=REFUSED)
-
-
 def not_utf8(line: int, data: bytes) -> BadLine:
     """Return the refusal of a line in another encoding. It shows the line as Windows programs would have saved it."""
     text = printable(data.decode("cp1252", "replace").strip().encode())[:60]
@@ -134,21 +122,6 @@ def not_utf8(line: int, data: bytes) -> BadLine:
     )
 
 
-def position_of(column: str | None) -> int | None:
-    """Return the index of a column that is chosen by its number, which counts from 1. Return None for a name."""
-    text = (column or "").strip()
-    return int(text) - 1 if re.fullmatch(r"[0-9]{1,9}", text) else None
-
-
-def find_column(names: Sequence[str], column: str) -> int | None:
-    """Return the index of the column with this number, or of the only one with this name in any case."""
-    position = position_of(column)
-    if position is not None:
-        return position if 0 <= position < len(names) else None
-    matching = [index for index, name in enumerate(names) if name.lower() == column.strip().lower()]
-    return matching[0] if len(matching) == 1 else None
-
-
-def quoted_names(names: Any) -> str:
-    """Return names of columns or fields for a message."""
-    return ", ".join(str(name) if name else "(unnamed)" for name in names)
+def quoted_names(names: Iterable[str]) -> str:
+    """Return names of columns or fields for a message, in one line."""
+    return ", ".join(printable(name.encode("utf-8", "surrogateescape")) or "(unnamed)" for name in names)

@@ -14,6 +14,7 @@ from typing import Any, BinaryIO
 import msgspec
 
 from kvstore.cli.context import CommandRefused
+from kvstore.cli.file_formats.columns import Header
 from kvstore.cli.file_formats.expiry import expiry_from
 from kvstore.cli.file_formats.pairs import (
     RECORD_ERRORS,
@@ -23,8 +24,6 @@ from kvstore.cli.file_formats.pairs import (
     Note,
     Pair,
     ReadOptions,
-    find_column,
-    position_of,
     quoted_names,
 )
 from kvstore.cli.formats import json_bytes
@@ -79,10 +78,8 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
                 coerce_int96_timestamp_unit="us",
             )
 
-            roles = _roles_of(file.schema_arrow, options)
-            omitted = [name for name in file.schema_arrow.names if name not in roles.values()]
-            if omitted and not options.whole_rows:
-                yield Note(f"columns left out: {quoted_names(omitted)}")
+            roles, notes = _roles_of(file.schema_arrow, options)
+            yield from notes
 
             batches = file.iter_batches(BATCH_ROWS, columns=None if options.whole_rows else list({*roles.values()}))
             for number, row in enumerate((row for batch in batches for row in rows_of(batch)), start=1):
@@ -94,36 +91,19 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
             raise CommandRefused(f"the Parquet file cannot be read: {error}", exit_code=REFUSED) from error
 
 
-def _roles_of(schema: Any, options: ReadOptions) -> dict[str, str]:
+def _roles_of(schema: Any, options: ReadOptions) -> tuple[dict[str, str], tuple[Note, ...]]:
     """Return the columns with the key, the value, and as far as they exist the expiry, siblings and keyspace."""
     names = schema.names
-    by_lower = {name.lower(): name for name in names}
-    wanted = {"key": options.key_column or "key"}
-    if not options.whole_rows:
-        wanted["value"] = options.value_column or "value"
+    if len(set(names)) < len(names):
+        what = f"the file needs the names of its columns each once; it has {quoted_names(names)}"
+        raise CommandRefused(what, "rename one of them", exit_code=REFUSED)
 
-    roles = {role: _column_name(names, column) for role, column in wanted.items()}
-    if not all(roles.values()) or len(set(names)) < len(names):
-        what = f"the file needs the columns {' and '.join(wanted.values())}, each once; it has {quoted_names(names)}"
-        raise CommandRefused(what, "name them with --key-column, and --value-column or --whole-rows", exit_code=REFUSED)
-
-    value = names.index(roles["value"]) if "value" in roles else None
-    expires = options.find_expiry(names, names.index(roles["key"]), value)
-    if expires is not None:
-        roles["expires"] = names[expires]
-    if roles["key"].lower() == "key" and "keyspace" in by_lower:
-        roles["keyspace"] = by_lower["keyspace"]
-    if value is not None and "siblings" in names and "struct<value: " in str(schema.field("siblings").type):
-        roles["siblings"] = "siblings"
-    return roles
-
-
-def _column_name(names: list[str], column: str) -> str:
-    """Return the name of a chosen column; empty if there is none. Names of Parquet may differ only in case."""
-    if column in names and position_of(column) is None:
-        return column
-    index = find_column(names, column)
-    return "" if index is None else names[index]
+    has_siblings = "siblings" in names and "struct<value: " in str(schema.field("siblings").type)
+    siblings = [names.index("siblings")] if has_siblings and not options.whole_rows else []
+    columns = Header(names, siblings).choose(options)
+    places = {"key": columns.key, "value": columns.value, "expires": columns.expires, "keyspace": columns.keyspace}
+    roles = {role: names[at] for role, at in places.items() if at is not None}
+    return roles | ({"siblings": "siblings"} if siblings else {}), columns.notes
 
 
 def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: ReadOptions) -> Pair:

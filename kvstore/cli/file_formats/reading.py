@@ -1,20 +1,21 @@
 """Detects the format of a file by its name and content, and reads its pairs."""
 
 import re
-from typing import BinaryIO
+import shutil
+from tempfile import TemporaryFile
+from typing import BinaryIO, cast
 
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
 from kvstore.cli.file_formats.csv_pairs import EXPORT_HEADER, read_csv
-from kvstore.cli.file_formats.json_pairs import read_json
+from kvstore.cli.file_formats.extensions import format_of
+from kvstore.cli.file_formats.json_pairs import check_fields, read_json
 from kvstore.cli.file_formats.json_scanner import REMARKS
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
 from kvstore.cli.file_formats.redis_commands import read_commands, read_dump
-from kvstore.cli.file_formats.streams import as_utf8, decompressed
+from kvstore.cli.file_formats.streams import as_utf8, decompressed, with_head
 lazy from kvstore.cli.file_formats.parquet import read_parquet
 
-_EXTENSIONS = {"csv": "csv", "tsv": "tsv", "tab": "tsv", "json": "json", "jsonl": "json", "ndjson": "json"}
-_COMPRESSED = re.compile(r"\.(gz|zst|zstd)$", re.IGNORECASE)
 _PART_OF_LOG = re.compile(r"\.(base\.rdb|base\.aof|incr\.aof|aof\.manifest)$")
 """Names of the files of which an append-only file consists since Redis 7."""
 _OTHERS = {b"PK\x03\x04": "an Excel workbook or another ZIP file", b"\xd0\xcf\x11\xe0": "an old Excel workbook",
@@ -24,7 +25,7 @@ _COLUMNS = frozenset({"key_column", "value_column", "whole_rows", "expiry_column
 """The options for all files with columns or fields."""
 
 
-def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entries:
+def read_pairs(file: BinaryIO, options: ReadOptions, name: str = "") -> Entries:
     """Yield the pairs of a file, its lines that are not valid, and notes.
 
     Raises CommandRefused if the file has no known format.
@@ -36,12 +37,13 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
         raise CommandRefused(
             what, "cat appendonlydir/*.base.* appendonlydir/*.incr.aof | kvstore import -", exit_code=REFUSED
         )
-    head, stream = decompressed(stream)
+    declared = options.format or format_of(name)
+    start = file.tell() if file.seekable() else None
+    head, stream = decompressed(file)
     if head.startswith(sqlite_pairs.MAGIC):
         options.check_used("a SQLite database", _COLUMNS | {"records"})
         return sqlite_pairs.read_sqlite(head, stream, options, name)
-    is_parquet = head.startswith((b"PAR1\x15", b"PAR1\x19")) or name.lower().endswith(".parquet")
-    if options.format == "parquet" or (options.format is None and is_parquet):
+    if declared == "parquet" or (options.format is None and head.startswith((b"PAR1\x15", b"PAR1\x19"))):
         options.check_used("Parquet", _COLUMNS | {"format"})
         return read_parquet(stream, options)
     if head.startswith(redis_dump.MAGICS):
@@ -53,28 +55,38 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
     for magic, what in _OTHERS.items():
         if head.startswith(magic):
             raise CommandRefused(f"this is {what}, not a text file", "save it as CSV UTF-8", exit_code=REFUSED)
-    return _read_text(*as_utf8(head, stream, options.encoding), options, name)
 
-
-def _read_text(head: bytes, stream: BinaryIO, options: ReadOptions, name: str) -> Entries:
+    head, stream = as_utf8(head, stream, options.encoding)
     if _MONGODB_SHELL.match(head):
         what = "this is the notation of MongoDB's shell, with comments or calls such as ObjectId(…), and not JSON"
         raise CommandRefused(what, "export the collection with mongoexport", exit_code=REFUSED)
 
-    if options.format is None and sqlite_pairs.is_sql(head):
+    if declared is None and sqlite_pairs.is_sql(head):
         options.check_used("SQL", _COLUMNS | {"encoding", "records"})
         return sqlite_pairs.read_sql(stream, options)
-    if options.format is None and redis_commands.is_script(head):
+    if declared is None and redis_commands.is_script(head):
         options.check_used("commands of Redis", {"encoding"})
         return read_commands(stream)
 
-    extension = _COMPRESSED.sub("", name).rpartition(".")[2].lower()
-    declared = options.format or _EXTENSIONS.get(extension)
     if (declared or _detect(head)) in ("csv", "tsv"):
-        options.check_used("CSV", _COLUMNS | {"format", "encoding", "separator", "quote"})
+        options.check_used("CSV", _COLUMNS | {"format", "encoding", "separator", "quote", "header_line", "no_header"})
         return read_csv(stream, options, declared)
     options.check_used("JSON", _COLUMNS | {"format", "encoding", "records"})
-    return read_json(head, stream, options)
+    if start is None:
+        return _read_piped_json(stream, options, has_lines=declared == "jsonl")
+    check_fields(head, stream, options, has_lines=declared == "jsonl")
+    file.seek(start)
+    return read_json(*as_utf8(*decompressed(file), options.encoding), options)
+
+
+def _read_piped_json(stream: BinaryIO, options: ReadOptions, *, has_lines: bool) -> Entries:
+    """JSON is read twice, so that of a pipe needs a copy."""
+    with TemporaryFile() as copy:
+        shutil.copyfileobj(stream, copy)
+        copy.seek(0)
+        check_fields(*with_head(cast(BinaryIO, copy)), options, has_lines=has_lines)
+        copy.seek(0)
+        yield from read_json(*with_head(cast(BinaryIO, copy)), options)
 
 
 def _detect(head: bytes) -> str:

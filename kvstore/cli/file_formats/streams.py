@@ -12,6 +12,7 @@ from itertools import chain
 from typing import BinaryIO, cast
 
 from kvstore.cli.context import CommandRefused
+from kvstore.cli.file_formats.extensions import compression_of
 from kvstore.cli.file_formats.pairs import REFUSED
 from kvstore.system.text_files import WrongEncoding, encoding_of, marked_encoding
 
@@ -38,6 +39,13 @@ class CountingReader(io.RawIOBase):
         buffer[: len(data)] = data
         self.consumed += len(data)
         return len(data)
+
+    def seekable(self) -> bool:
+        return self._file.seekable()
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        self.consumed = self._file.seek(offset, whence)
+        return self.consumed
 
 
 class _Joined(io.RawIOBase):
@@ -94,10 +102,10 @@ def decompressed(stream: BinaryIO) -> tuple[bytes, BinaryIO]:
 @contextmanager
 def compressed(file: BinaryIO, name: str) -> Iterator[BinaryIO]:
     """Return a stream that writes to the file, compressed if the name ends in .gz or .zst."""
-    if name.lower().endswith(".gz"):
+    if compression_of(name) == "gzip":
         with gzip.GzipFile(filename="", mode="wb", fileobj=file) as stream:
             yield cast(BinaryIO, stream)
-    elif name.lower().endswith(".zst"):
+    elif compression_of(name) == "zstd":
         with zstd.ZstdFile(file, "wb") as frames:
             yield cast(BinaryIO, frames)
     else:

@@ -105,7 +105,9 @@ def test_consul_is_decoded_with_further_fields_and_named_columns(db, others, opt
 def test_a_file_that_only_resembles_consuls_is_refused_whole(db):
     switches = [{"key": key, "flags": 1, "value": value, "owner": "ann"} for key, value in (("a", "true"), ("b", "no"))]
     run = command_line_on(db)("import", "-", stdin=documents(*switches))
-    assert run.code == 1 and "rename the field flags" in run.err and not contents(db)
+    assert run.code == 1 and "flags, owner" in run.err and not contents(db)
+    assert command_line_on(db)("import", "-", "--value-column", "value", stdin=documents(*switches)).code == 0
+    assert dict(db.scan()) == {b"a": b"true", b"b": b"no"}
 
 
 @pytest.mark.parametrize(
@@ -131,9 +133,11 @@ def test_equal_keys_of_two_databases_do_not_replace_each_other(db, file):
 def test_a_title_may_stand_above_the_header(db, title, options):
     line = command_line_on(db)
     table = title + b"sku,name\np1,milk\np2,tea\n"
-    assert line("import", "-", "--key-column", "sku", *options, stdin=table).code == 0
+    command = ["import", "-", "--key-column", "sku", *options]
+    header = str(title.count(b"\n") + 1)
+    assert f"--header-line {header}\n" in line(*command, stdin=table).err and not contents(db)
+    assert line(*command, "--header-line", header, stdin=table).code == 0
     assert list(contents(db)) == [b"p1", b"p2"]
-    assert "the columns are sku, name" in line("import", "-", "--key-column", "id", *options, stdin=table).err
 
 
 def test_the_notation_of_mongodbs_shell_is_named(db):

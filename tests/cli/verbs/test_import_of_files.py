@@ -9,7 +9,6 @@ import kvstore
 from tests.support.cli.fake_client import CommandLine, CommandRun
 from tests.support.cli.real_client import command_line_on
 
-HEADER_NOTE = "there is no header with key and value, so the first row was taken as data"
 FILES = {
     "array.json": '[\n  {"key": "user:1", "value": "Ada"},\n  {"key": "user:2", "value": "Eve"}\n]\n',
     "blank-first-line.csv": "\nkey,value\nuser:1,Ada\n",
@@ -33,8 +32,6 @@ FILES = {
         '{"key": "a", "value": "1"}\n{"key": "b", "value": "' + "x" * 101 + '"}\n{"key": "c", "value": "1"}\n'
     ),
     "open-quote.csv": 'key,value\nuser:3,"Grace\nuser:1,Ada\nuser:2,Eve\n',
-    "other-header.csv": "from,to\n/a,/b\n",
-    "pandas-index.csv": ",key,value\n0,user:1,Ada\n",
     "space-after-comma.csv": "key, value\nuser:1, Ada\nuser:2, Eve\n",
     "table.tsv": "key\tvalue\nuser:1\tAda\n",
     "ttl-ignored.jsonl": (
@@ -81,8 +78,6 @@ def found(db: kvstore.Client, keyspace: str = "default") -> dict[str, str]:
         ("one-bad-expiry.jsonl", {"a": "1", "c": "1"}, 1, "line 2: expires on 9999-12-31, in more than ten years"),
         ("one-big-value.jsonl", {"a": "1", "c": "1"}, 1, "line 2: the value has 101 bytes"),
         ("open-quote.csv", {"user:1": "Ada", "user:2": "Eve"}, 1, "line 2: a quotation mark is not closed"),
-        ("other-header.csv", {"from": "to", "/a": "/b"}, 0, HEADER_NOTE),
-        ("pandas-index.csv", {"user:1": "Ada"}, 0, "columns left out: (unnamed)"),
         ("space-after-comma.csv", {"user:1": "Ada", "user:2": "Eve"}, 0, ""),
         ("table.tsv", {"user:1": "Ada"}, 0, ""),
         ("ttl-ignored.jsonl", {"session:1": "tok", "session:2": "tok"}, 0, ""),
@@ -111,7 +106,9 @@ def test_one_message_per_cause(line: CommandLine, db: kvstore.Client) -> None:
 
 
 def test_a_dry_run_writes_nothing(line: CommandLine, db: kvstore.Client) -> None:
-    run = line("import", "-", "--dry-run", stdin=b"key,value,city\nuser:1,Ada,London\nuser:2\n")
+    run = line(
+        "import", "-", "--dry-run", "--value-column", "value", stdin=b"key,value,city\nuser:1,Ada,London\nuser:2\n"
+    )
     assert run.code == 1 and found(db) == {}
     assert run.text == "would import 1 key; 1 line refused, see above; nothing was written\n"
     assert "columns left out: city\nline 2: user:1 = Ada\n" in run.err and "line 3: expected 3 cells, got 1" in run.err

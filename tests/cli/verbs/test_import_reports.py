@@ -120,7 +120,7 @@ def test_answers_without_documents_write_nothing():
 )
 def test_the_user_chooses_how_an_unknown_wrapper_is_read(file, path):
     run, values = imported(file)
-    assert run.code == 1 and f"--records {path} " in run.err and not values
+    assert run.code == 1 and f"--records {path}\n" in run.err and not values
     assert imported(file, "--records", path)[1] == {b"a": b"1"}
     assert imported(file, "--records", ".")[1].keys() == {name.encode() for name in file}
     assert "no list of items in a field other" in imported(file, "--records", "other")[0].err
