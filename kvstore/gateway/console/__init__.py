@@ -7,6 +7,7 @@ and its keys. A node does nothing for the page while no browser has it open.
     overview.py      the state of all nodes, which all open pages share
     findings.py      what is wrong with a cluster, and what to do
     faults.py        shows and changes the faults of a local cluster
+    looking.py       reads without repairing
     previews.py      lists keys and lost values, with the beginning of each value
     editing.py       opens a key, and saves what was edited
     replicas.py      the copies of one key

@@ -5,7 +5,7 @@ the browser never decides when a key expires.
 """
 
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Annotated, Literal
 
 import msgspec
@@ -14,12 +14,16 @@ from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.aio.view import view_of
 from kvstore.client.api.space import AsyncSpace
 from kvstore.client.arguments.keys import replacing
+from kvstore.client.arguments.times import ttl_ms_of
 from kvstore.client.values import codecs, records
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
+from kvstore.core.text_format import quoted
 from kvstore.data_model.typed_values import ValueType, escape, is_lock, to_plain_value, type_of
+from kvstore.gateway.console.looking import space_for_looking
+from kvstore.gateway.console.previews import find_lost_value
 from kvstore.gateway.console.replicas import Key
 from kvstore.gateway.http.routing import Call
-from kvstore.gateway.http.schema import Data, KeyspaceName, Record, bytes_of
+from kvstore.gateway.http.schema import Data, KeyspaceName, OperationText, Record, bytes_of
 from kvstore.layers.documents.entries import read_catalog
 from kvstore.layers.documents.json_documents import JsonDocuments
 from kvstore.layers.documents.layout import DocumentKey
@@ -52,8 +56,10 @@ class Change(Key):
     value: Data | None = None
     sibling: Annotated[int, msgspec.Meta(ge=0)] | None = None
     """The concurrent value to keep, with its expiry."""
-    ttl: str = ""
-    """A duration, or `never`. Empty: a key keeps its expiry, and a new one gets that of the keyspace."""
+    lost: OperationText | None = None
+    """The lost value to restore, with its expiry."""
+    ttl: str | None = None
+    """As it was typed: a duration, `never`, or empty for that of the keyspace. None: a key keeps its expiry."""
 
 
 class Saved(msgspec.Struct, frozen=True):
@@ -67,18 +73,17 @@ def _state_of(record: records.Record[bytes]) -> str:
     return " ".join(map(str, (record.version, *(each.expires for each in record.siblings)))) if record.exists else ""
 
 
-def _stored_space(call: Call, keyspace: str) -> AsyncSpace[bytes]:
-    return call.client.keyspace(keyspace).space(codec=codecs.stored)
-
-
 async def open_key(call: Call, keyspace: KeyspaceName, body: Key) -> OpenedKey:
-    return OpenedKey.of(await _stored_space(call, keyspace).read(bytes_of(body.key)))
+    space = await space_for_looking(call.client, keyspace)
+    return OpenedKey.of(await space.read(bytes_of(body.key)))
 
 
 async def save_key(call: Call, keyspace: KeyspaceName, body: Change) -> Saved:
     """Without a leader there are no conditions: a write after the read becomes a sibling, or a lost value."""
-    space = _stored_space(call, keyspace)
+    space = call.client.keyspace(keyspace).space(codec=codecs.stored)
     key = bytes_of(body.key)
+    if body.ttl:
+        body = msgspec.structs.replace(body, ttl=_checked_ttl(body.ttl))
 
     if (collection := await _collection_of(space, key)) is not None:
         return await space.run_transaction(_save_document, collection, body)
@@ -90,10 +95,27 @@ async def save_key(call: Call, keyspace: KeyspaceName, body: Change) -> Saved:
         return Saved(OpenedKey.of(record))
 
     try:
-        await (space.delete(key, **replacing(record)) if body.op == "delete" else _put(space, record, body))
+        if body.lost is not None:
+            await _restore(space, record, body.lost)
+        elif body.op == "delete":
+            await space.delete(key, **replacing(record))
+        else:
+            await _put(space, record, body)
     except PreconditionFailed:
         return Saved(OpenedKey.of(await space.read(key)))
     return Saved()
+
+
+def _checked_ttl(typed: str) -> str:
+    if typed.lower() == NEVER:
+        return NEVER
+
+    try:
+        ttl_ms_of(typed)
+    except InvalidRequest:
+        advice = "enter never, or a duration of up to ten years, such as 30s, 10m, 2h or 7d"
+        raise InvalidRequest(f"the expiry {quoted(typed)} is not valid: {advice}") from None
+    return typed
 
 
 async def _collection_of(space: AsyncSpace[bytes], key: bytes) -> bytes | None:
@@ -119,18 +141,36 @@ async def _save_document(tx: AsyncTransaction[bytes], prefix: bytes, change: Cha
         await JsonDocuments(collection).delete(key)
     else:
         value, expires = _value_and_expiry(record, change)
-        expiry = change.ttl or ((expires or NEVER) if record.exists else None)
+        expiry = (expires or NEVER) if record.exists and change.ttl is None else (change.ttl or None)
         await put_stored(collection, {key: StoredDocument(value, expiry)}, checks_kinds=True)
     return Saved()
 
 
 async def _put(space: AsyncSpace[bytes], record: records.Record[bytes], change: Change) -> None:
     value, expires = _value_and_expiry(record, change)
-    if change.ttl == "never" or (record.exists and not change.ttl):
-        kept = replace(record, expires=None if change.ttl else expires)
-        await space._replace_keeping_expiry(kept, value, view_of(space).options)  # noqa: SLF001
+    if change.ttl == NEVER:
+        await _put_until(space, record, value, None)
+    elif record.exists and change.ttl is None:
+        await _put_until(space, record, value, expires)
     else:
         await space.put(record.key, value, ttl=change.ttl or None, **replacing(record))
+
+
+async def _restore(space: AsyncSpace[bytes], record: records.Record[bytes], id: str) -> None:
+    """Replace only the record that was seen, whereas `conflicts.restore` replaces whatever the key has."""
+    lost = (await find_lost_value(space, record.key, id)).loser
+    if lost.value is None:
+        await space.delete(record.key, **replacing(record))
+    elif lost.expires is not None and lost.expires <= datetime.now(UTC):
+        raise InvalidRequest("this lost value has expired: download it, and save it with a new expiry")
+    else:
+        await _put_until(space, record, lost.value, lost.expires)
+
+
+async def _put_until(
+    space: AsyncSpace[bytes], record: records.Record[bytes], value: bytes, expires: datetime | None
+) -> None:
+    await space._replace_keeping_expiry(replace(record, expires=expires), value, view_of(space).options)  # noqa: SLF001
 
 
 def _value_and_expiry(record: records.Record[bytes], change: Change) -> tuple[bytes, datetime | None]:

@@ -16,10 +16,10 @@ import msgspec
 from kvstore.access.rights import KeyRange
 from kvstore.client.api.client import AsyncClient
 from kvstore.client.api.space import AsyncSpace
-from kvstore.client.values import codecs
 from kvstore.client.values.records import Record
 from kvstore.core.errors import KvError
 from kvstore.core.ids import KeyspaceId
+from kvstore.gateway.console.looking import space_for_looking
 from kvstore.node.storage.row_sizes import measure_rows
 from kvstore.partitioning.keyspaces import Keyspace
 from kvstore.server.runtime import NodeRuntime
@@ -129,7 +129,7 @@ class KeyCounter:
         if keyspace is None:
             return None
         limit = SEARCHED_KEYS_MAX if keeps_siblings(keyspace) else SCANNED_KEYS_MAX
-        count = await _scan(client.keyspace(keyspace.name).space(codec=codecs.stored), subject.ranges, limit)
+        count = await _scan(await space_for_looking(client, keyspace.name), subject.ranges, limit)
         if count.precision == "exact" or subject.ranges != ALL_KEYS:
             return count
         estimate = await self._estimate(keyspace)

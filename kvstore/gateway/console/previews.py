@@ -8,7 +8,10 @@ from typing import Annotated, Final
 
 import msgspec
 
+from kvstore.client.api.space import AsyncSpace
+from kvstore.client.values import results
 from kvstore.core.errors import InvalidRequest
+from kvstore.gateway.console.looking import read_without_repair
 from kvstore.gateway.console.replicas import Key
 from kvstore.gateway.http.conflicts import LostValue
 from kvstore.gateway.http.ranges import RangeQuery, list_keys
@@ -50,7 +53,8 @@ def _beginning_of(value: Data) -> Data:
 
 
 async def preview_keys(call: Call, keyspace: KeyspaceName, query: RangeQuery) -> KeyRows:
-    page = await list_keys(call, keyspace, query)
+    read = await read_without_repair(call.client, keyspace)
+    page = await list_keys(call, keyspace, msgspec.structs.replace(query, read=read))
     return KeyRows([KeyRow.of(record) for record in page.records], page.next)
 
 
@@ -70,7 +74,7 @@ class LostRows(msgspec.Struct, frozen=True):
 
 
 async def preview_lost_values(call: Call, keyspace: KeyspaceName, query: LostQuery) -> LostRows:
-    space = call.client.keyspace(keyspace)
+    space = call.client.keyspace(keyspace).with_options(read=await read_without_repair(call.client, keyspace))
     end = query.offset + PAGE_ROWS
     lost = await space.conflicts.list(bytes_of(query.prefix), limit=end)
     listed = lost.values[query.offset :]
@@ -96,8 +100,12 @@ class LostKey(Key):
 
 
 async def open_lost_value(call: Call, keyspace: KeyspaceName, body: LostKey) -> LostValue:
-    lost = await call.client.keyspace(keyspace).conflicts.list(bytes_of(body.key), limit=LOST_OFFSET_MAX + PAGE_ROWS)
-    found = next((each for each in lost.values if str(each.id) == body.id), None)
+    return LostValue.of(await find_lost_value(call.client.keyspace(keyspace), bytes_of(body.key), body.id))
+
+
+async def find_lost_value(space: AsyncSpace[bytes], key: bytes, id: str) -> results.LostValue[bytes]:
+    lost = await space.conflicts.list(key, limit=LOST_OFFSET_MAX + PAGE_ROWS)
+    found = next((each for each in lost.values if (each.key, str(each.id)) == (key, id)), None)
     if found is None:
         raise InvalidRequest("this lost value is no longer kept")
-    return LostValue.of(found)
+    return found

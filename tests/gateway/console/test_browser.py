@@ -18,6 +18,7 @@ from kvstore.local.fault_store import faults_in_force
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from tests.support.gateway.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
+from tests.support.gateway.stale_copies import NODES, stale_copy
 from tests.support.nginx import documented_configuration, needs_nginx, nginx
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
@@ -238,8 +239,12 @@ def test_a_conflict_is_decided(new_tab, db):
     tab.sees("Value 2")
     tab.sees(re.compile(r"clock \{n\d: "))
     tab.look("conflict")
+    counted = tab.page.request.get(f"{tab.url}page/keyspaces/carts").json()
+    tab.page.route("**/page/keyspaces/carts", lambda route: route.fulfill(json=counted))  # the count stays behind
+    expect(tab.page.locator("#tabs .tag")).to_have_text("1")
     tab.dialog.locator(".version", has_text="tea").get_by_role("button", name="Keep this one").click()
     tab.sees("No conflicts")
+    assert tab.page.locator("#tabs .tag").count() == 0
     assert db.keyspace("carts").get("cart:42") == b'{"tea": 2}'
 
 
@@ -287,6 +292,30 @@ def test_a_replica_is_made_stale_and_a_read_repairs_it(new_tab, cluster, db):
     tab.sees("All 3 replicas agree")
     tab.press("Run repair")
     expect(tab.page.get_by_text("A hint waits")).to_have_count(0)
+
+
+@pytest.mark.parametrize("stale", NODES)
+def test_looking_leaves_a_stale_copy_as_it_is(new_tab, cluster, db, stale):
+    with stale_copy(cluster, db, stale) as space:
+        name = space.info().name
+        tab = new_tab()
+        expect(tab.page.get_by_role("row", name=name)).not_to_contain_text("counting")
+        for view, text in (("lost", "bread"), ("keys", "which may be stale")):
+            tab.open(f"{view}/{name}").sees(text)
+            tab.press("cart")
+            tab.press("Cancel")
+        tab.sees("1 key")
+        tab.save_screenshot("keys-leaderless")
+
+        tab.page.get_by_role("link", name="Replicas").click()
+        for _ in range(2):  # the second poll comes after the count is due again
+            with tab.page.expect_response("**/replicas"):
+                tab.sees(f"{stale} is stale")
+        assert space.replicas("cart").stale == [stale]
+
+        tab.press("Read and repair")
+        tab.sees(f"The read repaired {stale}")
+        tab.sees("All 3 replicas agree")
 
 
 def test_the_picture_and_the_command_line_change_the_same_faults(new_tab, cluster):
@@ -423,6 +452,9 @@ def test_login_and_rights_over_tls(new_tab, tmp_path):
         db.access.grant("support", "read", "users", "user:001")
         db.access.grant("support", "read", "users", "user:12")
         db.access.grant("support", "write", "users", "user:0010")
+        db.access.add_role("readers")
+        db.access.grant("readers", "read", "carts")
+        db.access.add_user("rita", "password of rita", roles=["readers"])
         db.access.add_user("root", "pässword of root", roles=["root"])
         db.access.add_user("sam", "password of sam", roles=["support"])
         token = db.access.create_token("root")
@@ -431,6 +463,7 @@ def test_login_and_rights_over_tls(new_tab, tmp_path):
         db.access.enable()
         tab.sees("This cluster requires a password")
         assert "users" not in tab.page.locator("main").text_content()
+        expect(tab.page.locator("#announcement")).to_have_text("Login required")
 
         def log_in(user, secret):
             tab.fill("User", user)
@@ -440,6 +473,10 @@ def test_login_and_rights_over_tls(new_tab, tmp_path):
         log_in("sam", "wrong")
         expect(tab.page.locator("#login-error")).not_to_be_empty()
         tab.look("login")
+        log_in("rita", "password of rita")
+        expect(tab.page.locator(".conflicts a")).to_have_text("Show")
+        expect(tab.page.locator("#announcement")).to_be_empty()
+        tab.press("Log out")
         log_in("sam", "password of sam")
         expect(tab.page.get_by_role("row", name="users")).to_contain_text("59")
         assert "carts" not in tab.page.content() and "password of" not in tab.page.evaluate(

@@ -1,16 +1,20 @@
 """The console's editor changes only what was edited, in every mode, and its lists have no whole values."""
 
+import asyncio
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 import pytest_asyncio
 
 from kvstore.core.errors import SiblingsExceeded
+from kvstore.gateway.console import editing
 from tests.support.gateway.api_client import api_of
 from tests.support.server.real_nodes import running_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 MODES = ["leader", "leaderless", "multileader"]
+LWW = ["lww-leaderless", "lww-multileader"]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -18,6 +22,8 @@ async def api(tmp_path_factory):
     async with running_cluster(tmp_path_factory.mktemp("page"), 1) as cluster, api_of(cluster) as api:
         for mode in MODES:
             await api.db.create_keyspace(mode, mode=mode, partitions=1, replicas=1, ttl="1h")
+        for mode in MODES[1:]:
+            await api.db.create_keyspace(f"lww-{mode}", mode=mode, conflicts="lww", partitions=1, replicas=1, ttl="1h")
         yield api
 
 
@@ -55,6 +61,81 @@ async def test_a_new_key_gets_the_default_ttl_or_none(api, mode):
         assert await saved(api, mode, key, "", value="v", ttl=ttl) is None
         assert ((await api.db.keyspace(mode).read(key)).expires is None) == bool(ttl)
         assert (await saved(api, mode, key, "", value="other", ttl=ttl))["record"]["value"] == "v"
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_an_empty_expiry_is_that_of_the_keyspace_also_for_a_key_that_exists(api, mode):
+    space = api.db.keyspace(mode)
+    await space.put("twice", b"first", ttl="10m")
+    assert await saved(api, mode, "twice", await opened(api, mode, "twice"), value="second", ttl="") is None
+    assert (await space.read("twice")).expires > datetime.now(UTC) + timedelta(minutes=50)
+
+
+@pytest.mark.parametrize("key", ["plain", "notes/doc/1"])
+async def test_an_empty_expiry_is_none_without_a_default_ttl(api, key):
+    await api.db.documents("notes/", dict).create_index("name")
+    assert await saved(api, "default", key, "", value="{}", ttl="10m") is None
+    assert await saved(api, "default", key, await opened(api, "default", key), value="{}", ttl="") is None
+    assert (await api.db.read(key)).expires is None
+
+
+@pytest.mark.parametrize("ttl", ["6M", "soon", "0", "-5s", "600w"])
+async def test_a_bad_expiry_is_refused_before_any_question(api, ttl):
+    await api.db.put("kept", b"old")
+    answer = await api.post("/page/keyspaces/default/save", json={"key": "kept", "seen": "", "value": "", "ttl": ttl})
+    assert answer.problem == (422, "InvalidRequest")
+    assert f"'{ttl}' is not valid: enter never, or a duration" in answer.json["detail"]
+
+
+@pytest.mark.parametrize("keyspace", LWW)
+@pytest.mark.parametrize("exists", [True, False])
+async def test_the_loser_of_two_saves_at_once_is_a_lost_value(api, monkeypatch, keyspace, exists):
+    space, key = api.db.keyspace(keyspace), f"race:{exists}"
+    if exists:
+        await space.put(key, b"first")
+    seen, have_read, put = await opened(api, keyspace, key), asyncio.Barrier(2), editing._put
+
+    async def put_together(*arguments):
+        await have_read.wait()
+        await put(*arguments)
+
+    monkeypatch.setattr(editing, "_put", put_together)
+    assert await asyncio.gather(*(saved(api, keyspace, key, seen, value=value) for value in "ab")) == [None, None]
+    (lost,) = await space.conflicts.list(key)
+    assert {lost.value, await space.get(key)} == {b"a", b"b"}
+
+
+@pytest.mark.parametrize("keyspace", LWW)
+@pytest.mark.parametrize("ttl", ["never", "30d"])
+async def test_a_restore_replaces_only_what_was_seen_and_keeps_the_expiry(api, keyspace, ttl):
+    space, key = api.db.keyspace(keyspace), f"restored:{ttl}"
+    absent = await space.read(key)
+    await saved(api, keyspace, key, "", value="loser", ttl=ttl)
+    loser = await space.read(key)
+    await space.put(key, b"winner", context=absent)
+    (lost,), seen = await space.conflicts.list(key), await opened(api, keyspace, key)
+
+    await space.put(key, b"newer")
+    current = await saved(api, keyspace, key, seen, lost=str(lost.id))
+    assert current["record"]["value"] == "newer" and await space.get(key) == b"newer"
+
+    assert await saved(api, keyspace, key, current["state"], lost=str(lost.id)) is None
+    record = await space.read(key)
+    assert (record.value, record.expires) == (b"loser", loser.expires)
+
+
+async def test_a_lost_value_that_has_expired_or_is_of_another_key_is_not_restored(api, monkeypatch):
+    space = api.db.keyspace(LWW[0])
+    absent = await space.read("brief")
+    for value in (b"loser", b"winner"):
+        await space.put("brief", value, context=absent)
+    (lost,) = await space.conflicts.list("brief")
+
+    monkeypatch.setattr(editing, "datetime", SimpleNamespace(now=lambda zone: lost.loser.expires))
+    for key, message in (("brief", "has expired"), ("brie", "no longer kept")):
+        change = {"key": key, "seen": await opened(api, LWW[0], key), "lost": str(lost.id)}
+        assert message in (await api.post(f"/page/keyspaces/{LWW[0]}/save", json=change)).json["detail"]
+    assert await space.get_many(["brie", "brief"]) == {"brief": b"winner"}
 
 
 @pytest.mark.parametrize("mode", MODES)

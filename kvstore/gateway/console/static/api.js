@@ -67,7 +67,6 @@ export async function request(path, { body, timeout = TIMEOUT_MS } = {}) {
   throw problem;
 }
 
-export const keyspacePath = (name) => `v1/keyspaces/${encodeURIComponent(name)}`;
 export const pagePath = (name) => `page/keyspaces/${encodeURIComponent(name)}`;
 
 /** Loads and shows a result again and again while the tab is visible. Large results are loaded less often. */

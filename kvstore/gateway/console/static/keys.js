@@ -1,7 +1,7 @@
 // The view of one keyspace: its keys by prefix, its conflicts, and the values that were lost in conflicts.
 
 import { Poll, pagePath, request, timeLeft } from "./api.js";
-import { bytesOf, covers, shown, withPrefix } from "./bytes.js";
+import { shown, withPrefix } from "./bytes.js";
 import { byId, h, render } from "./dom.js";
 import { openKey, openLostValue, openNewKey } from "./editor.js";
 import { NONE, count, duration, size, time } from "./format.js";
@@ -69,7 +69,7 @@ function show(result, refusal) {
   const problem = refusal ?? result.problem;
   keyspace = result?.described;
   render(byId("keyspace-head"), heading(name, keyspace));
-  render(byId("tabs"), keyspace && tabs());
+  render(byId("tabs"), keyspace && tabs(result));
   render(byId("keys"), problem ? failure(problem) : tab === "lost" ? lostValues(result) : keys(result));
 }
 
@@ -107,8 +107,12 @@ function heading(title, described) {
 
 const refresh = () => keyList.start();
 
-function tabs() {
-  const waiting = keyspace.count?.conflicts;
+const isNarrowed = () => Boolean(prefix.value) || pages.length > 1;
+
+function tabs({ records, next }) {
+  // The count is from the background, so it may be older than a list of all conflicts.
+  const listsAll = tab === "conflicts" && records && !next && !isNarrowed();
+  const waiting = listsAll ? records.length : keyspace.count?.conflicts;
   const link = (id, ...title) => h("a", { href: linkTo(name, id), "aria-current": id === tab && "page" }, title);
   return [
     link("keys", "Keys"),
@@ -126,7 +130,12 @@ function keys({ records, next }) {
     ["Expires in", "number wide"],
     ["Copies", "number"],
   ];
-  return [records.length ? table("Keys", columns, records.map(keyRow)) : nothing(next), pagerTo(next)];
+  const note = "Each key is read from one replica, which may be stale. Replicas shows all copies of a key.";
+  return [
+    records.length ? table("Keys", columns, records.map(keyRow)) : nothing(next),
+    pagerTo(next),
+    keyspace.mode === "leaderless" && h("p.card-body.hint", note),
+  ];
 }
 
 function keyRow(record) {
@@ -145,9 +154,9 @@ function keyRow(record) {
 function nothing(next) {
   if (!keyspace.readable.length) return empty("You may write keys here, but not read them");
   if (next) return empty("Nothing so far", "Next searches the following keys.");
+  if (isNarrowed()) return empty("No such keys");
   if (tab === "conflicts")
     return empty("No conflicts", "Keys appear here when concurrent writes have left several values.");
-  if (prefix.value || pages.length > 1) return empty("No such keys");
   return empty("No keys yet", "Add one here, or run ", h("code", `kvstore put hello world -k ${name}`));
 }
 
@@ -155,11 +164,7 @@ function lostValues({ values, next, has_older: hasOlder, silent }) {
   const version = (each) =>
     each?.value === undefined ? h("span.muted", each ? "a delete" : NONE) : shown(each.value, PREVIEW_CHARACTERS);
   const row = ([lost, isBack]) => [
-    button(
-      shown(lost.key),
-      () => openLostValue(keyspace, lost, covers(keyspace.writable, bytesOf(lost.key)), refresh),
-      { class: "link" },
-    ),
+    button(shown(lost.key), () => openLostValue(keyspace, lost, refresh), { class: "link" }),
     [version(lost.loser), isBack && h("span.tag", "restored")],
     version(lost.winner),
     lost.reason,

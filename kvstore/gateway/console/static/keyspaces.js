@@ -65,13 +65,14 @@ function show(list, problem) {
   );
 }
 
-function conflictNotice({ name, count: { conflicts, precision } }) {
+function conflictNotice({ name, writable, count: { conflicts, precision } }) {
+  const verb = writable.length ? "Decide" : "Show";
   const keys = `${precision === "exact" ? "" : "At least "}${count(conflicts, "key")} in ${name}`;
   const text = `${keys} ${conflicts === 1 ? "waits" : "wait"} for a decision between concurrent values`;
   return notice(
     "warn",
     state("warn", text),
-    h("a", { href: linkTo(name, "conflicts"), "aria-label": `Decide the conflicts of ${name}` }, "Decide"),
+    h("a", { href: linkTo(name, "conflicts"), "aria-label": `${verb} the conflicts of ${name}` }, verb),
   );
 }
 

@@ -4,7 +4,7 @@ import { Poll, hasCredentials, refusals, request, setCredentials } from "./api.j
 import { dataOf, encode } from "./bytes.js";
 import { clusterPanels } from "./cluster.js";
 import { byId, h, render } from "./dom.js";
-import { closeEditor, resumeEditor, suspendEditor } from "./editor.js";
+import { asksAboutDraft, closeEditor, resumeEditor, suspendEditor } from "./editor.js";
 import { duration, time } from "./format.js";
 import { groupList } from "./groups.js";
 import { keyList, openKeyspace } from "./keys.js";
@@ -126,8 +126,10 @@ function showView() {
   groupList.start();
 }
 
-addEventListener("hashchange", () => {
+addEventListener("hashchange", ({ oldURL }) => {
   if (!last) return;
+  // The address has changed already. It returns to that of the draft, with the new one a step behind it.
+  if (asksAboutDraft(() => history.back())) return history.pushState(null, "", oldURL);
   showView();
   if (!byId("tabs").contains(document.activeElement) || byId("keyspace").hidden) {
     scrollTo(0, 0);
@@ -146,6 +148,8 @@ refusals.addEventListener("unauthenticated", ({ detail: problem }) => {
   document.body.classList.remove("is-lost");
   for (const id of PRIVATE_PARTS) render(byId(id));
   showOnly("login");
+  document.title = "Log in · kvstore";
+  render(byId("announcement"), "Login required");
   render(byId("login-error"), reason);
   login.elements[login.elements.user.value ? "secret" : "user"].focus();
 });

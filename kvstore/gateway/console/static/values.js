@@ -46,9 +46,11 @@ export function version(title, each, ...buttons) {
   return h("div.version", h("div.row", h("strong", title), factsOf(each), buttons), preview(each.value));
 }
 
+export const isSameValue = (one, other) => JSON.stringify(one.value) === JSON.stringify(other.value);
+
 /** Return all that differs between the value that was opened and the present one, the expiry included. */
 export function difference(before, now) {
-  const isSame = JSON.stringify(before.value) === JSON.stringify(now.value);
+  const isSame = isSameValue(before, now);
   const areTexts = isEditable(before.value) && isEditable(now.value);
   return [
     isSame && h("p", "The value is the same."),
