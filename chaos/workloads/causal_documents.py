@@ -49,8 +49,7 @@ class CausalDocuments(Workload):
 
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)
-        merges = ("merge:json-union@1",) if config.mode == MULTILEADER else ()  # a quorum refuses such queries
-        self._conflicts = config.rng.choice(("siblings", "siblings", "lww", *merges))
+        self._conflicts = config.rng.choice(("siblings", "siblings", "lww", "merge:json-union@1"))
 
     @property
     def settings(self) -> Mapping[str, Any]:

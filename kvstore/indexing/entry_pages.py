@@ -15,7 +15,9 @@ from kvstore.indexing.index_format import Index
 BUILDING: Final = b"\0"
 """It precedes all entries, because no term begins with this byte."""
 UNLISTED: Final = b""
-"""Stands for the entries of a document that a replica could not derive. Every page has these documents."""
+"""Stands for the entries of a document that are unknown: a replica could not derive them, or a quorum may merge
+others. Every page has these documents.
+"""
 RANGE_BYTES_MAX: Final = 16 << 10
 COLUMNS_MAX: Final = 64
 """The work for one entry grows with the columns, and a replica derives all entries of a document at once."""

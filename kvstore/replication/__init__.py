@@ -13,5 +13,5 @@ damaged rows and finds deleted keys. `attempts.py` keeps retries from undoing la
 expiry of siblings, and `dropped_values.py` describes the values that lost a conflict. `transit.py` tells all three
 whether an unanswered message is lost or still under way, and `spare_replicas.py` which peers may get their writes
 later. `crdt/` applies the updates of CRDTs, and `write_rules.py` decides the writes of clients. `replaced_nodes.py`
-refuses quorums that a rebuild has made unsafe.
+refuses quorums that a rebuild has made unsafe. `summaries.py` finds a few differing keys in one message.
 """

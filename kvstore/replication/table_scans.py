@@ -15,6 +15,7 @@ from kvstore.clocks.encoding import decode
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NEVER, Millis
+from kvstore.replication.summaries import Summary
 
 Records = list[tuple[bytes, bytes]]
 """Pairs of key and encoded versions."""
@@ -85,11 +86,20 @@ class SkippingTable(Protocol):
         ...
 
 
+class EntryPage(NamedTuple):
+    entries: Records
+    """Pairs of an entry and a key."""
+    upto: bytes
+    """The entry up to which they are complete."""
+    summary: Summary | None = None
+    """That of all siblings in the range at the same instant, if it was asked for and the index is complete."""
+
+
 class IndexedTable(Protocol):
     """A table that derives indexes from its records. Their entries are never replicated or repaired."""
 
-    def entry_page(self, start: bytes, end: bytes, index: bytes, limit: int) -> tuple[Records, bytes]:
-        """Return pairs of an entry and a key for the records of a range, and the entry up to which they are complete.
+    def entry_page(self, start: bytes, end: bytes, index: bytes, limit: int, *, summarises: bool = False) -> EntryPage:
+        """Return entries for the records of a range. The keys in a summary lack the prefix `start`.
 
         Raises Corruption, or InvalidRequest if the table cannot keep this index.
         """

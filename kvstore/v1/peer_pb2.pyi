@@ -574,7 +574,7 @@ class Fetched(_message.Message):
     def __init__(self, id: _Optional[int] = ..., answers: _Optional[_Iterable[bytes]] = ..., recovering: _Optional[bool] = ..., tag: _Optional[int] = ...) -> None: ...
 
 class FetchPage(_message.Message):
-    __slots__ = ("id", "start", "end", "limit", "bytes_max", "is_repair", "run_end", "run_digest", "index")
+    __slots__ = ("id", "start", "end", "limit", "bytes_max", "is_repair", "run_end", "run_digest", "index", "summary_digest")
     ID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
@@ -584,6 +584,7 @@ class FetchPage(_message.Message):
     RUN_END_FIELD_NUMBER: _ClassVar[int]
     RUN_DIGEST_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
+    SUMMARY_DIGEST_FIELD_NUMBER: _ClassVar[int]
     id: int
     start: bytes
     end: bytes
@@ -593,10 +594,11 @@ class FetchPage(_message.Message):
     run_end: bytes
     run_digest: int
     index: bytes
-    def __init__(self, id: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., is_repair: _Optional[bool] = ..., run_end: _Optional[bytes] = ..., run_digest: _Optional[int] = ..., index: _Optional[bytes] = ...) -> None: ...
+    summary_digest: bytes
+    def __init__(self, id: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., is_repair: _Optional[bool] = ..., run_end: _Optional[bytes] = ..., run_digest: _Optional[int] = ..., index: _Optional[bytes] = ..., summary_digest: _Optional[bytes] = ...) -> None: ...
 
 class PageFetched(_message.Message):
-    __slots__ = ("id", "keys", "versions", "upto", "recovering", "tag", "skips_run", "refusal")
+    __slots__ = ("id", "keys", "versions", "upto", "recovering", "tag", "skips_run", "refusal", "summary")
     ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -605,6 +607,7 @@ class PageFetched(_message.Message):
     TAG_FIELD_NUMBER: _ClassVar[int]
     SKIPS_RUN_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
     id: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     versions: _containers.RepeatedScalarFieldContainer[bytes]
@@ -613,7 +616,8 @@ class PageFetched(_message.Message):
     tag: int
     skips_run: bool
     refusal: str
-    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., versions: _Optional[_Iterable[bytes]] = ..., upto: _Optional[bytes] = ..., recovering: _Optional[bool] = ..., tag: _Optional[int] = ..., skips_run: _Optional[bool] = ..., refusal: _Optional[str] = ...) -> None: ...
+    summary: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., versions: _Optional[_Iterable[bytes]] = ..., upto: _Optional[bytes] = ..., recovering: _Optional[bool] = ..., tag: _Optional[int] = ..., skips_run: _Optional[bool] = ..., refusal: _Optional[str] = ..., summary: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class CompareTrees(_message.Message):
     __slots__ = ("id", "bits", "root")

@@ -17,6 +17,7 @@ from kvstore.layers.documents import search as document_search
 from kvstore.node.causal.derived_indexes import DerivedIndexes
 from kvstore.node.requests import write_intake
 from kvstore.replication.leaderless import range_reads
+from kvstore.replication.summaries import Summary
 
 
 def _as_for_reads(read_catalog: Callable[..., Any]) -> Callable[..., Any]:
@@ -187,6 +188,12 @@ RULES = (
         "queries-list-the-entries-of-a-quorum",
         "A leaderless query reads the documents that any replica of its read quorum lists.",
         wrap_with(range_reads, "_entries_of_all", _of_one_replica),
+        mode="leaderless",
+    ),
+    Rule(
+        "queries-read-where-a-quorum-differs",
+        "With a merge function, a leaderless query reads the documents whose siblings differ within its quorum.",
+        replace_with(Summary, "differing_keys", lambda summary, encoded: set()),
         mode="leaderless",
     ),
 )

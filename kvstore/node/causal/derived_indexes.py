@@ -6,14 +6,16 @@ brings a record, such as a write, a repair or a move, also brings its entries, a
 
 An index may list too much, because the reader checks each document. It must list every value that a reader of this
 replica may get: each sibling, or what the merge function makes of them. Any index may be dropped at any time.
+For a leaderless merge function, it also has a summary of the siblings, by which a quorum finds where it disagrees.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import islice, takewhile
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
+from kvstore.clocks.causality import Sibling
 from kvstore.clocks.encoding import decode, visible_at
 from kvstore.clocks.hybrid_clock import HybridClock
 from kvstore.core.errors import Corruption, InvalidRequest, Overloaded
@@ -24,7 +26,8 @@ from kvstore.crdt.merge_functions.merger import Merger
 from kvstore.indexing.entry_pages import BUILDING, UNLISTED, EntryRange
 from kvstore.indexing.index_format import ENTRIES_MAX, Document, Index, parsed
 from kvstore.node.causal.sorted_pairs import SortedPairs
-from kvstore.replication.table_scans import LoadingTable, PageReader, Records
+from kvstore.replication.summaries import Summary, element_of
+from kvstore.replication.table_scans import EntryPage, LoadingTable, PageReader
 
 SLICE_EFFORT: Final = 1_000
 """The records and entries that a node derives for the requests of one step, in about 10 ms."""
@@ -49,7 +52,7 @@ IDLE_MS: Final = 24 * 3_600_000
 INDEX_BYTES: Final = 2 << 10
 DOCUMENT_BYTES: Final = 200
 ENTRY_BYTES: Final = 120
-"""The memory that an index, a document in it, an entry or an expiry takes besides its content."""
+"""The memory that an index, a document in it, an entry, an expiry or an element takes besides its content."""
 
 
 class Table(PageReader, LoadingTable, Protocol):
@@ -63,6 +66,7 @@ class _Values(NamedTuple):
     """None if that is not known."""
     changes_at: int = 0
     """The time of the next expiry; 0: there is none."""
+    siblings: Sequence[Sibling] = ()
 
 
 class _Listed(NamedTuple):
@@ -70,6 +74,8 @@ class _Listed(NamedTuple):
 
     entries: tuple[bytes, ...]
     changes_at: int
+    element: int
+    """What the summary has for it; 0: nothing."""
 
 
 class DerivedIndex:
@@ -83,7 +89,8 @@ class DerivedIndex:
         self._owner = owner
         self._name = name
         self.used_at = Millis(0)
-        self.size_bytes = INDEX_BYTES + 2 * len(name[1])
+        self._size_bytes = INDEX_BYTES + 2 * len(name[1])
+        """Without the summary."""
 
         self.unread: bytes | None = keys.start
         """The first key that the build has not reached; None: it is complete."""
@@ -92,6 +99,11 @@ class DerivedIndex:
         self.expired_until = 0
         """The latest time at which a value was left out because of its expiry."""
         self._by_key: dict[bytes, _Listed] = {}
+        self._summary = Summary() if name[2] else None
+
+    @property
+    def size_bytes(self) -> int:
+        return self._size_bytes + (self._summary.size_bytes if self._summary else 0)
 
     def covers(self, key: bytes) -> bool:
         return key in self.keys and (self.unread is None or key < self.unread)
@@ -99,21 +111,36 @@ class DerivedIndex:
     def replace(self, key: bytes, values: _Values) -> int:
         """Replace the entries of a key, and return the number that this has computed."""
         if (old := self._by_key.pop(key, None)) is not None:
-            self.size_bytes -= _size_of(key, old)
+            self._size_bytes -= _size_of(key, old)
+            self._toggle(old)
             for entry in old.entries:
                 self.entries.remove((entry, key))
             if old.changes_at:
                 self.expiries.remove((old.changes_at, key))
 
-        new = _Listed(self._entries_of(key, values.documents), values.changes_at)
-        if new.entries or new.changes_at:
+        new = _Listed(
+            self._entries_of(key, values.documents), values.changes_at, self._element_of(key, values.siblings)
+        )
+        if new.entries or new.changes_at or new.element:
             self._by_key[key] = new
-            self.size_bytes += _size_of(key, new)
+            self._size_bytes += _size_of(key, new)
+            self._toggle(new)
             for entry in new.entries:
                 self.entries.add((entry, key))
             if new.changes_at:
                 self.expiries.add((new.changes_at, key))
         return len(new.entries) if new.entries != (UNLISTED,) else ENTRIES_MAX
+
+    def _element_of(self, key: bytes, siblings: Sequence[Sibling]) -> int:
+        """Replicas whose values have the same dots and expiries merge them alike, whatever else their records have."""
+        if self._summary is None or not siblings:
+            return 0
+        state = msgspec.msgpack.encode([(each.actor, each.counter, each.expires, each.value) for each in siblings])
+        return element_of(key.removeprefix(self.keys.start), state)
+
+    def _toggle(self, listed: _Listed) -> None:
+        if self._summary is not None and listed.element:
+            self._summary.toggle(listed.element)
 
     def _entries_of(self, key: bytes, documents: list[Document] | None) -> tuple[bytes, ...]:
         """A write cannot be refused for an index that its replica may not know. So it is listed in every page."""
@@ -133,7 +160,7 @@ class DerivedIndex:
                 entries.add(self.index.entry_name(tuple(term[:kept] for term in terms), key[len(self.keys.start) :]))
         return tuple(entries)
 
-    def page(self, wanted: EntryRange, limit: int) -> tuple[Records, bytes]:
+    def page(self, wanted: EntryRange, limit: int) -> EntryPage:
         """Return the unlisted documents and the first entries, and the entry that follows. Raises InvalidRequest."""
         first = islice(self.entries.starting_at(UNLISTED), UNLISTED_MAX + 1)
         unlisted = list(takewhile(lambda pair: pair[0] == UNLISTED, first))
@@ -146,18 +173,21 @@ class DerivedIndex:
 
         following = islice(self.entries.starting_at(max(wanted.start, BUILDING)), limit + 1)
         found = list(takewhile(lambda pair: is_within(pair[0], b"", wanted.end), following))
-        return unlisted + found[:limit], found[limit][0] if len(found) > limit else b""
+        upto = found[limit][0] if len(found) > limit else b""
+        return EntryPage(unlisted + found[:limit], upto, self._summary and self._summary.copy())
 
     def leave_replica(self) -> None:
         del self._owner[self._name]
 
 
-_Name = tuple[KeyRange, bytes]
+_Name = tuple[KeyRange, bytes, bool]
+"""The range, the definition, and whether the index has a summary."""
 
 
 def _size_of(key: bytes, listed: _Listed) -> int:
-    pairs = len(listed.entries) + bool(listed.changes_at)
-    return DOCUMENT_BYTES + len(key) + ENTRY_BYTES * pairs + sum(map(len, listed.entries))
+    pairs = len(listed.entries) + bool(listed.changes_at) + bool(listed.element)
+    content_bytes = len(key) + sum(map(len, listed.entries)) + listed.element.bit_length() // 8
+    return DOCUMENT_BYTES + ENTRY_BYTES * pairs + content_bytes
 
 
 def _effort_of(record: bytes) -> int:
@@ -264,10 +294,10 @@ class DerivedIndexes:
             if index in self.by_name.values():  # another may just have taken its room
                 self._memory.keeps(index, self.now.monotonic)
 
-    def page(self, table: Table, keys: KeyRange, request: bytes, limit: int) -> tuple[Records, bytes]:
+    def page(self, table: Table, keys: KeyRange, request: bytes, limit: int, summarises: bool) -> EntryPage:
         """Return entries and the one up to which they are complete. Raises Corruption or InvalidRequest."""
         wanted = EntryRange.decode(request)
-        index = self._index_for(keys, wanted.index)
+        index = self._index_for(keys, wanted.index, summarises)
         try:
             is_complete = self._build_some(table, index) and self._expire_some(table, index)
         finally:
@@ -278,10 +308,10 @@ class DerivedIndexes:
                 f"the index of {index.index.field!r} does not fit into the {self._memory.bytes_max:,} bytes that "
                 f"{self._memory.me} has for indexes: raise limits.index_bytes_max, or use fewer indexes"
             )
-        return index.page(wanted, limit) if is_complete else ([], BUILDING)
+        return index.page(wanted, limit) if is_complete else EntryPage([], BUILDING)
 
-    def _index_for(self, keys: KeyRange, definition: Index) -> DerivedIndex:
-        name = (keys, msgspec.json.encode(definition))
+    def _index_for(self, keys: KeyRange, definition: Index, summarises: bool) -> DerivedIndex:
+        name = (keys, msgspec.json.encode(definition), summarises)
         index = self.by_name.get(name)
         if index is not None and self._expiry_time() < index.expired_until:  # the clock went back, so values return
             self._memory.drop(index)
@@ -333,7 +363,7 @@ class DerivedIndexes:
         return None
 
     def _expiry_time(self) -> Millis:
-        """A merged value changes when a part expires, and only a replica's own reads rely on its entries."""
+        """A merged value changes when a part expires, so its entries must follow at once."""
         return Millis(self._clock.expiry_time(self.now.wall) - (0 if self._merger else EXPIRY_MARGIN_MS))
 
     def _values_of(self, record: bytes, indexes: list[DerivedIndex]) -> _Values:
@@ -357,7 +387,8 @@ class DerivedIndexes:
             try:
                 values = set(decode(self._merger.merge_for_reader(visible_at(record, now), now)).values)
             except Overloaded:
-                return _Values(None, changes_at)
+                return _Values(None, changes_at, present)
             if len(values) > 1:  # the function has failed, and a reader may find it with a larger budget
-                return _Values(None, changes_at)
-        return _Values([document for document in map(parsed, values) if document is not None], changes_at)
+                return _Values(None, changes_at, present)
+        documents = [document for document in map(parsed, values) if document is not None]
+        return _Values(documents, changes_at, present)

@@ -38,7 +38,7 @@ from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
 from kvstore.partitioning.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Record
-from kvstore.replication.table_scans import RUN_ROWS_MAX, DeletedRun
+from kvstore.replication.table_scans import RUN_ROWS_MAX, DeletedRun, EntryPage
 from kvstore.storage.checksummed import verified_body
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import value_prefix, value_range
@@ -251,10 +251,11 @@ class CausalState:
             size += row_size
         return records, b""
 
-    def entry_page(self, start: bytes, end: bytes, index: bytes, limit: int) -> tuple[list[Record], bytes]:
+    def entry_page(self, start: bytes, end: bytes, index: bytes, limit: int, *, summarises: bool = False) -> EntryPage:
         """Return a page of the entries that an index has for a range of records (`derived_indexes.py`)."""
         assert self.indexes is not None, "a replica serves pages only after it has opened"
-        return self.indexes.page(self, KeyRange(start, end), index, min(limit or PAGE_ROWS_MAX, PAGE_ROWS_MAX))
+        limit = min(limit or PAGE_ROWS_MAX, PAGE_ROWS_MAX)
+        return self.indexes.page(self, KeyRange(start, end), index, limit, summarises)
 
     def deleted_run(self, start: bytes, end: bytes, rows_max: int = RUN_ROWS_MAX) -> DeletedRun:
         """Return tombstones with which a range begins, not always all. It reads about `rows_max` rows at most."""

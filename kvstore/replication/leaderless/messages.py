@@ -103,6 +103,8 @@ class FetchPage(msgspec.Struct, frozen=True, gc=False):
     """The sender's `DeletedRun` from `start` on, if any. A receiver with the same one begins its page behind it."""
     index: bytes = b""
     """The `entries` of a `PageRequested`."""
+    summary_digest: bytes = b""
+    """With a merge function, the digest of the sender's summary. A receiver with another one sends its summary."""
 
 
 class PageFetched(msgspec.Struct, frozen=True, gc=False):
@@ -117,6 +119,8 @@ class PageFetched(msgspec.Struct, frozen=True, gc=False):
     """Whether the page begins behind the run of tombstones in the request."""
     refusal: str = ""
     """Why the replica cannot keep the index of the request."""
+    summary: list[bytes] = []
+    """The cells of its `Summary`, if that differs from the requester's."""
 
 
 class FetchOperations(msgspec.Struct, frozen=True, gc=False):

@@ -11,7 +11,7 @@ from kvstore.replication.leaderless.handoff import Hints
 from kvstore.replication.leaderless.messages import Fetch, Fetched, FetchPage, NotStored, PageFetched, Store, Stored
 from kvstore.replication.leaderless.plain_puts import try_store_unmerged
 from kvstore.replication.leaderless.state import ReplicaState
-from kvstore.replication.table_scans import RUN_ROWS_MAX, filled_page
+from kvstore.replication.table_scans import RUN_ROWS_MAX, EntryPage, filled_page
 
 
 def on_store(state: ReplicaState, now: Instant, hints: Hints, sender: NodeId, message: Store, out: Effects) -> None:
@@ -64,16 +64,20 @@ def _has_same_run(state: ReplicaState, message: FetchPage) -> bool:
 
 
 def _on_fetch_entries(state: ReplicaState, sender: NodeId, message: FetchPage, out: Effects) -> None:
-    entries: list[tuple[bytes, bytes]] = []
-    upto, refusal = b"", ""
+    found, refusal = EntryPage([], b""), ""
     try:
-        entries, upto = state.table.entry_page(message.start, message.end, message.index, message.limit)
+        found = state.table.entry_page(
+            message.start, message.end, message.index, message.limit, summarises=bool(message.summary_digest)
+        )
     except Corruption:
         return  # the requester will ask another replica
     except InvalidRequest as error:
         refusal = reason_of(error)
 
-    page = PageFetched(message.id, entries, upto, state.is_recovering, state.gc_epochs.voted_on_disk, refusal=refusal)
+    entries, upto, summary = found
+    cells = summary.encode() if summary is not None and summary.digest() != message.summary_digest else []
+    epoch = state.gc_epochs.voted_on_disk
+    page = PageFetched(message.id, entries, upto, state.is_recovering, epoch, refusal=refusal, summary=cells)
     out.send_after_fsync.append((sender, page))
 
 

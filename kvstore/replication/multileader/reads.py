@@ -41,7 +41,7 @@ def on_page_requested(state: ReplicaState, request: PageRequested, out: Effects)
 
 def _page_of(state: ReplicaState, request: PageRequested) -> tuple[Records, bytes]:
     if request.entries:
-        return state.table.entry_page(request.start, request.end, request.entries, request.limit)
+        return state.table.entry_page(request.start, request.end, request.entries, request.limit)[:2]
     start = state.table.deleted_run(request.start, request.end).end if request.omit else request.start
     return state.table.page(start, request.end, request.limit, request.bytes_max)
 

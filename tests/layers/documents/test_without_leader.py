@@ -10,6 +10,7 @@ import pytest
 from kvstore import codecs, errors
 from kvstore.core import format_levels
 from kvstore.node.causal import derived_indexes
+from kvstore.replication import summaries
 from kvstore.testing import SimCluster
 
 MODES = ["leaderless", "multileader"]
@@ -71,7 +72,7 @@ def scanned(space, status):
     return sorted(newest, key=lambda key: (-newest[key], key))
 
 
-@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.parametrize("conflicts", ["siblings", "lww", UNION])
 @pytest.mark.parametrize("mode", MODES)
 def test_the_calls_give_the_results_and_cursors_of_leader_mode(cluster, mode, conflicts):
     def results_in(space):
@@ -162,8 +163,9 @@ def test_indexes_that_both_sides_of_a_cut_create_all_remain(cluster, conflicts):
         assert list(orders.find(tags="red")) == list(orders.find(created=1)) == [b"a"] and listed(orders) == ["a"]
 
 
-def test_a_merged_value_is_found_until_a_part_of_it_expires(cluster):
-    space = keyspace(cluster, conflicts=UNION)
+@pytest.mark.parametrize("mode", MODES)
+def test_a_merged_value_is_found_until_a_part_of_it_expires(cluster, mode):
+    space = keyspace(cluster, mode, conflicts=UNION)
     orders = orders_in(space)
     orders.put("a", Order("open", 1))
     add_sibling(space, "a", Order("done", 9))
@@ -174,16 +176,44 @@ def test_a_merged_value_is_found_until_a_part_of_it_expires(cluster):
     assert orders.find(status="open", created=9) == {b"a": Order("open", 9)} and listed(orders, "paused") == []
 
 
-def test_a_leaderless_merge_function_needs_reads_of_one_replica(cluster):
-    space = keyspace(cluster, "leaderless", conflicts=UNION)
-    with pytest.raises(errors.ConsistencyNotSupported, match="read=1"):
-        orders_in(space)
+def quorum_that_differs(cluster, keys):
+    """Return the orders at n2, which has one sibling of each. The only other replica, n3, has another."""
+    space = keyspace(cluster, "leaderless", conflicts=UNION, partitions=1)
+    orders_in(space).put_many({f"same{number}": Order("open", number % 5) for number in range(50)})
+    cut_off, orders = orders_at(cluster, "n3", read=1, write=1), orders_at(cluster, "n2")
+    cluster.settle()
+    assert listed(cut_off, "done") == listed(orders, "done") == []
 
-    orders = orders_in(space.with_options(read=1, write="all"))
-    orders.put("a", Order())
-    assert listed(orders) == ["a"]
-    with pytest.raises(errors.ConsistencyNotSupported, match="read=1"):
-        listed(space.documents("orders/", Order))
+    cluster.partition(["n3"])
+    space.documents("orders/", Order).put_many(dict.fromkeys(keys, Order("open", 1)))
+    cut_off.put_many(dict.fromkeys(keys, Order("done", 9)))
+    cluster.kill("n1", "n3")  # with their hints
+    cluster.heal()
+    cluster.start("n3")
+    return orders
+
+
+@pytest.mark.detects("queries-read-where-a-quorum-differs")
+def test_a_quorum_finds_a_merged_value_that_no_replica_has(cluster, monkeypatch):
+    keys = [f"o{number}" for number in range(30)]
+    orders = quorum_that_differs(cluster, keys)
+    checked = []
+    monkeypatch.setattr("kvstore.layers.documents.causal._stored", lambda record: checked.append(1) or record.value)
+
+    assert orders.count({"status": "open"}, order_by="-created", start=5) == len(checked) == len(keys)
+    checked.clear()  # these reads have repaired the replicas
+    assert orders.page({"status": "open"}, order_by="-created", limit=1) == {b"o0": Order("open", 9)}
+    assert len(checked) == 1
+
+
+def test_a_query_is_refused_while_its_quorum_differs_in_too_many_documents(cluster, monkeypatch):
+    monkeypatch.setattr(summaries, "SECTION_CELLS", 8)
+    orders = quorum_that_differs(cluster, [f"o{number}" for number in range(30)])
+    with pytest.raises(errors.NotReady, match="differ in too many documents"):
+        listed(orders_at(cluster, "n2", timeout=1))
+
+    cluster.sleep(10)  # anti-entropy
+    assert orders.count({"status": "open"}, order_by="-created", start=5) == 30
 
 
 @pytest.mark.detects("queries-list-the-entries-of-a-quorum")
@@ -220,10 +250,10 @@ def test_indexes_follow_restarts_lost_disks_and_splits(cluster, mode, monkeypatc
         assert listed(orders, limit=25) == [f"o{each}" for each in range(59, number, -1)]
 
 
-@pytest.mark.parametrize("mode", MODES)
-def test_a_page_reads_no_more_in_a_collection_with_many_other_and_expired_documents(cluster, mode, monkeypatch):
+@pytest.mark.parametrize(("mode", "conflicts"), [*((mode, "siblings") for mode in MODES), ("leaderless", UNION)])
+def test_a_page_reads_no_more_among_many_other_and_expired_documents(cluster, mode, conflicts, monkeypatch):
     monkeypatch.setattr(derived_indexes, "EXPIRY_MARGIN_MS", 1_000)
-    orders = orders_in(keyspace(cluster, mode))
+    orders = orders_in(keyspace(cluster, mode, conflicts=conflicts))
     orders.put_many({f"o{number}": Order("open", number) for number in range(200)})
     orders.put_many({f"x{number}": Order("open", 500) for number in range(100)}, ttl=1)
     orders.put_many({f"o{number}": Order("done", number) for number in range(100, 200)})

@@ -45,20 +45,11 @@ EXPIRY_CHANGES = Feature("Changing an expiry")
 EXPIRING_COUNTERS = Feature("Counters with a `ttl`", CRDTS.refusals)
 BOUNDED_COUNTERS = Feature("Counters with bounds", (NEEDS_LEADER,))
 WITHOUT_CRDTS = Refusal(WITH_CRDTS, "siblings, lww or a merge function", elsewhere=Kind("multileader", "siblings"))
-INDEX_REFUSALS = (
-    WITHOUT_CRDTS,
-    Refusal(
-        frozenset({Kind("leaderless", "merge")}),
-        "read=1, or use a multileader keyspace",
-        errors.ConsistencyNotSupported,
-        elsewhere=Kind("multileader", "merge"),
-    ),
-)
-DOCUMENTS = Feature("Documents with indexes", INDEX_REFUSALS)
+DOCUMENTS = Feature("Documents with indexes", (WITHOUT_CRDTS,))
 UNIQUE_INDEXES = Feature(
     "Unique indexes, and claims of collections", (replace(WITHOUT_CRDTS, elsewhere=LEADER), NEEDS_LEADER)
 )
-JSON_DOCUMENTS = Feature("[Documents over HTTP and gRPC](../guides/documents.md#other-languages)", INDEX_REFUSALS)
+JSON_DOCUMENTS = Feature("[Documents over HTTP and gRPC](../guides/documents.md#other-languages)", (WITHOUT_CRDTS,))
 DOCUMENT_COMMANDS = Feature("Documents on the command line (`kvstore documents`)", (WITHOUT_CRDTS,))
 PARAMETERS = Feature("Parameter server", (NEEDS_LEADER,))
 RANGE_DELETES = Feature("Deleting a range")
