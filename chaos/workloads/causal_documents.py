@@ -126,7 +126,7 @@ async def _write_document(me: RecordingClient, kind: str, key: str) -> None:
 
     match kind:
         case "put":
-            await users.put(key, user, ttl=ttl)
+            await users.put(key, user, replace=True, ttl=ttl)
         case "add":
             await me.db.put(STORED + key, msgspec.json.encode(user), ttl=ttl)
         case "update":

@@ -37,7 +37,7 @@ class GetDocumentReply(_message.Message):
     def __init__(self, exists: _Optional[bool] = ..., json: _Optional[str] = ..., version: _Optional[str] = ..., expires_ms: _Optional[int] = ..., siblings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PutDocumentRequest(_message.Message):
-    __slots__ = ("collection", "key", "json", "if_absent", "if_version", "ttl_ms", "keep_ttl")
+    __slots__ = ("collection", "key", "json", "if_absent", "if_version", "ttl_ms", "keep_ttl", "replace")
     COLLECTION_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     JSON_FIELD_NUMBER: _ClassVar[int]
@@ -45,6 +45,7 @@ class PutDocumentRequest(_message.Message):
     IF_VERSION_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_FIELD_NUMBER: _ClassVar[int]
     collection: Collection
     key: bytes
     json: str
@@ -52,7 +53,8 @@ class PutDocumentRequest(_message.Message):
     if_version: str
     ttl_ms: int
     keep_ttl: bool
-    def __init__(self, collection: _Optional[_Union[Collection, _Mapping]] = ..., key: _Optional[bytes] = ..., json: _Optional[str] = ..., if_absent: _Optional[bool] = ..., if_version: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ...) -> None: ...
+    replace: bool
+    def __init__(self, collection: _Optional[_Union[Collection, _Mapping]] = ..., key: _Optional[bytes] = ..., json: _Optional[str] = ..., if_absent: _Optional[bool] = ..., if_version: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., keep_ttl: _Optional[bool] = ..., replace: _Optional[bool] = ...) -> None: ...
 
 class PutDocumentReply(_message.Message):
     __slots__ = ()

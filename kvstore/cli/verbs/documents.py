@@ -49,7 +49,9 @@ class _Collection:
             raise CommandRefused(f"{given} has no index, but {other} has; nothing was written", "add the / at its end")
 
     def note_conflict(self, key: bytes) -> None:
-        self._context.defer_note(f"{self._context.key_text(key)} has further siblings: documents put replaces all")
+        self._context.defer_note(
+            f"{self._context.key_text(key)} has further siblings: documents put --replace overwrites all"
+        )
 
     def note_if_unknown(self) -> None:
         """Any prefix is a collection, so only the lack of indexes hints at a mistake in it."""
@@ -158,6 +160,7 @@ def put(context: Context, parsed: Parsed) -> CliResult:
     document = context.value(parsed.word("document"))
     collection = _Collection.of(context, parsed)
     conditions: dict[str, Any] = {
+        "replace": parsed.flag("replace"),
         "if_absent": parsed.flag("if_absent"),
         "if_version": or_omitted(parsed.text("if_version")),
     }
@@ -185,6 +188,7 @@ _COLLECTION: Final = Argument(
 _WRITTEN: Final = replace(_COLLECTION, may_be_empty=False)
 """An unset variable of a script must not choose the collection that a command writes."""
 _KEY: Final = Argument("key", help="the key of the document in its collection")
+_SIBLINGS: Final = "documents put --replace overwrites them, and siblings COLLECTIONdoc/KEY lists them"
 
 COMMANDS = (
     CliCommand(
@@ -238,6 +242,7 @@ COMMANDS = (
         arguments=(_COLLECTION, _KEY),
         examples=(Example("documents get users/ 1"), Example("documents get users/ 1 -o json", "with its version")),
         about="Exit code 3: the document does not exist.",
+        advice={"ConflictError": _SIBLINGS},
     ),
     CliCommand(
         ("documents", "put"),
@@ -248,6 +253,7 @@ COMMANDS = (
         creates_database=True,
         arguments=(_WRITTEN, _KEY, Argument("document", ArgumentType.VALUE, metavar="JSON|-|@FILE")),
         options=(
+            Option("replace", kind=ArgumentType.FLAG, group="condition", help="also overwrite siblings that differ"),
             Option("if_absent", kind=ArgumentType.FLAG, group="condition", help="only if the document does not exist"),
             Option("if_version", kind=ArgumentType.VERSION, group="condition", help="only if it has this version"),
             Option("ttl", kind=ArgumentType.DURATION, group="expiry", help="delete the document after this time"),
@@ -256,7 +262,10 @@ COMMANDS = (
         examples=(Example("""documents put users/ 1 '{"email": "ada@example.org"}'"""),),
         about="The document is a JSON object, and replaces all stored fields. Nothing is written if another document\n"
         "has one of its unique values, or if a value does not fit the kind of its index.",
-        advice={"PreconditionFailed": "kvstore documents get -o json shows the document and its version"},
+        advice={
+            "PreconditionFailed": "kvstore documents get -o json shows the document and its version",
+            "ConflictError": _SIBLINGS,
+        },
     ),
     CliCommand(
         ("documents", "del"),

@@ -1,5 +1,6 @@
 """Foundation: what a layer gets of the client."""
 
+from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from math import inf
 from random import Random
@@ -10,8 +11,9 @@ from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.aio.view import KeyspaceView, view_of
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.arguments.keys import Key
+from kvstore.client.arguments.keys import Key, WriteCondition
 from kvstore.client.arguments.options import TIMEOUT_DEFAULT_S, Options
+from kvstore.client.arguments.times import Ttl, ttl_ms_of
 from kvstore.client.basics.deadlines import Duration
 from kvstore.client.basics.tasks import TaskScope
 from kvstore.client.foundation.transactions import as_layer
@@ -20,12 +22,14 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.scopes import check_plain_call
 from kvstore.client.values import codecs
 from kvstore.client.values.codecs import Codec
-from kvstore.client.values.records import KeyspaceInfo
+from kvstore.client.values.records import KeyspaceInfo, Record
+from kvstore.clocks.causality import Versions
 from kvstore.clocks.versions import Version
 from kvstore.core.claims import Claim, Layer
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import ClientId
 from kvstore.core.staged_names import final_name
+from kvstore.data_model.commands import Kind
 lazy from kvstore.client.foundation.lock_table import LockTable
 lazy from kvstore.client.foundation.turn import Turn
 lazy from kvstore.client.rpc.entry_scan import Entries, EntryScan
@@ -114,6 +118,22 @@ class Foundation[V]:
     def decoded[W](self, prefix: bytes, codec: Codec[W]) -> AsyncDataSpace[W]:
         """Return those of `keys` that have a further prefix, with a codec, so that a resolver gets its values."""
         return AsyncDataSpace(self._view.below(prefix, codec))
+
+    @staticmethod
+    async def overwrite[W](
+        keys: AsyncDataSpace[W], key: Key, value: W, ttl: Ttl | None, check: Callable[[Record[W]], None]
+    ) -> Record[W]:
+        """Put with `replace=True`, unless `check` raises for the record that this would replace. Return that record."""
+        view = view_of(keys)
+        stored, deadline, terms = view.stored_key(key), view.deadline(None), WriteCondition(ttl_ms=ttl_ms_of(ttl))
+        route, row, receipt = await view.read_before_write(stored, deadline, view.options)
+        check(record := view.record(route, stored, row, receipt))
+
+        if isinstance(row, Versions):
+            terms = terms._replace(context=view.context_to_overwrite(route, stored, row))
+        data = view.encode_checked(value, stored, route)
+        await keys._write_with_receipt(Kind.PUT.value, key, data, terms, deadline, view.options)  # noqa: SLF001
+        return record
 
     async def entries(self, prefix: bytes, wanted: EntryRange, limit: int, patience_s: float) -> Entries:
         """Without a leader: return the first entries that the replicas derive from the documents below a prefix.

@@ -37,6 +37,7 @@ async def put(call: Call, request: pb.PutDocumentRequest) -> pb.PutDocumentReply
     write = _documents(call, request.collection).put(
         request.key,
         request.json.encode(),
+        replace=request.replace,
         if_absent=request.if_absent,
         if_version=_expected(request),
         ttl=request.ttl_ms / 1_000 or None,

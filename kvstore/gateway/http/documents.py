@@ -60,6 +60,7 @@ class CollectionQuery(Timed):
 
 
 class PutDocumentQuery(CollectionQuery):
+    replace: Annotated[bool, Meta(title="Without a leader: also overwrite siblings that differ")] = False
     ttl: Duration | None = None
     keep_ttl: Annotated[bool, Meta(title="Whether a document that exists keeps its expiry")] | None = None
 
@@ -182,12 +183,15 @@ async def put_document(
     """Write a document and its index entries.
 
     The body is a JSON object, and replaces all fields. A value that a unique index has for another document is refused
-    with 409. With `If-Match`, a document that expires needs `ttl` or `keep_ttl`.
+    with 409, and so is a document whose siblings differ, unless the request has `replace`. With `If-Match`, a document
+    that expires needs `ttl` or `keep_ttl`.
     """
     expected = _expected(call)
     document = await call.request.read_body()
     with _documents(call, keyspace, collection, query) as documents:
-        await documents.put(bytes_of(key), document, if_version=expected, ttl=query.ttl, keep_ttl=query.keep_ttl)
+        await documents.put(
+            bytes_of(key), document, replace=query.replace, if_version=expected, ttl=query.ttl, keep_ttl=query.keep_ttl
+        )
 
 
 async def delete_document(

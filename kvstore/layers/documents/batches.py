@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from kvstore.client.aio.data_space import AsyncDataSpace
-from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KvError, TransactionError
+from kvstore.core.errors import CodecError, ConflictError, DuplicateValue, InvalidRequest, KvError, TransactionError
 from kvstore.layers.documents.search import Tx
 
 BATCH_KEYS: Final = 200
@@ -49,4 +49,4 @@ async def run_in_batches(
 def depends_on_documents(error: KvError) -> bool:
     if isinstance(error, InvalidRequest):
         return "key" in error.facts
-    return isinstance(error, TransactionError | DuplicateValue | CodecError)
+    return isinstance(error, TransactionError | DuplicateValue | CodecError | ConflictError)

@@ -8,6 +8,7 @@ from asyncio import gather
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from hashlib import blake2b
 from itertools import batched
 from typing import Any, Final
@@ -20,7 +21,7 @@ from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.values import codecs
 from kvstore.client.values.codecs import Codec
 from kvstore.client.values.records import KeyspaceInfo, Record
-from kvstore.core.errors import CodecError, InvalidRequest, KvError, WrongMode
+from kvstore.core.errors import CodecError, ConflictError, InvalidRequest, KvError, WrongMode
 from kvstore.indexing.entry_pages import EntryRange
 from kvstore.indexing.index_format import ID_BYTES, Index
 from kvstore.layers.documents import document_format as form
@@ -64,6 +65,17 @@ def for_replacement[V](base: Foundation[Any], codec: Codec[V]) -> AsyncDataSpace
     return base.decoded(DocumentKey.PREFIX, _KeepingCodec(codec))
 
 
+def check_replaceable(record: Record[Any], *, replace: bool) -> None:
+    """Raise ConflictError if a put would discard a conflict that its caller may never have seen."""
+    if record.has_conflict and not replace:
+        raise ConflictError(
+            f"the document {record.key!r} has {len(record.concurrent)} siblings (concurrent values); nothing was "
+            "written: read and resolve them, or put it with the option replace, which overwrites all",
+            key=record.key,
+            record=record,
+        )
+
+
 class CausalCollection[V]:
     """The documents below the prefix of a space. It has the `Rows` of a search."""
 
@@ -83,14 +95,15 @@ class CausalCollection[V]:
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def put(self, key: bytes, document: V, ttl: Ttl | None, *, if_absent: bool = False) -> None:
-        """Replace all siblings of a document."""
+    async def put(self, key: bytes, document: V, ttl: Ttl | None, *, replace: bool, if_absent: bool = False) -> None:
+        """Replace the value of a document, or with `replace` also its siblings that differ. Raises ConflictError."""
         documents = for_replacement(self._base, self._codec)
-        if not if_absent:
-            await documents.read(key)
-        await documents.put(key, document, replace=not if_absent, if_absent=if_absent, ttl=ttl)
+        if if_absent:
+            await documents.put(key, document, if_absent=True, ttl=ttl)
+        else:
+            await Foundation.overwrite(documents, key, document, ttl, partial(check_replaceable, replace=replace))
 
-    async def put_many(self, documents: Mapping[bytes, V], ttl: Ttl | None) -> dict[bytes, KvError]:
+    async def put_many(self, documents: Mapping[bytes, V], ttl: Ttl | None, *, replace: bool) -> dict[bytes, KvError]:
         """Return the error of each key whose put has failed or has not begun."""
         failed: dict[bytes, KvError] = {}
         fatal = None
@@ -99,7 +112,8 @@ class CausalCollection[V]:
                 failed |= dict.fromkeys(keys, fatal)
                 continue
 
-            ended = await gather(*(self.put(key, documents[key], ttl) for key in keys), return_exceptions=True)
+            puts = (self.put(key, documents[key], ttl, replace=replace) for key in keys)
+            ended = await gather(*puts, return_exceptions=True)
             for key, error in zip(keys, ended, strict=True):
                 if isinstance(error, KvError):
                     failed[key] = error

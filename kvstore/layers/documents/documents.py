@@ -14,7 +14,7 @@ from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.arguments.expiry_changes import ExpiryCondition, expire_of
 from kvstore.client.arguments.kept_expiry import keeps_expiry
-from kvstore.client.arguments.keys import Key, encode_key, list_of_keys
+from kvstore.client.arguments.keys import Key, check_replace, encode_key, list_of_keys
 from kvstore.client.arguments.options import ConflictResolution
 from kvstore.client.arguments.times import Ttl, ttl_ms_of
 from kvstore.client.basics.argument_checks import check_limit
@@ -100,22 +100,29 @@ class AsyncDocuments[V]:
         found = await self._read(lambda tx: tx.get_many(stored.values()))
         return {key: self._decode(name, found[stored[name]]) for key, name in names.items() if stored[name] in found}
 
-    async def put(self, key: Key, document: V, *, if_absent: bool = False, ttl: Ttl | None = None) -> None:
+    async def put(
+        self, key: Key, document: V, *, replace: bool = False, if_absent: bool = False, ttl: Ttl | None = None
+    ) -> None:
         """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue.
 
         With `if_absent=True` it raises PreconditionFailed if the key has a document, which is in `error.current`. That
-        error does not fail a transaction. Without a leader, a put replaces the siblings that it finds, and `if_absent`
-        needs a leaderless keyspace with `transactions=True`.
+        error does not fail a transaction.
+
+        Without a leader, it raises ConflictError if the document has siblings that differ, even with a resolver. They
+        are in `error.record`, for `resolve`. `replace=True` overwrites them unseen. `if_absent` needs a leaderless
+        keyspace with `transactions=True` there.
         """
+        if replace:
+            check_replace(if_absent)
         if causal := await self._causal():
             self._check_key(encode_key(key))
-            await causal.put(encode_key(key), document, ttl, if_absent=if_absent)
+            await causal.put(encode_key(key), document, ttl, replace=replace, if_absent=if_absent)
             return
 
         await self._put(encode_key(key), document, ttl, None if if_absent else _ANY)
 
     async def put_many[K: (str, bytes)](
-        self, items: Mapping[K, V] | Iterable[tuple[K, V]], *, ttl: Ttl | None = None
+        self, items: Mapping[K, V] | Iterable[tuple[K, V]], *, replace: bool = False, ttl: Ttl | None = None
     ) -> None:
         """Write any number of documents as `put` does, with many in each transaction.
 
@@ -136,7 +143,8 @@ class AsyncDocuments[V]:
             return self._replace(tx, {name: encoded[name] for name in names}, ttl, _ANY, False)
 
         if causal := await self._causal():
-            failed = await causal.put_many({name: documents[key] for name, key in given.items()}, ttl)
+            by_name = {name: documents[key] for name, key in given.items()}
+            failed = await causal.put_many(by_name, ttl, replace=replace)
         else:
             failed = await run_in_batches(self._space, work, list(encoded), stops_early=False)
         if failed:

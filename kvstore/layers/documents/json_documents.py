@@ -3,7 +3,6 @@
 It runs the code of `AsyncDocuments`. A document is stored byte for byte as it was given, and replaces all fields.
 """
 
-from asyncio import gather
 from collections.abc import Awaitable, Callable, Mapping
 from copy import copy
 from dataclasses import replace
@@ -13,16 +12,17 @@ from msgspec import Struct
 
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.arguments.kept_expiry import keeps_expiry
-from kvstore.client.arguments.keys import Key, encode_key
+from kvstore.client.arguments.keys import Key, check_replace, encode_key
 from kvstore.client.arguments.times import Ttl, ttl_ms_of
 from kvstore.client.basics.omitted import OMITTED
+from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.foundation.transactions import keyspace_of
 from kvstore.client.values.records import Record
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError, InvalidRequest, PreconditionFailed
 from kvstore.indexing.index_format import Index, name_of
 from kvstore.indexing.index_terms import Reading
-from kvstore.layers.documents.causal import CausalCollection
+from kvstore.layers.documents.causal import CausalCollection, check_replaceable
 from kvstore.layers.documents.documents import _ANY, AsyncDocuments
 from kvstore.layers.documents.entries import IndexCatalog, read_catalog, read_documents
 from kvstore.layers.documents.json_schema import JsonSchema
@@ -75,6 +75,7 @@ class JsonDocuments:
         key: Key,
         document: bytes,
         *,
+        replace: bool = False,
         if_absent: bool = False,
         if_version: Expected = OMITTED,
         ttl: Ttl | None = None,
@@ -82,12 +83,16 @@ class JsonDocuments:
     ) -> None:
         """Write a document and its index entries. Raises InvalidRequest, DuplicateValue or PreconditionFailed.
 
-        With `if_version`, a document that expires needs `ttl` or `keep_ttl`, as for `update`.
+        With `if_version`, a document that expires needs `ttl` or `keep_ttl`, as for `update`. Siblings that differ
+        raise ConflictError, unless the call has `replace` or their version.
         """
+        if replace:
+            check_replace(if_absent, if_version is not OMITTED)
         if if_absent and if_version is not OMITTED:
             raise InvalidRequest("a write takes one condition: that the document is absent, or that it has a version")
         ttl_ms_of(ttl)
-        await self._texts.write(encode_key(key), document, ttl, _Condition(None if if_absent else if_version, keep_ttl))
+        condition = _Condition(None if if_absent else if_version, keep_ttl, replace)
+        await self._texts.write(encode_key(key), document, ttl, condition)
 
     async def put_many[K: (str, bytes)](self, documents: Mapping[K, bytes], *, ttl: Ttl | None = None) -> None:
         await self._texts.put_many(documents, ttl=ttl)
@@ -146,6 +151,7 @@ class JsonDocuments:
 class _Condition(NamedTuple):
     version: Expected
     keep_ttl: bool | None
+    replace: bool = False
 
     def check(self, current: Record[bytes]) -> None:
         if self.version is None and current.exists:
@@ -200,18 +206,22 @@ class _Texts(AsyncDocuments[bytes]):
         if data is None:
             return await documents.delete(key, if_version=condition.version)
 
-        current, catalog = await gather(documents.read(key), causal.catalog())
-        if self._checks_kinds:
-            check_kinds(key, data, current.content, [column for each in catalog.values() for column in each.columns])
+        catalog = await causal.catalog() if self._checks_kinds else {}
 
+        def check(current: Record[bytes]) -> None:
+            check_kinds(key, data, current.content, [column for each in catalog.values() for column in each.columns])
+            check_replaceable(current, replace=condition.replace or condition.version is not OMITTED)
+
+        if condition.version is OMITTED and not condition.keep_ttl:
+            return (await Foundation.overwrite(documents, key, data, ttl, check)).exists
+
+        check(current := await documents.read(key))
         if condition.version is not OMITTED:
             if current.expires is not None and ttl is None and condition.keep_ttl is not False:
                 raise InvalidRequest(f"{key!r} expires: a conditional write needs ttl or keep_ttl=false here", key=key)
             await documents.put(key, data, if_version=condition.version, ttl=ttl)
-        elif condition.keep_ttl:
-            await documents.resolve(current, data, ttl=ttl, keep_ttl=True)
         else:
-            await documents.put(key, data, replace=True, ttl=ttl)
+            await documents.resolve(current, data, ttl=ttl, keep_ttl=True)
         return current.exists
 
     async def find_where(self, where: Where) -> Page[bytes]:

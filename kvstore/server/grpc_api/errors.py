@@ -56,6 +56,7 @@ _STATUS: tuple[tuple[type[errors.KvError], grpc.StatusCode], ...] = (  # the fir
     (errors.NotYetAvailable, grpc.StatusCode.UNIMPLEMENTED),
     (errors.InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT),
     (errors.PreconditionFailed, grpc.StatusCode.FAILED_PRECONDITION),
+    (errors.ConflictError, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.SiblingsExceeded, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.LockHeld, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.LockLost, grpc.StatusCode.FAILED_PRECONDITION),

@@ -138,3 +138,15 @@ def test_a_collection_without_a_slash_may_be_beside_one_with_it(db, line):
         assert list(db.documents("both", Photo).find(name="n9")) == [b"9"]
     finally:
         db.delete_range("both")
+
+
+def test_put_overwrites_siblings_only_with_replace(db):
+    db.create_keyspace("sites", mode="multileader", partitions=1)
+    sites = db.keyspace("sites")
+    for name in "ab":
+        sites.put("photos/doc/1", photo(name).encode())
+
+    put = ("documents", "put", "photos/", "1", photo("c"), "--keyspace", "sites")
+    refused = command_line_on(db)(*put)
+    assert refused.code == 4 and "1 has 2 siblings" in refused.err and "--replace" in refused.err
+    assert command_line_on(db)(*put, "--replace").code == 0 and sites.get("photos/doc/1") == photo("c").encode()

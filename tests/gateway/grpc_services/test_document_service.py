@@ -151,7 +151,10 @@ async def test_without_a_leader_a_document_has_its_siblings(db, call):
 
     with pytest.raises(grpc.RpcError, match="condition"):
         await call("Put", collection=collection, key=b"2", json=both[0], if_absent=True)
-    await call("Put", collection=collection, key=b"1", json=both[1], ttl_ms=600_000)
+    for keep_ttl in (False, True):
+        with pytest.raises(grpc.RpcError, match=r"(?s)FAILED_PRECONDITION.*has 2 siblings"):
+            await call("Put", collection=collection, key=b"1", json=both[1], keep_ttl=keep_ttl)
+    await call("Put", collection=collection, key=b"1", json=both[1], ttl_ms=600_000, replace=True)
     await call("Put", collection=collection, key=b"1", json=both[0], keep_ttl=True)
     read = await call("Get", collection=collection, key=b"1")
     assert (read.json, read.siblings) == (both[0], []) and read.expires_ms

@@ -205,7 +205,7 @@ async def test_a_result_has_a_limit(api, path, photos, monkeypatch):
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-async def test_without_a_leader_a_page_has_the_siblings_and_a_put_settles_them(api, mode):
+async def test_without_a_leader_a_page_has_the_siblings_and_a_put_with_replace_settles_them(api, mode):
     photos = f"{mode}/documents/photos"
     assert (await api.send("POST", f"{photos}/indexes", b'{"fields": "owner"}')).status == 204
     assert (await api.send("PUT", f"{photos}/keys/1", b'{"owner": "ann"}')).status == 204
@@ -219,7 +219,10 @@ async def test_without_a_leader_a_page_has_the_siblings_and_a_put_settles_them(a
     ]
     assert (await api.send("GET", f"{photos}/keys/1")).problem == (409, "ConflictError")
 
-    await api.send("PUT", f"{photos}/keys/1", b'{"owner": "ann", "seen": true}')
+    refused = await api.send("PUT", f"{photos}/keys/1", b"{}")
+    assert refused.problem == (409, "ConflictError") and len(refused.json["current"]["siblings"]) == 2
+
+    await api.send("PUT", f"{photos}/keys/1?replace=true", b'{"owner": "ann", "seen": true}')
     assert await found() == [{"key": "1", "document": {"owner": "ann", "seen": True}}]
     assert (await api.send("DELETE", f"{photos}/keys/1")).json == {"deleted": True} and await found() == []
 

@@ -2,13 +2,16 @@
 
 from contextlib import suppress
 from dataclasses import dataclass, field, make_dataclass, replace
+from functools import partial
 from random import Random
 from uuid import uuid4
 
 import pytest
 
 from kvstore import codecs, errors
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.core import format_levels
+from kvstore.layers.documents.batches import BATCH_KEYS
 from kvstore.node.causal import derived_indexes
 from kvstore.replication import summaries
 from kvstore.testing import SimCluster
@@ -132,6 +135,59 @@ def test_a_document_with_siblings_is_marked_and_found_by_each(cluster, mode):
 
     orders.update("a", lambda order: replace(order, tags=["seen"]), resolver=lambda values: values[-1])
     assert orders.get("a") == Order("done", 5, ["seen"]) and not orders.page().conflicts
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_put_overwrites_a_conflict_only_on_request(cluster, mode):
+    space = keyspace(cluster, mode)
+    orders = orders_in(space)
+    for key in "abc":
+        orders.put(key, Order("open"))
+        add_sibling(space, key, Order("open" if key == "c" else "done"))
+
+    with pytest.raises(errors.ConflictError, match=r"nothing was written.*replace") as raised:
+        orders.put("a", Order("late"))
+    with pytest.raises(errors.ConflictError, match="the other keys were written") as some:
+        orders.put_many(dict.fromkeys([*"abc", *map(str, range(BATCH_KEYS))], Order("late")))
+    assert list(some.value.failed) == ["a", "b"] and list(orders.find(status="done").conflicts) == [b"a", b"b"]
+    assert orders.count({"status": "late"}) == BATCH_KEYS + 1
+
+    orders.resolve(raised.value.record, Order("seen"))
+    orders.put("b", Order("unseen"), replace=True)
+    assert orders.get_many(["a", "b"]) == {"a": Order("seen"), "b": Order("unseen")}
+
+    add_sibling(space, "a", Order("done"))
+    orders.put_many({"a": Order("last")}, replace=True)
+    assert orders.get("a") == Order("last")
+    with pytest.raises(errors.InvalidRequest, match="excludes a condition"):
+        orders.put("a", Order(), replace=True, if_absent=True)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_put_keeps_a_sibling_that_arrives_after_its_read(cluster, mode, monkeypatch):
+    keyspace(cluster, mode)
+    mine, other = (cluster.async_client(near="n1").keyspace("work") for _ in range(2))
+    write = AsyncDataSpace._write_with_receipt
+
+    async def after_another(*arguments):
+        await other.put("orders/doc/a", b'{"status": "done"}')
+        return await write(*arguments)
+
+    monkeypatch.setattr(AsyncDataSpace, "_write_with_receipt", after_another)
+    cluster.run(mine.documents("orders/", Order).put("a", Order("open")))
+    assert [each.value.status for each in orders_at(cluster, "n1").read("a").siblings] == ["done", "open"]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_the_concurrent_puts_of_one_client_are_no_conflict(cluster, mode):
+    orders = orders_in(keyspace(cluster, mode))
+
+    def write(status):
+        for number in range(5):
+            orders.put("a", Order(status, number))
+
+    cluster.concurrently(*(partial(write, status) for status in "xyz"))
+    assert orders.get("a").created == 4
 
 
 def test_a_write_keeps_the_fields_that_its_type_lacks(cluster):
@@ -425,7 +481,7 @@ def test_queries_agree_with_scans_at_sites_and_devices_after_faults(kv_sim):
                 if random.random() < 0.15:
                     orders.delete(key)
                 else:
-                    orders.put(key, Order(random.choice(["open", "done"]), random.randrange(5)))
+                    orders.put(key, Order(random.choice(["open", "done"]), random.randrange(5)), replace=True)
                 assert all(order.status == "open" for order in orders.find(status="open").values())
             kv_sim.sleep(0.1)
 
