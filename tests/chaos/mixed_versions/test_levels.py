@@ -6,7 +6,7 @@ from chaos.migration.writer import WRITING_REVISION
 from chaos.mixed_versions.package import Package
 from chaos.mutations.patching import replaced
 from kvstore.client.routes import routing
-from kvstore.core.errors import KeyClaimed, VersionSkew, WrongType
+from kvstore.core.errors import KeyClaimed, NotYetAvailable, VersionSkew, WrongType
 from kvstore.core.format_levels import NEWEST_LEVEL, SERVED_LEVEL, Feature
 from kvstore.testing import SimCluster
 from tests.support.releases import SimulatedVersions, released_tree
@@ -82,6 +82,26 @@ def test_a_collection_is_claimed_and_checked_after_an_upgrade(versions):
         assert len(users.find(name="Ada")) == len(users.find(name="Bob")) == len(NODES)
         with pytest.raises(KeyClaimed):
             db.delete("users/doc/n1")
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_documents_without_a_leader_get_their_indexes_after_an_upgrade(versions, mode):
+    with SimCluster() as cluster:
+        db = cluster.client(timeout=30)
+        db.create_keyspace("sites", mode=mode, partitions=1)
+        users = db.keyspace("sites").documents("users/", dict)
+        for count, node in enumerate(NODES, 1):
+            users.put(node, {"name": "Bob"})
+            users.update(node, lambda user: user | {"name": "Ada"})
+            assert users.get(node) == {"name": "Ada"} and len(users.page()) == count
+            with pytest.raises(NotYetAvailable, match="format level 10"):
+                users.create_index("name")
+            cluster.sleep(1)
+            versions.upgrade(cluster, node)
+
+        cluster.sleep(10)
+        users.create_index("name")
+        assert len(users.find(name="Ada")) == len(NODES)
 
 
 def test_a_lock_is_held_through_an_upgrade_and_protected_after_it(versions):
