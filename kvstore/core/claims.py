@@ -23,8 +23,10 @@ PREFIX_BYTES_MAX: Final = 2 << 20
 """The limits of one keyspace. Every node keeps its claims in memory, and stores them in one row."""
 CATALOG: Final = b"indexes"
 """The name of the key that lists the indexes of a collection."""
+DOCUMENTS: Final = b"doc/"
+"""What follows the prefix of a collection in the keys of its documents."""
 PROTECTED: Final[dict[Layer, tuple[bytes, ...]]] = {
-    "documents": (b"doc/", b"dropped", b"index/", CATALOG),
+    "documents": (DOCUMENTS, b"dropped", b"index/", CATALOG),
     "queue": (b"due/",),
 }
 """The names below a claimed prefix, as each layer's `layout.py` has them. One that ends with a slash is a prefix."""

@@ -9,6 +9,7 @@ replica may get: each sibling, or what the merge function makes of them. Any ind
 For a leaderless merge function, it also has a summary of the siblings, by which a quorum finds where it disagrees.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import islice, takewhile
 from typing import Final, NamedTuple, Protocol
@@ -45,6 +46,8 @@ INDEXES_MAX: Final = 64
 """The indexes of one replica. Each write is compared with their ranges."""
 IN_USE_MS: Final = 60_000
 """An index that was used within this time does not give way to another. Neither would ever be complete."""
+CHEAP_EFFORT: Final = SLICE_EFFORT // 4
+"""An index that has cost less gives up its slot at any time, because one request builds it again."""
 REFUSED_MS: Final = 1_000
 """An index that did not fit is refused for this time, because the same query may still reach further partitions."""
 IDLE_MS: Final = 24 * 3_600_000
@@ -89,6 +92,8 @@ class DerivedIndex:
         self._owner = owner
         self._name = name
         self.used_at = Millis(0)
+        self.effort = 0
+        """What has been spent on it."""
         self._size_bytes = INDEX_BYTES + 2 * len(name[1])
         """Without the summary."""
 
@@ -287,6 +292,7 @@ class DerivedIndexes:
                 continue
             values = values or self._values_of(record, indexes)
             effort = _effort_of(record) + index.replace(key, values)
+            index.effort += effort
             self._memory.spend(max(effort - allowance, 0))
             allowance = max(allowance - effort, 0)
 
@@ -317,21 +323,30 @@ class DerivedIndexes:
             self._memory.drop(index)
 
         if name not in self.by_name:
-            self._make_room()
+            self._make_room(keys)
             self.by_name[name] = DerivedIndex(definition, self._keyspace, self.by_name, name)
         self._memory.on_used(self.by_name[name], self.now.monotonic)
         return self.by_name[name]
 
-    def _make_room(self) -> None:
+    def _make_room(self, keys: KeyRange) -> None:
+        """Free a slot. Any reader can ask for any index, so one collection must not keep the slots from the others."""
         if len(self.by_name) < INDEXES_MAX:
             return
-        oldest = min(self.by_name.values(), key=lambda index: index.used_at)
-        if self.now.monotonic - oldest.used_at < IN_USE_MS:
+
+        oldest_first = sorted(self.by_name.values(), key=lambda index: index.used_at)
+        now = self.now.monotonic
+        spare = [index for index in oldest_first if now - index.used_at >= IN_USE_MS or index.effort < CHEAP_EFFORT]
+
+        # With only one slot less, the other collection would take it back.
+        slots = Counter(index.keys for index in oldest_first)
+        ((largest, most),) = slots.most_common(1)
+        spare += [index for index in oldest_first if index.keys == largest and most > slots[keys] + 1]
+        if not spare:
             raise InvalidRequest(
-                f"a keyspace without a leader can have {INDEXES_MAX} indexes in use within a minute: use fewer "
-                "collections, or spread them over several keyspaces"
+                f"a keyspace without a leader can have {INDEXES_MAX} indexes in use within a minute, and this "
+                "collection has its share: use fewer indexes, or spread the collections over several keyspaces"
             )
-        self._memory.drop(oldest)
+        self._memory.drop(spare[0])
 
     def _build_some(self, table: Table, index: DerivedIndex) -> bool:
         """Derive the next slice of the records. Return whether the index has all."""
@@ -359,7 +374,9 @@ class DerivedIndexes:
         for key, record in records:
             if not self._memory.has_time(self.now.monotonic):
                 return key
-            self._memory.spend(_effort_of(record) + index.replace(key, self._values_of(record, [index])))
+            effort = _effort_of(record) + index.replace(key, self._values_of(record, [index]))
+            index.effort += effort
+            self._memory.spend(effort)
         return None
 
     def _expiry_time(self) -> Millis:

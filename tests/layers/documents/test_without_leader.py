@@ -12,6 +12,7 @@ from kvstore import codecs, errors
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.core import format_levels
 from kvstore.layers.documents.batches import BATCH_KEYS
+from kvstore.layers.documents.layout import DocumentKey
 from kvstore.node.causal import derived_indexes
 from kvstore.replication import summaries
 from kvstore.testing import SimCluster
@@ -31,6 +32,10 @@ class Order:
 @dataclass
 class OldOrder:
     status: str
+
+
+COSTLY = {f"o{number}": Order("open", number) for number in range(derived_indexes.CHEAP_EFFORT // 2)}
+"""So many documents that their index keeps its slot."""
 
 
 @pytest.fixture
@@ -411,13 +416,42 @@ def test_an_index_has_a_limited_number_of_fields(cluster):
 def test_a_replica_has_a_limited_number_of_indexes(cluster, monkeypatch):
     monkeypatch.setattr(derived_indexes, "INDEXES_MAX", 1)
     monkeypatch.setattr(derived_indexes, "IN_USE_MS", 3_000)
-    orders = orders_in(keyspace(cluster))
+    orders = orders_in(keyspace(cluster, partitions=1))
+    orders.put_many(COSTLY)
     with pytest.raises(errors.InvalidRequest, match="1 indexes in use"):
         orders.create_index("created")
 
     cluster.sleep(4)
     orders.create_index("created")
-    assert not orders.find(created=3)
+    assert list(orders.find(created=3)) == [b"o3"]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_the_indexes_of_some_collections_do_not_block_those_of_another(cluster, mode, monkeypatch):
+    monkeypatch.setattr(derived_indexes, "INDEXES_MAX", 4)
+    space = keyspace(cluster, mode, partitions=1)
+    greedy, orders = space.documents("greedy/", dict), space.documents("orders/", Order)
+    greedy.put_many({key: {} for key in COSTLY} | {f"x{key}": {} for key in COSTLY})
+    orders.put_many(COSTLY)
+    cluster.settle()
+
+    for name in "abcd":
+        greedy.create_index(name)
+    orders.create_index("created")
+    with pytest.raises(errors.InvalidRequest, match="has its share"):
+        greedy.create_index("e")
+
+    for number in range(8):  # a reader can name any number of empty collections
+        space.documents(f"greedy/{number}/", dict).create_index("a")
+    monkeypatch.setattr(derived_indexes, "SLICE_EFFORT", 0)  # no index can be built again
+    assert list(orders.find(created=3)) == [b"o3"]
+
+
+def test_an_index_of_a_part_of_a_collection_is_refused(cluster, monkeypatch):
+    orders = orders_in(keyspace(cluster))
+    monkeypatch.setattr(DocumentKey, "PREFIX", b"doc/a")
+    with pytest.raises(errors.InvalidRequest, match="covers one collection"):
+        orders.find(status="open")
 
 
 def test_a_query_says_that_its_index_is_still_being_built(cluster, monkeypatch):
