@@ -286,6 +286,7 @@ def test_a_quorum_finds_what_its_coordinator_has_missed(cluster):
 
     cluster.partition(["n3"])
     orders.put_many({"a": Order("open", 1), "b": Order("open", 2)})
+    cluster.sleep(3)  # otherwise the client may prefer n2, which has the writes
     cluster.kill("n1")  # with its hints
     cluster.heal()
     assert listed(late) == ["b", "a"]
