@@ -32,7 +32,7 @@ from kvstore.gateway.http.schema import (
     space_of,
     token_of,
 )
-from kvstore.server.http.messages import JSON, Response
+from kvstore.server.http.messages import JSON, Response, problem_response
 
 READ_BYTES_MAX: Final = 4 * REQUEST_BYTES_MAX
 """Keys are read in steps that stay within this size, even if each value is as large as the keyspace allows."""
@@ -95,6 +95,12 @@ class BatchResult(Output):
     results: list[WriteResult]
 
 
+class BatchProblem(ApiProblem, kw_only=True):
+    """The worst error of a batch. `results` is missing if the batch was refused as a whole."""
+
+    results: list[WriteResult] | None = None
+
+
 async def read_keys(call: Call, keyspace: KeyspaceName, query: ReadOptions, body: Keys) -> Records:
     """Read many keys.
 
@@ -131,8 +137,32 @@ async def write_batch(call: Call, keyspace: KeyspaceName, query: WriteOptions, b
         if body.atomic or not batch.failed:
             raise
     results = [_result_of(batch, bytes_of(write.key)) for write in body.writes]
-    status = HTTPStatus.MULTI_STATUS if batch.failed else HTTPStatus.OK
+    problems = [each.problem for each in results if each.problem is not None]
+    failures = [each for each in problems if each.status != HTTPStatus.PRECONDITION_FAILED]
+    if failures:
+        return problem_response(_problem_of_batch(failures, results))
+
+    status = HTTPStatus.MULTI_STATUS if problems else HTTPStatus.OK
     return Response(msgspec.json.encode(BatchResult(results=results)), status, JSON)
+
+
+def _problem_of_batch(failures: list[ApiProblem], results: list[WriteResult]) -> BatchProblem:
+    """Describe the worst failure. What the answer says about a retry must hold for the whole request."""
+    worst = max(failures, key=lambda each: (each.maybe_applied, not each.retryable, each.status))
+    succeeded = sum(each.problem is None for each in results)
+    maybe_applied = worst.maybe_applied or succeeded > 0
+    may_be_repeated = worst.retryable and not maybe_applied
+    summary = f"{len(results) - succeeded:,} of {len(results):,} writes have failed, see `results`"
+    return BatchProblem(
+        title=worst.title,
+        status=worst.status,
+        code=worst.code,
+        detail=f"{summary}. One of their errors: {worst.detail}",
+        maybe_applied=maybe_applied,
+        retryable=may_be_repeated,
+        retry_after_ms=worst.retry_after_ms if may_be_repeated else None,
+        results=results,
+    )
 
 
 def _add(batch: AsyncBatch[bytes], write: BatchPut | BatchDelete) -> None:
@@ -168,7 +198,10 @@ ROUTES: Final = (
         write_batch,
         returns={
             HTTPStatus.OK: Content("All writes have succeeded.", {JSON: BatchResult}),
-            HTTPStatus.MULTI_STATUS: Content("Some or all writes have failed.", {JSON: BatchResult}),
+            HTTPStatus.MULTI_STATUS: Content(
+                "Some conditions do not hold. All other writes have succeeded.", {JSON: BatchResult}
+            ),
         },
+        problem=BatchProblem,
     ),
 )

@@ -10,9 +10,7 @@ from kvstore.gateway.http.routing import Content, Route
 from kvstore.gateway.http.schema import ApiProblem
 from kvstore.server.http.messages import JSON, PROBLEM_JSON
 
-_PROBLEM: Final = Content(
-    "An error. `maybe_applied` says whether a write may have happened.", {PROBLEM_JSON: ApiProblem}
-)
+_PROBLEM: Final = "An error. `maybe_applied` says whether a write may have happened."
 _REFERENCE: Final = "#/components/schemas/{name}"
 
 
@@ -56,12 +54,13 @@ def _operation(route: Route, schemas: _Schemas) -> dict[str, Any]:
         route.status: Content(route.status.phrase, {} if result is type(None) else {JSON: result})
     }
     responses = {str(status.value): schemas.body(content) for status, content in returns.items()}
+    problem = schemas.body(Content(_PROBLEM, {PROBLEM_JSON: route.problem or ApiProblem}))
     operation = {
         "operationId": route.handler.__name__,
         "summary": summary,
         "description": description,
         "parameters": _parameters(route, schemas),
-        "responses": responses | {"4XX": schemas.body(_PROBLEM), "5XX": schemas.body(_PROBLEM)},
+        "responses": responses | {"4XX": problem, "5XX": problem},
     }
     if route.takes is not None:
         operation["requestBody"] = schemas.body(route.takes)

@@ -67,6 +67,8 @@ class Route:
     """The types of the request headers that it reads."""
     takes: Content | None = None
     returns: Mapping[HTTPStatus, Content] = field(default_factory=dict)
+    problem: type | None = None
+    """The type of its errors, if they have more fields than those of other routes."""
 
     @property
     def writes(self) -> bool:

@@ -8,6 +8,8 @@ from io import BytesIO
 
 import pytest
 
+from kvstore import errors
+from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.api.space import AsyncSpace
 from kvstore.gateway.http import ranges, watch
 from kvstore.gateway.http.api import API_ROUTES
@@ -325,6 +327,39 @@ async def test_a_batch_reports_each_write(api):
     twice = await api.post("default/batch", json={"writes": [put("b:2", "1"), put("b:2", "2")]})
     assert twice.problem == (422, "InvalidRequest")
     assert (await api.post("default/batch", json={"writes": [put("b:2", "1", if_absnt=True)]})).status == 400
+
+
+async def test_a_batch_fails_if_a_write_fails_for_another_reason_than_its_condition(api):
+    await api.db.put("failing:taken", b"old")
+    writes = [put("failing:taken", "v", if_absent=True), put("failing:new", "v"), put("failing:lock", "v")]
+    async with api.db.lock("failing:lock"):
+        answer = await api.post("default/batch", json={"writes": writes})
+
+    assert answer.problem == (409, "WrongType") and answer.json["maybe_applied"]
+    assert [each.get("problem", {}).get("status") for each in answer.json["results"]] == [412, None, 409]
+    assert await api.db.get("failing:new") == b"v"
+
+
+@pytest.mark.parametrize(
+    ("failures", "expected"),
+    [
+        ({b"a": errors.NoLeader, b"b": errors.NoLeader}, (503, False, True)),
+        ({b"a": errors.NoLeader}, (503, True, False)),
+        ({b"a": errors.NoLeader, b"b": errors.PermissionDenied}, (403, False, False)),
+        ({b"a": errors.StorageFull, b"b": errors.OutcomeUnknown}, (504, True, False)),
+    ],
+)
+async def test_a_failed_batch_invites_a_retry_only_if_it_has_written_nothing(api, monkeypatch, failures, expected):
+    async def send(batch):
+        batch.versions.update(dict.fromkeys({b"a", b"b"} - failures.keys()))
+        batch.failed.update({key: kind("it has failed") for key, kind in failures.items()})
+        raise batch.failed[b"a"]
+
+    monkeypatch.setattr(AsyncBatch, "send", send)
+    answer = await api.post("default/batch", json={"writes": [put("a", "1"), put("b", "2")]})
+
+    assert (answer.status, answer.json["maybe_applied"], answer.json["retryable"]) == expected
+    assert ("retry_after_ms" in answer.json) == answer.json["retryable"]
 
 
 async def test_the_version_of_a_missing_key_is_null_and_a_condition(api):
