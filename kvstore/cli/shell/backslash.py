@@ -15,12 +15,12 @@ from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import OUTPUTS
 from kvstore.cli.global_options import ACKS, CONSISTENCIES, NO_LIMIT, QUORUMS, flag_from, limit_from
 from kvstore.cli.lexer import ENCODING, ERRORS, Word, split
+from kvstore.cli.listings import TERMINAL_ROWS
 from kvstore.cli.parameters import Argument, ArgumentType
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReportResult, StyledLine, TableResult, TextResult
 from kvstore.cli.shell.interpreter import Shell
 from kvstore.cli.shell.scripts import run_file
-from kvstore.cli.verbs.data import SCAN_LIMIT
 from kvstore.cli.verbs.users import whoami
 from kvstore.core.errors import NotConnected
 from kvstore.core.text_format import seconds_from
@@ -238,7 +238,7 @@ _ABOUT_PREFERENCES = {
     "vi": "vi key bindings instead of Emacs ones",
     "pager": "show long output in $PAGER",
     "null": "text of an empty cell",
-    "limit": f"rows of a scan, or all; unset: {SCAN_LIMIT} on a terminal, else all",
+    "limit": f"rows of a scan, or all; unset: {TERMINAL_ROWS} on a terminal, else all",
 }
 
 

@@ -7,10 +7,11 @@ from typing import Any, Final
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import iso_time, wall_ms
+from kvstore.cli.listings import limit_option, limited_rows
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult, ValueResult
-from kvstore.cli.verbs.data import KEY, SCAN_LIMIT, VALUE, row_limit, truncation_code
+from kvstore.cli.verbs.data import KEY, VALUE
 from kvstore.client.basics.omitted import or_omitted
 from kvstore.core.claims import CATALOG
 from kvstore.core.errors import InvalidRequest, NotFound
@@ -94,15 +95,9 @@ def find(context: Context, parsed: Parsed) -> CliResult:
     first = list(islice(documents, 1))  # an error comes before any output
     if not first:
         collection.note_if_unknown()
-    limit = row_limit(context, parsed)
 
-    def rows() -> Iterator[tuple[bytes, bytes]]:
-        yield from islice(chain(first, documents), limit)
-        if next(documents, None) is not None:
-            context.defer_note(f"there are more than {limit:,} documents; --limit all shows all")
-            table.exit_code = truncation_code(context, parsed)
-
-    table = TableResult(columns=(KEY, VALUE), rows=rows(), empty="no documents", one="document", many="documents")
+    table = TableResult(columns=(KEY, VALUE), rows=(), empty="no documents", one="document", many="documents")
+    table.rows = limited_rows(context, parsed, chain(first, documents), table)
     return table
 
 
@@ -221,11 +216,7 @@ COMMANDS = (
         options=(
             Option("order_by", metavar="FIELD,…", help="sort by these fields; a - in front of one makes it descend"),
             Option("kinds", metavar="JSON", help='the kinds of fields that no index states, such as {"zip": "plain"}'),
-            Option(
-                "limit",
-                kind=ArgumentType.LIMIT,
-                help=f"number of documents (default: {SCAN_LIMIT} on a terminal, all in a pipe)",
-            ),
+            limit_option("documents"),
         ),
         examples=(
             Example("""documents find users/ '{"email": "ada@example.org"}'"""),

@@ -31,7 +31,7 @@ def test_the_table_shows_lost_and_winning_values(line: Line) -> None:
     nothing = line[0]("conflicts", "list", "nobody:", is_terminal=True).text
     assert nothing == "(no lost values; scan --siblings lists the keys that are in conflict now)\n"
     run = line[0]("conflicts", "list", "--limit", "1", "-o", "jsonl")
-    assert run.err == "there are more than 1; --limit all shows all\n"
+    assert run.err == "there are more than 1 lost values; --limit all shows all\n"
     assert json.loads(run.text) == {
         "id": "7f3a-2", "key": "cart:1", "lost": None, "winner": "new", "reason": "lww",
         "dropped": "2023-11-14T22:13:20.002Z", "written": "2023-11-14T22:13:15.000Z",

@@ -284,7 +284,8 @@ def test_down(kvstore: CommandLine, cluster: Cluster) -> None:
 
 
 def test_logs(kvstore: CommandLine, cluster: Cluster) -> None:
-    assert kvstore("local", "logs", "1").text.count("\n") == 40
+    assert kvstore("local", "logs", "1", is_terminal=True).text.count("\n") == 40
+    assert kvstore("local", "logs", "1").text.count("\n") == 100
     assert kvstore("local", "logs", "1", "--lines", "2").text == "line 98\nline 99\n"
     assert kvstore("local", "logs", "1", "--lines", "all").text.count("\n") == 100
 

@@ -71,6 +71,15 @@ def test_a_list_that_is_cut_says_so(line, ids, monkeypatch, limit, count):
     assert ("--limit all" in run.err) == (count < 3)
 
 
+def test_only_a_terminal_has_a_default_limit(line, ids, monkeypatch):
+    monkeypatch.setattr("kvstore.cli.listings.TERMINAL_ROWS", 2)
+    piped = line("queue", "dead", "mails")
+    assert (piped.code, piped.err, len(piped.text.splitlines())) == (0, "", 3)
+
+    shown = line("queue", "dead", "mails", "-o", "jsonl", is_terminal=True)
+    assert (shown.code, len(shown.text.splitlines())) == (1, 2) and "--limit all" in shown.err
+
+
 def test_requeue_refuses_before_it_acts(line, db, ids):
     mistakes = [(), (ids[0], "--all"), ("--all",), ("not-an-id",), ("00ff",), (ids[0], "--read", "1")]
     assert [line("queue", "requeue", "mails", *words).code for words in mistakes] == [2, 2, 2, 2, 3, 2]
