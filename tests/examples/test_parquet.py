@@ -73,13 +73,11 @@ def test_a_column_names_the_keyspace_as_in_csv(db, line):
     assert (db.get("a"), db.keyspace("other").get("a")) == (b"1", b"2")
 
 
-def test_a_keyspace_without_history_is_exported_with_a_consistency(db, line, tmp_path):
+def test_a_keyspace_without_history_is_exported_while_it_is_not_written(db, line, tmp_path):
     db.alter_keyspace("default", history_versions=1)
     db.put("a", b"1")
     path = tmp_path / "a.parquet"
-    refused = line("export", "--to", str(path))
-    assert refused.code == 3 and "--consistency" in refused.err and not path.exists()
-    assert line("export", "--to", str(path), "--consistency", "linearizable").code == 0
+    assert line("export", "--to", str(path)).code == 0
     assert pq.read_table(path).num_rows == 1
 
 

@@ -57,10 +57,15 @@ class _VisibleSiblings(KeyspaceView[bytes]):
             # The version of a read leaves out hidden values, so it would look older than the event of their put.
             whole = structs.replace(record.version, context=encode_context(row.context))
             record = replace(record, version=whole)
-        if not isinstance(row, PartlyExpiring):
-            return record
+        return with_expiries_of_parts(record, row)
 
-        first = expiry_time(row.first_expiry)
-        last = expiry_time(row.last_expiry)
-        siblings = tuple(PartlyExpiringSibling(each.value, each.version, last, first) for each in record.siblings)
-        return replace(record, concurrent=siblings)
+
+def with_expiries_of_parts(record: Record[bytes], row: Row | None) -> Record[bytes]:
+    """Return the record of a row, with a `PartlyExpiringSibling` if its parts may expire at different times."""
+    if not isinstance(row, PartlyExpiring):
+        return record
+
+    first = expiry_time(row.first_expiry)
+    last = expiry_time(row.last_expiry)
+    siblings = tuple(PartlyExpiringSibling(each.value, each.version, last, first) for each in record.siblings)
+    return replace(record, concurrent=siblings)

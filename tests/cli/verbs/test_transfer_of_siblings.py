@@ -53,7 +53,7 @@ def test_where_a_key_has_one_value_siblings_are_refused_by_name(
 
 def test_csv_omits_siblings_and_reports_it(line: CommandLine) -> None:
     run = line("export", "-k", "carts", "--format", "csv")
-    assert run.code == 4 and "1 key with siblings omitted" in run.err
+    assert run.code == 4 and "key cart:1 is omitted" in run.err and "--format jsonl" in run.err
     assert sorted(row.split(",")[1] for row in run.text.split()) == ["bread", "salt", "value"]
 
 
@@ -68,7 +68,7 @@ def test_an_export_that_ends_early_reports_the_number_of_keys(
         yield from records[:2]
         raise errors.pop(0)
 
-    monkeypatch.setattr(type(db.space("")), "scan_records", broken)
+    monkeypatch.setattr("kvstore.client.arrow.snapshots._records_of", broken)
     for code in (kvstore.errors.NoLeader.exit_code, 130):
         run = line("export")
         assert run.code == code and "it ends after 2 keys" in run.err
