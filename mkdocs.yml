@@ -48,6 +48,7 @@ nav:
       - guides/edits.md
       - guides/watch.md
       - guides/queues.md
+      - guides/tasks.md
       - guides/documents.md
       - guides/offline.md
       - guides/web-frameworks.md

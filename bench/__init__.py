@@ -8,6 +8,7 @@
     python -m bench anti-entropy  the cost for leaderless replicas to compare and repair their data
     python -m bench staleness     the staleness of reads with small quorums, simulated, and as the WARS model predicts
     python -m bench watch         the delay from a write to its watchers, and the cost of a thousand idle watchers
+    python -m bench celery        the tasks a second and the latency of a Celery worker, beside Valkey
     python -m bench hedging       the tail latency of reads with a slow replica, with and without hedging, simulated
     python -m bench scale         throughput and the cost of a call over the number of nodes, simulated
     python -m bench embedded      get and put of an embedded database, beside the fsync

@@ -21,6 +21,7 @@ COMMANDS = {
     "scale": ("bench.simulated.scale", "Measure throughput and the cost of a call on up to 100 nodes (simulated)."),
     "watch": ("bench.scenarios.watch", "Measure the delay of watches, and the cost of idle ones."),
     "queue": ("bench.scenarios.job_queue", "Measure jobs a second, and the cost of a job in a long queue."),
+    "celery": ("bench.scenarios.celery_tasks", "Measure Celery's tasks a second and latency beside Valkey."),
     "fairness": ("bench.scenarios.fairness", "Measure the latency of a quiet client beside one that floods the node."),
     "embedded": ("bench.scenarios.embedded", "Measure get and put of an embedded database beside the fsync."),
     "idle": ("bench.scenarios.idle", "Measure memory and CPU of idle nodes, with few and many keyspaces."),

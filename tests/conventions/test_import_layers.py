@@ -40,6 +40,7 @@ TIERS = (  # lowest tier first; packages of one tier do not import each other
     ("kvstore.gateway", "kvstore.deploy", "kvstore.benchmark"),  # the page changes the faults of a local cluster
     ("kvstore.cli", "kvstore.testing"),
     ("kvstore",),
+    ("kvstore.integrations",),  # like an application, it may use the public names
     ("chaos", "bench"),
     ("kvstore.testing.plugin",),  # pytest's entry point hands tests with seeds to the harness
     ("cluster",),  # its demo uses the workload and the checker of chaos

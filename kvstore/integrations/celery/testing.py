@@ -1,0 +1,36 @@
+"""run_tasks: a worker for an application's tests. It needs no thread or process, so it also runs in a simulation."""
+
+from contextlib import suppress
+from typing import Any
+
+from celery.app.trace import build_tracer
+from celery.worker.request import Request
+
+
+def run_tasks(app: Any, *, wait: float = 2) -> int:
+    """Run the tasks of all queues of a Celery application on this thread, and return the number of runs.
+
+    It returns when no task has become due for `wait` seconds. As in a worker, the exception of a task is its result.
+    """
+    runs = 0
+
+    def run(message: Any) -> None:
+        nonlocal runs
+        runs += 1
+        task = app.tasks[message.headers["task"]]
+        task.__trace__ = task.__trace__ or build_tracer(task.name, task, app=app)
+        Request(
+            message,
+            app=app,
+            task=task,
+            on_ack=lambda *_: message.ack(),
+            on_reject=lambda _logger, _errors, requeue: message.reject(requeue),
+        ).execute()
+
+    with app.connection_for_read() as connection:
+        consumer = app.amqp.TaskConsumer(connection, on_message=run)
+        consumer.qos(prefetch_count=1)
+        with consumer, suppress(TimeoutError):
+            while True:
+                connection.drain_events(timeout=wait)
+    return runs

@@ -1,0 +1,251 @@
+"""Celery's producers and consumers on a simulated cluster. `test_celery_worker.py` has real workers."""
+
+import pytest
+from celery import Celery, chord, group
+from kombu import Connection, Exchange, Queue
+from kombu.exceptions import OperationalError
+
+import kvstore
+from kvstore.errors import InvalidRequest, WrongMode
+from kvstore.integrations.celery import run_tasks
+
+TRANSPORT = "kvstore.integrations.celery:Transport"
+HOUR_S = 3600
+in_virtual_time = pytest.mark.kvstore(seeds=1)
+
+
+@pytest.fixture
+def app(kv_sim):
+    with Celery(set_as_current=False) as app:
+        app.conf.update(broker_transport=TRANSPORT, result_backend="kvstore.integrations.celery:Backend")
+        yield app
+
+
+@pytest.fixture
+def add(app):
+    @app.task(name="add", shared=False)
+    def add(a, b):
+        return a + b
+
+    return add
+
+
+@pytest.fixture
+def jobs(kv_sim):
+    return kv_sim.client().queue("celery/celery")
+
+
+def consume(app, *queues, prefetch=0):
+    """Return a connection with a consumer, and the list of its messages."""
+    connection = app.connection_for_read()
+    messages = []
+    consumer = connection.Consumer([Queue(name) for name in queues or ["celery"]], on_message=messages.append)
+    consumer.qos(prefetch_count=prefetch)
+    consumer.consume()
+    return connection, messages
+
+
+def drain(connection, seconds=1):
+    with pytest.raises(TimeoutError):
+        while True:
+            connection.drain_events(timeout=seconds)
+
+
+@in_virtual_time
+def test_results_groups_chains_and_chords(app, add, jobs):
+    @app.task(shared=False)
+    def total(numbers):
+        return sum(numbers)
+
+    results = [
+        add.delay(1, 2),
+        group(add.s(n, n) for n in range(3)).delay(),
+        (add.s(1, 1) | add.s(5)).delay(),
+        chord(add.s(n, n) for n in range(3))(total.s()),
+    ]
+    run_tasks(app)
+    assert [result.get(timeout=1) for result in results] == [3, [0, 2, 4], 7, 6]
+    assert jobs.counts() == kvstore.JobCounts()
+
+    results[0].forget()
+    assert app.AsyncResult(results[0].id).state == "PENDING"
+
+
+@in_virtual_time
+def test_a_result_expires(app, kv_sim):
+    app.conf.result_expires = 5
+    app.backend.mark_as_done("id", 1)
+    kv_sim.sleep(6)
+    assert app.AsyncResult("id").state == "PENDING"
+
+
+@in_virtual_time
+def test_a_countdown_passes_in_the_queue(app, add, jobs, kv_sim):
+    result = add.apply_async((1, 2), countdown=3)
+    assert (run_tasks(app, wait=2), jobs.counts().delayed) == (0, 1)
+    assert (run_tasks(app, wait=2), result.result) == (1, 3)
+
+
+@in_virtual_time
+def test_a_task_has_more_retries_than_a_job_has_attempts(app, jobs):
+    @app.task(bind=True, max_retries=7, shared=False)
+    def stubborn(self):
+        if self.request.retries < 7:
+            raise self.retry(countdown=0.1)
+        return "done"
+
+    result = stubborn.delay()
+    assert (run_tasks(app), result.result, jobs.counts()) == (8, "done", kvstore.JobCounts())
+
+
+@in_virtual_time
+def test_a_message_is_a_dead_letter_only_if_celery_rejects_it(app, add, jobs):
+    add.delay(1, 2)
+    connection, messages = consume(app)
+    with connection:
+        for _ in range(8):
+            connection.drain_events(timeout=5)
+            messages[-1].requeue()
+        connection.drain_events(timeout=5)
+        messages[-1].reject()
+
+    assert [message.delivery_info["redelivered"] for message in messages] == [False] + [True] * 8
+    (letter,) = jobs.list_dead_letters()
+    assert "Celery has rejected" in letter.error
+
+
+@in_virtual_time
+def test_a_foreign_job_is_a_dead_letter(app, add, jobs):
+    jobs.put_many([b"\xff", b"[]"])
+    add.delay(1, 2)
+    assert (run_tasks(app), jobs.counts()) == (1, kvstore.JobCounts(dead=2))
+
+
+@in_virtual_time
+@pytest.mark.parametrize(
+    ("visibility", "seconds"), [(5, 12), pytest.param(30, HOUR_S, marks=[pytest.mark.heavy, pytest.mark.timeout(1200)])]
+)
+def test_a_long_task_is_delivered_once(app, add, jobs, kv_sim, visibility, seconds):
+    app.conf.broker_transport_options = {"visibility": visibility}
+    add.delay(1, 2)
+    first, held = consume(app)
+    first.drain_events(timeout=5)
+    second, others = consume(app)
+    with first, second:
+        kv_sim.kill(kv_sim.client().where("celery/celery/due/").leader)
+        drain(second, seconds)
+        drain(first)
+        held[0].ack()
+    assert (len(held), others, jobs.counts()) == (1, [], kvstore.JobCounts())
+
+
+@in_virtual_time
+def test_the_prefetch_count_covers_all_queues_and_closing_returns_the_messages(app, add, kv_sim):
+    queues = [kv_sim.client().queue(f"celery/{name}") for name in "ab"]
+    for name in "aaabbb":
+        add.apply_async((1, 2), queue=name)
+
+    connection, messages = consume(app, "a", "b", prefetch=3)
+    with connection:
+        drain(connection)
+        assert len(messages) == sum(queue.counts().running for queue in queues) == 3
+        messages[0].ack()
+        drain(connection)
+        assert len(messages) == 4
+    assert sum(queue.counts().ready for queue in queues) == 5
+
+
+@in_virtual_time
+def test_purge_leaves_the_running_tasks(app, add, jobs):
+    for countdown in (None, None, 60):
+        add.apply_async((1, 2), countdown=countdown)
+    connection, _ = consume(app, prefetch=1)
+    with connection:
+        connection.drain_events(timeout=5)
+        assert connection.default_channel.queue_declare("celery", passive=True).message_count == 2
+        assert app.control.purge() == 2
+        assert jobs.counts() == kvstore.JobCounts(running=1)
+
+
+@in_virtual_time
+def test_a_topic_exchange_uses_the_bindings_of_other_connections(app, add, kv_sim):
+    news = Exchange("news", type="topic")
+    with app.connection_for_read() as connection:
+        Queue("sport", news, "sport.#").declare(channel=connection.default_channel)
+
+    with app.connection_for_write() as connection:
+        connection.Producer().publish("goal", exchange=news, routing_key="sport.ball", declare=[news])
+        with pytest.raises(InvalidRequest, match="no queue is bound"):
+            connection.Producer().publish("rain", exchange=news, routing_key="weather")
+    assert kv_sim.client().queue("celery/sport").counts().ready == 1
+
+
+@in_virtual_time
+def test_a_task_commits_with_data(app, add, kv_sim):
+    db = kv_sim.client()
+    db.create_keyspace("orders")
+    with pytest.raises(ZeroDivisionError), db.transaction() as tx:
+        add.apply_async((1, 1), tx=tx)
+        raise ZeroDivisionError
+
+    with db.keyspace("orders").space("order/", codec=kvstore.codecs.json).transaction() as tx:
+        tx.put("17", "tea")
+        single = add.apply_async((2, 2), tx=tx)
+        several = group(add.s(3, 3), add.s(4, 4)).apply_async(tx=tx)
+        chained = (add.s(1, 1) | add.s(5)).apply_async(tx=tx)
+        assert run_tasks(app, wait=0.5) == 0
+    assert (run_tasks(app), single.result, several.get(timeout=1), chained.result) == (5, 4, [6, 8], 7)
+
+
+def test_a_transaction_of_another_cluster_is_refused(add, tmp_path):
+    with kvstore.open(tmp_path) as db, db.transaction() as tx, pytest.raises(InvalidRequest, match="another cluster"):
+        add.apply_async((1, 2), tx=tx)
+
+
+@pytest.mark.parametrize(
+    ("settings", "options", "reason"),
+    [
+        ({}, {"priority": 3}, "no priorities"),
+        ({}, {"tx": "tx"}, "tx must be a transaction"),
+        ({"result_backend": "rpc://"}, {}, "rpc://"),
+    ],
+)
+def test_refusals(app, jobs, settings, options, reason):
+    app.conf.update(settings)
+    with pytest.raises(InvalidRequest, match=reason):
+        app.send_task("add", **options)
+    assert jobs.counts() == kvstore.JobCounts()
+
+
+@pytest.mark.kvstore(mode="leaderless")
+def test_a_keyspace_without_a_leader_is_refused(app):
+    with pytest.raises(WrongMode):
+        app.send_task("add")
+
+
+@in_virtual_time
+def test_an_outage_is_an_operational_error_and_a_consumer_outlasts_it(app, add, kv_sim):
+    add.delay(1, 2)
+    connection, messages = consume(app)
+    with connection:
+        drain(connection)
+        kv_sim.kill(*kv_sim.nodes)
+        with pytest.raises(OperationalError):
+            add.apply_async((1, 2), retry=False)
+        messages[0].ack()
+
+        kv_sim.mend()
+        add.delay(3, 4)
+        drain(connection, 5)
+    assert [message.payload[0] for message in messages] == [[1, 2], [3, 4]]
+
+
+@in_virtual_time
+def test_a_test_does_not_reach_the_broker_url_of_production(app, add, jobs):
+    app.conf.broker_url = "kv://production.invalid:7401"
+    add.delay(1, 2)
+    assert jobs.counts().ready == 1
+
+
+def test_the_url_is_shown_without_its_password():
+    assert Connection("kvs://ada:secret@a:1,b:2/shop").as_uri() == "kvs://**@a:1,b:2/shop"
