@@ -18,7 +18,7 @@ from statistics import quantiles
 import click
 from celery import Celery
 
-import kvstore.integrations.celery  # noqa: F401  # lets Celery know the scheme kv://
+import kvstore.integrations.celery  # lets Celery know the scheme kv://
 from bench.harness.processes import cpu_seconds, last_lines, spawn, stop
 from bench.harness.store import StoreFailed
 from bench.load import exit_on_failure, folder_option, output_option, print_figures
@@ -26,6 +26,7 @@ from bench.stores.kvstore_cluster import KvstoreCluster
 from bench.stores.valkey_peer import ValkeyServers
 
 NODES = 3
+KEYSPACE = "tasks"
 PATIENCE_S = 120.0
 POLL_S = 0.02
 SINGLE_TASKS_SHARE = 10
@@ -134,10 +135,13 @@ def cells_of(result: CeleryResult) -> list[str]:
 @click.option("--tasks", type=click.IntRange(20), default=5_000, show_default=True, help="Tasks in the backlog.")
 @click.option("--workers", type=click.IntRange(1), default=1, show_default=True)
 @click.option("--concurrency", type=click.IntRange(1), default=2, show_default=True, help="Processes of each worker.")
+@click.option("--partitions", type=click.IntRange(1), default=8, show_default=True, help="Of kvstore's keyspace.")
 @click.option("--valkey/--no-valkey", default=True, show_default=True, help="It needs valkey-server on the PATH.")
 @folder_option
 @output_option
-def command(tasks: int, workers: int, concurrency: int, valkey: bool, folder: Path | None, output: str) -> None:
+def command(
+    tasks: int, workers: int, concurrency: int, partitions: int, valkey: bool, folder: Path | None, output: str
+) -> None:
     """Measure how many tasks a second a Celery worker runs, and how long a single task waits."""
     figures = []
     with exit_on_failure("celery"):
@@ -146,6 +150,9 @@ def command(tasks: int, workers: int, concurrency: int, valkey: bool, folder: Pa
                 url = f"redis://{peer.endpoints[0]}"
                 figures.append(_measure("valkey", url, peer.pids, tasks, workers, concurrency))
         with KvstoreCluster(NODES, folder) as cluster:
-            figures.append(_measure("kvstore", cluster.running().url, cluster.pids, tasks, workers, concurrency))
+            with kvstore.connect(cluster.running().url) as db:
+                db.create_keyspace(KEYSPACE, partitions=partitions)
+            url = f"{cluster.running().url}/{KEYSPACE}"
+            figures.append(_measure("kvstore", url, cluster.pids, tasks, workers, concurrency))
     head = ["store", "sent/s", "tasks/s", "server CPU µs", "p50 ms", "p99 ms", "server CPU µs, single"]
     print_figures(figures, head, cells_of, folder, output)

@@ -18,6 +18,7 @@ in_virtual_time = pytest.mark.kvstore(seeds=1)
 def app(kv_sim):
     with Celery(set_as_current=False) as app:
         app.conf.update(broker_transport=TRANSPORT, result_backend="kvstore.integrations.celery:Backend")
+        app.conf.task_acks_late = True
         yield app
 
 

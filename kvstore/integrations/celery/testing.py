@@ -19,13 +19,11 @@ def run_tasks(app: Any, *, wait: float = 2) -> int:
         runs += 1
         task = app.tasks[message.headers["task"]]
         task.__trace__ = task.__trace__ or build_tracer(task.name, task, app=app)
-        Request(
-            message,
-            app=app,
-            task=task,
-            on_ack=lambda *_: message.ack(),
-            on_reject=lambda _logger, _errors, requeue: message.reject(requeue),
-        ).execute()
+
+        def end(*_: object) -> None:
+            message.ack()  # `execute` rejects a task that fails or retries, which a worker acknowledges
+
+        Request(message, app=app, task=task, on_ack=end, on_reject=end).execute()
 
     with app.connection_for_read() as connection:
         consumer = app.amqp.TaskConsumer(connection, on_message=run)

@@ -96,7 +96,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     ) -> None:
         binding = self.typeof(exchange).prepare_bind(queue, exchange, routing_key, arguments)
         if self._is_broadcast(exchange):
-            _, bindings = self._subscriptions.setdefault(queue, (exchange, []))
+            bindings = self._subscriptions.setdefault(queue, (exchange, []))[1]
             bindings[:] = {*bindings, binding}
             self._broker.loop.run(self.intake.subscribe(queue, exchange))
         else:
