@@ -77,6 +77,11 @@ class DueWatch:
         self._has_seen_job = False
         """Whether the watch has ended the last wait. The line wakes a worker without knowing of a job."""
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the watch was read a moment ago, and would wake a worker for the next job without a delay."""
+        return self._events is not None and not self._delay_s and self._clock() - self._read_at <= CATCH_UP_S
+
     def on_race_won(self) -> None:
         self._delay_s = 0.0
         self._leave_line()

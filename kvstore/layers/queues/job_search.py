@@ -130,7 +130,9 @@ class JobSearch:
                 return None
 
     async def _take_until(self, delivery: Delivery, deadline: float) -> TakenJob | None:
-        taken = await self._take_due(delivery)
+        # A scan would seldom find a job that a current watch does not report. A short wait cannot rely on that report.
+        relies_on_watch = self._due_watch.is_current and deadline > self._clock() + SCAN_VALID_S
+        taken = None if relies_on_watch and not self._candidates else await self._take_due(delivery)
         while taken is None and self._clock() < deadline:
             is_due = await self._due_watch.wait(min(deadline, block_deadline.get()))
             if not is_due and self._clock() >= deadline:

@@ -141,9 +141,9 @@ class JobStore:
             page = max(limit, STRAY_PAGE_KEYS)
 
     async def due_among(self, entries: list[JobEntry]) -> list[JobEntry]:
-        """Return those of the sorted entries that are due. In a full queue that needs no request."""
+        """Return the first of the sorted entries that are due. If any is known to be, that needs no request."""
         now = self.base.latest_timestamp
-        if entries and entries[-1].due > now:
+        if entries and entries[0].due > now:
             now = await self.now()
         return [entry for entry in entries if entry.due <= now]
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvstore.layers.queues.due_watch import KNOWN_JOBS, DueWatch
+from kvstore.layers.queues.job_store import JobStore
 from kvstore.testing import SimCluster
 from kvstore.testing.sim_transport import SimSession
 from tests.support.client.past_claims import past_claims
@@ -57,6 +58,28 @@ def test_a_job_costs_an_idle_worker_little_more_than_its_events(cluster, request
             assert len(done) == number + 1
         assert len(requests) / 20 < requests_max
         assert not any(worker.done() for worker in workers)
+
+    cluster.run(scenario())
+
+
+def test_a_quick_worker_scans_once_for_each_job(cluster, monkeypatch):
+    scans = []
+    scan = JobStore.first_entries
+    monkeypatch.setattr(JobStore, "first_entries", lambda *arguments: scans.append(1) or scan(*arguments))
+
+    async def scenario():
+        queue = cluster.async_client().queue("q")
+        done = []
+        worker = asyncio.create_task(work(queue, done))
+        await asyncio.sleep(0.5)
+
+        scans.clear()
+        for _ in range(5):
+            await queue.put(b"")
+            await asyncio.sleep(0.2)
+        queue.stop()
+        await worker
+        assert len(done) == len(scans) == 5
 
     cluster.run(scenario())
 
