@@ -1,5 +1,7 @@
 """Celery's producers and consumers on a simulated cluster. `test_celery_worker.py` has real workers."""
 
+from pathlib import Path
+
 import pytest
 from celery import Celery, chord, group
 from kombu import Connection, Exchange, Queue
@@ -8,6 +10,7 @@ from kombu.exceptions import OperationalError
 import kvstore
 from kvstore.errors import InvalidRequest, WrongMode
 from kvstore.integrations.celery import run_tasks
+from tests.support.cluster.examples import ExampleRunner, examples_of
 
 TRANSPORT = "kvstore.integrations.celery:Transport"
 HOUR_S = 3600
@@ -250,3 +253,13 @@ def test_a_test_does_not_reach_the_broker_url_of_production(app, add, jobs):
 
 def test_the_url_is_shown_without_its_password():
     assert Connection("kvs://ada:secret@a:1,b:2/shop").as_uri() == "kvs://**@a:1,b:2/shop"
+
+
+def test_the_files_of_the_guide(tmp_path):
+    page = (Path(__file__).parents[2] / "docs/guides/tasks.md").read_text(encoding="utf-8")
+    files = {example.text.partition("\n")[0]: example.text for example in examples_of(page)}
+    for name in ("shop.py", "orders.py", "test_orders.py"):
+        (tmp_path / name).write_text(files[f"# {name}"], encoding="utf-8")
+
+    runner = ExampleRunner(tmp_path)
+    assert "1 passed" in runner.script("PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p kvstore.testing.plugin")

@@ -12,7 +12,7 @@ import pytest
 from celery import chord
 
 import kvstore
-from tests.integrations.celery_tasks import add, app, fail_once, hang_once, record, total
+from tests.support.client.celery_tasks import add, app, fail_once, hang_once, record, total
 from tests.support.client.schedules import eventually
 
 pytestmark = pytest.mark.cluster
@@ -32,7 +32,7 @@ def start_worker(kv_db):
 
     def start(*options, visibility="30s"):
         name = f"w{len(workers)}@test"
-        command = [sys.executable, "-m", "celery", "-A", "tests.integrations.celery_tasks", "worker", "-n", name]
+        command = [sys.executable, "-m", "celery", "-A", "tests.support.client.celery_tasks", "worker", "-n", name]
         environment = {**os.environ, "VISIBILITY": visibility}
         workers.append(subprocess.Popen([*command, "-c", "2", *options], cwd=ROOT, env=environment, process_group=0))
         return workers[-1]

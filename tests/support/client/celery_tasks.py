@@ -1,4 +1,4 @@
-"""The application of the workers in `test_celery_worker.py`. It finds its cluster by KVSTORE_URL."""
+"""The application of the workers in `tests/integrations/test_celery_worker.py`. It finds its cluster by KVSTORE_URL."""
 
 import os
 import time
