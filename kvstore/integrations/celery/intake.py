@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.arguments.times import Ttl
+from kvstore.client.basics.tasks import cancel_all
 from kvstore.client.foundation.retries import Retries
 from kvstore.client.values.results import EventKind
 from kvstore.core.errors import KvError
@@ -23,6 +24,8 @@ from kvstore.layers.queues.job import AsyncJob
 from kvstore.layers.queues.job_store import log
 from kvstore.layers.queues.queue import AsyncQueue, close_search
 
+TAKERS: Final = 4
+"""Taking a job needs two round trips, so this many overlap if the prefetch count has room for them."""
 ROOM_WAIT_S: Final = 0.25
 """A job that was taken while another queue filled the prefetch count returns to its queue after this time."""
 BROADCASTS_MAX: Final = 1_000
@@ -169,12 +172,18 @@ class Intake:
         reader.add_done_callback(lambda _: reading.close())  # it may be cancelled before it has begun
 
     async def _read_queue(self, name: str, queue: AsyncQueue[bytes]) -> None:
-        try:
+        async def take_jobs(others: int) -> None:
             while True:
-                await self._wait_until(self._has_room)
+                await self._wait_until(lambda: len(self._unsettled) + others < self._prefetch)
                 if job := await queue.take():
                     await self._offer(name, job)
+
+        takers = [asyncio.create_task(take_jobs(others)) for others in range(TAKERS)]
+        try:
+            await asyncio.gather(*takers)
         finally:
+            cancel_all(takers)
+            await asyncio.wait(takers)
             close_search(queue)
 
     async def _offer(self, name: str, job: AsyncJob[bytes]) -> None:
