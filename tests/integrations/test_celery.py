@@ -137,7 +137,8 @@ def test_a_long_task_is_delivered_once(app, add, jobs, kv_sim, visibility, secon
     second, others = consume(app)
     with first, second:
         kv_sim.kill(kv_sim.client().where("celery/celery/due/").leader)
-        drain(second, seconds)
+        for _ in range(seconds // 12):  # the simulation takes a call of five minutes for stuck
+            drain(second, 12)
         drain(first)
         held[0].ack()
     assert (len(held), others, jobs.counts()) == (1, [], kvstore.JobCounts())
