@@ -36,6 +36,8 @@ def test_the_named_methods_exist() -> None:
     [
         (lambda: kvstore.connect("kv://127.0.0.1:1", codec="json"), r"space\(codec="),
         (lambda: kvstore.Record(b"k", False, None, None).vector_clock, "use clock"),
+        (lambda: kvstore.Client.lpush, r"queue\(name\)\.put.*docs/guides/tasks\.md"),
+        (lambda: kvstore.Client.zadd, r"an index.*queue.*docs/guides/tasks\.md"),
         (lambda: kvstore.LocalCluster, "kvstore.testing"),
         (lambda: kvstore.connect_async, "AsyncClient"),
         (lambda: kvstore.ConflictError, "kvstore.errors.ConflictError"),

@@ -8,8 +8,17 @@ _PUT = "put(key, value)"
 _SCAN = "scan(prefix)"
 _EXPIRING = "put(key, value, ttl=seconds)"
 _CAS = "put(key, value, if_version=version)"
+_TASKS = "for Celery and Django's tasks, see docs/guides/tasks.md"
+_PUSH = f"queue(name).put(value); {_TASKS}"
+_POP = f"queue(name).take(); {_TASKS}"
+_SORTED = (
+    "documents(prefix, kind) with an index and page(order_by=field), or queue(name).put(value, delay=seconds) "
+    f"for a later job; {_TASKS}"
+)
 METHODS = {
     "add": "put(key, value, if_absent=True)",
+    "blpop": _POP,
+    "brpop": _POP,
     "cas": _CAS,
     "clear": "mapping().clear()",
     "compare_and_set": _CAS,
@@ -34,12 +43,16 @@ METHODS = {
     "insert": _PUT,
     "items": _SCAN,
     "keys": "scan(prefix, keys_only=True)",
+    "lpop": _POP,
+    "lpush": _PUSH,
     "mget": "get_many(keys)",
     "mset": "put_many(pairs)",
     "ping": "status()",
     "pipeline": "batch()",
     "publish": _PUT,
     "remove": "delete(key)",
+    "rpop": _POP,
+    "rpush": _PUSH,
     "sadd": "members(key).add(member)",
     "scan_iter": _SCAN,
     "set": _PUT,
@@ -54,6 +67,8 @@ METHODS = {
     "ttl": "read(key).expires",
     "upsert": _PUT,
     "values": _SCAN,
+    "zadd": _SORTED,
+    "zrange": _SORTED,
 }
 """By method of another store: the call that does the same here."""
 _QUORUMS = "use replicas=3, read_quorum=2, write_quorum=2 for N, R and W"

@@ -12,6 +12,7 @@ has `Flag.TRANSACTION`. It may be run again after a conflict, so it has no other
 """
 
 import enum
+import re
 from asyncio import Future
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -106,6 +107,15 @@ COMMANDS: Final[dict[bytes, Command]] = {}
 CONTAINERS: Final[set[bytes]] = set()
 """The commands that have subcommands."""
 
+_LIST_OR_SORTED_SET: Final = re.compile(
+    rb"B?([LR](PUSHX?|POP)|RPOPLPUSH|LMOVE|LMPOP|Z[A-Z]+)|L(INDEX|INSERT|LEN|POS|RANGE|REM|SET|TRIM)"
+)
+_SEE_REFERENCE: Final = "See docs/reference/redis.md for those of kvstore."
+_WITHOUT_LISTS: Final = (
+    "kvstore has no lists or sorted sets. For jobs, use a queue (docs/guides/queues.md), on which Celery and Django's "
+    "tasks also run (docs/guides/tasks.md). For items in order, use an index (docs/guides/documents.md)."
+)
+
 
 def command[H: Handler](
     name: str, flags: Flag = Flag.NONE, keys: slice | None = None, shortcut: Shortcut | None = None
@@ -134,13 +144,12 @@ def find_command(words: list[bytes]) -> Command:
     if name in CONTAINERS and len(words) > 1:
         found = COMMANDS.get(name + b"|" + words[1].upper())
         if found is None:
-            raise RedisError(
-                f"ERR unknown subcommand '{shown(words[1])}'. See docs/reference/redis.md for those of kvstore."
-            )
+            raise RedisError(f"ERR unknown subcommand '{shown(words[1])}'. {_SEE_REFERENCE}")
     elif (found := COMMANDS.get(name)) is None or (found.name_words > 1):
         if name in CONTAINERS:
             raise arity_error(shown(name).lower())
-        raise RedisError(f"ERR unknown command '{shown(words[0])}'. See docs/reference/redis.md for those of kvstore.")
+        advice = _WITHOUT_LISTS if _LIST_OR_SORTED_SET.fullmatch(name) else _SEE_REFERENCE
+        raise RedisError(f"ERR unknown command '{shown(words[0])}'. {advice}")
     if not found.words_min <= len(words) <= found.words_max:
         raise arity_error(found.name)
     return found

@@ -431,3 +431,11 @@ def test_cluster_clients_and_wait_while_a_node_stops(nodes, redis, monkeypatch):
         finally:
             nodes.run(nodes.start("n3"))
     assert redis("WAIT 2 0") == 2
+
+
+def test_a_command_for_lists_or_sorted_sets_points_to_queues_and_indexes(redis):
+    for name in ("lpush", "RPUSHX", "BRPOP", "LLEN", "BLMOVE", "ZADD", "BZPOPMIN"):
+        error = redis(name, "a")
+        assert error.startswith(f"ERR unknown command '{name}'")
+        assert all(f"docs/guides/{page}.md" in error for page in ("queues", "tasks", "documents"))
+    assert "docs/reference/redis.md" in redis("LOLWUT")
