@@ -258,7 +258,8 @@ def test_the_url_is_shown_without_its_password():
 
 def test_the_files_of_the_guide(tmp_path):
     page = (Path(__file__).parents[2] / "docs/guides/tasks.md").read_text(encoding="utf-8")
-    files = {example.text.partition("\n")[0]: example.text for example in examples_of(page)}
+    section = page.partition("\n## Django\n")[0]  # that section has files of the same names
+    files = {example.text.partition("\n")[0]: example.text for example in examples_of(section)}
     for name in ("shop.py", "orders.py", "test_orders.py"):
         (tmp_path / name).write_text(files[f"# {name}"], encoding="utf-8")
 
