@@ -1,7 +1,5 @@
 """AsyncConflicts: lists and restores values that were dropped in conflicts, for asyncio."""
 
-from datetime import UTC, datetime
-
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.view import ViewHolder
 from kvstore.client.arguments.keys import encode_key_part
@@ -39,8 +37,8 @@ class AsyncConflicts[V](ViewHolder[V]):
                 await db.conflicts.restore(lost)
 
         This is a new write, which others may overwrite. The values that it replaces are not recorded in the ledger. The
-        expiry time of the value is kept. Raises the errors of `show` and `put`, and InvalidRequest if the value has
-        expired.
+        value keeps its expiry time, or its lack of one. Raises the errors of `show` and `put`, and InvalidRequest if
+        the value has expired.
         """
         view = self._view
         with view.time_limit(timeout):
@@ -55,14 +53,13 @@ class AsyncConflicts[V](ViewHolder[V]):
                 return await keys.erase(key, context=seen)
 
             ends = expiry_time(found.loser.expires_ms)
-            left = None if ends is None else ends - datetime.fromtimestamp(clocks.get().wall(), UTC)
-            if left is not None and left.total_seconds() <= 0:
+            if ends is not None and ends.timestamp() <= clocks.get().wall():
                 raise InvalidRequest(
                     f"that value expired at {ends:%Y-%m-%d %H:%M:%S} UTC: put it if it is still wanted"
                 )
 
             as_stored = AsyncDataSpace(view.with_codec(codecs.stored))
-            return await as_stored.write(key, found.loser.value, context=seen, ttl=left)
+            return await as_stored._put_until(key, found.loser.value, ends, seen)  # noqa: SLF001
 
     async def count(self, prefix: str | bytes = "", *, timeout: Duration | None = None) -> LostCount:
         """Return the number of dropped values by reason, for keys with a prefix. The result also names nodes that

@@ -135,6 +135,10 @@ class Foundation[V]:
         await keys._write_with_receipt(Kind.PUT.value, key, data, terms, deadline, view.options)  # noqa: SLF001
         return record
 
+    async def put_lasting(self, key: Key, value: bytes) -> None:
+        """Replace what a read finds by a value that never expires, whatever the default ttl of the keyspace is."""
+        await self.keys._put_until(key, value, None, await self.keys.read(key))  # noqa: SLF001
+
     async def entries(self, prefix: bytes, wanted: EntryRange, limit: int, patience_s: float) -> Entries:
         """Without a leader: return the first entries that the replicas derive from the documents below a prefix.
 

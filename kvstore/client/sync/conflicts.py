@@ -32,8 +32,8 @@ class Conflicts[V](Handle):
                 db.conflicts.restore(lost)
 
         This is a new write, which others may overwrite. The values that it replaces are not recorded in the ledger. The
-        expiry time of the value is kept. Raises the errors of `show` and `put`, and InvalidRequest if the value has
-        expired.
+        value keeps its expiry time, or its lack of one. Raises the errors of `show` and `put`, and InvalidRequest if
+        the value has expired.
         """
         return self._thread.run(self._inner.restore(lost, timeout=timeout))
 

@@ -4,14 +4,12 @@ The browser names the state that it has shown, and sends only what was changed. 
 the browser never decides when a key expires.
 """
 
-from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Annotated, Literal
 
 import msgspec
 
 from kvstore.client.aio.transaction import AsyncTransaction
-from kvstore.client.aio.view import view_of
 from kvstore.client.api.space import AsyncSpace
 from kvstore.client.arguments.keys import replacing
 from kvstore.client.arguments.times import ttl_ms_of
@@ -148,10 +146,8 @@ async def _save_document(tx: AsyncTransaction[bytes], prefix: bytes, change: Cha
 
 async def _put(space: AsyncSpace[bytes], record: records.Record[bytes], change: Change) -> None:
     value, expires = _value_and_expiry(record, change)
-    if change.ttl == NEVER:
-        await _put_until(space, record, value, None)
-    elif record.exists and change.ttl is None:
-        await _put_until(space, record, value, expires)
+    if change.ttl == NEVER or (record.exists and change.ttl is None):
+        await space._put_until(record.key, value, None if change.ttl else expires, record)  # noqa: SLF001
     else:
         await space.put(record.key, value, ttl=change.ttl or None, **replacing(record))
 
@@ -164,13 +160,7 @@ async def _restore(space: AsyncSpace[bytes], record: records.Record[bytes], id: 
     elif lost.expires is not None and lost.expires <= datetime.now(UTC):
         raise InvalidRequest("this lost value has expired: download it, and save it with a new expiry")
     else:
-        await _put_until(space, record, lost.value, lost.expires)
-
-
-async def _put_until(
-    space: AsyncSpace[bytes], record: records.Record[bytes], value: bytes, expires: datetime | None
-) -> None:
-    await space._replace_keeping_expiry(replace(record, expires=expires), value, view_of(space).options)  # noqa: SLF001
+        await space._put_until(record.key, lost.value, lost.expires, record)  # noqa: SLF001
 
 
 def _value_and_expiry(record: records.Record[bytes], change: Change) -> tuple[bytes, datetime | None]:

@@ -77,7 +77,7 @@ def test_a_restored_value_replaces_all_siblings() -> None:
     play(scenario, FakeLeaderlessCluster())
 
 
-def test_in_leader_mode_a_restore_is_an_ordinary_put() -> None:
+def test_in_leader_mode_a_restore_keeps_the_time_of_the_expiry() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         soon = datetime.now(UTC) + timedelta(hours=1)
         cluster.lost = [
@@ -87,7 +87,7 @@ def test_in_leader_mode_a_restore_is_an_ordinary_put() -> None:
         await db.put("user:1", b"now")
         await db.conflicts.restore("7f3a-1")
         assert await db.get("user:1") == b"old"
-        assert 3_500_000 < cluster.partition_of(b"user:1").ttls[b"user:1"] <= 3_600_000
+        assert cluster.partition_of(b"user:1").ttls[b"user:1"] == round(soon.timestamp() * 1000)
         with pytest.raises(InvalidRequest, match="expired at 2023-11-14"):
             await db.conflicts.restore("7f3a-2")
 
@@ -108,3 +108,25 @@ def test_values_that_were_dropped_before_a_split_are_still_listed_and_restored()
         assert found.partition == db.where("k").partition and db.conflicts.count().total == 1
         db.conflicts.restore(found)
         assert db.get("k") == b"loser"
+
+
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+def test_a_restored_value_without_an_expiry_is_spared_the_default_ttl(mode: str) -> None:
+    with SimCluster(seed=1, partitions=1) as cluster:
+        cluster.client().create_keyspace("w", mode=mode, conflicts="lww", ttl=60, partitions=1)
+        options = {"read": 1, "write": 1} if mode == "leaderless" else {}
+        db, other = (cluster.client(near=node).keyspace("w").with_options(**options) for node in ("n1", "n3"))
+        other.get("k")
+        cluster.settle()
+        cluster.partition(["n3"])
+        db.put("k", b"lasting")
+        db.persist("k")
+        cluster.sleep(1)
+        other.put("k", b"winner")
+        cluster.heal()
+        cluster.settle()
+
+        (found,) = db.conflicts.list()
+        db.conflicts.restore(found)
+        record = db.read("k")
+        assert (record.value, record.expires) == (b"lasting", None)
