@@ -10,7 +10,7 @@ from its other cells uncovers further ones. Unlike with a Merkle tree, neither s
 ...     one.toggle(element_of(key, b"old"))
 >>> for key, state in (b"a", b"old"), (b"b", b"new"):
 ...     other.toggle(element_of(key, state))
->>> sorted(one.differing_keys(other.encode()))
+>>> sorted(one.differing_keys(Summary.decode(other.encode())))
 [b'b', b'c']
 """
 
@@ -55,11 +55,17 @@ class Summary:
     def encode(self) -> list[bytes]:
         return list(map(_bytes_of, self._cells))
 
-    def differing_keys(self, encoded: list[bytes]) -> set[bytes] | None:
+    @classmethod
+    def decode(cls, encoded: list[bytes]) -> "Summary":
+        return cls(list(map(int.from_bytes, encoded)))
+
+    def differing_keys(self, other: "Summary") -> set[bytes] | None:
         """Return the keys of the elements that only one of two summaries has; None if there are too many."""
-        if len(encoded) != len(self._cells):
+        if other is self:
+            return set()
+        if not len(self._cells) == len(other._cells) == SECTIONS * SECTION_CELLS:
             return None
-        rest = Summary(list(map(xor, self._cells, map(int.from_bytes, encoded))))
+        rest = Summary(list(map(xor, self._cells, other._cells)))
 
         found: set[int] = set()
         places = [place for place, cell in enumerate(rest._cells) if cell]
