@@ -46,8 +46,8 @@ INDEXES_MAX: Final = 64
 """The indexes of one replica. Each write is compared with their ranges."""
 IN_USE_MS: Final = 60_000
 """An index that was used within this time does not give way to another. Neither would ever be complete."""
-CHEAP_EFFORT: Final = SLICE_EFFORT // 4
-"""An index that has cost less gives up its slot at any time, because one request builds it again."""
+SMALL_BYTES: Final = 64 << 10
+"""A smaller index gives up its slot at any time. With about 180 documents, one request usually builds it again."""
 REFUSED_MS: Final = 1_000
 """An index that did not fit is refused for this time, because the same query may still reach further partitions."""
 IDLE_MS: Final = 24 * 3_600_000
@@ -92,8 +92,6 @@ class DerivedIndex:
         self._owner = owner
         self._name = name
         self.used_at = Millis(0)
-        self.effort = 0
-        """What has been spent on it."""
         self._size_bytes = INDEX_BYTES + 2 * len(name[1])
         """Without the summary."""
 
@@ -109,6 +107,10 @@ class DerivedIndex:
     @property
     def size_bytes(self) -> int:
         return self._size_bytes + (self._summary.size_bytes if self._summary else 0)
+
+    @property
+    def is_small(self) -> bool:
+        return self._size_bytes < SMALL_BYTES
 
     def covers(self, key: bytes) -> bool:
         return key in self.keys and (self.unread is None or key < self.unread)
@@ -292,7 +294,6 @@ class DerivedIndexes:
                 continue
             values = values or self._values_of(record, indexes)
             effort = _effort_of(record) + index.replace(key, values)
-            index.effort += effort
             self._memory.spend(max(effort - allowance, 0))
             allowance = max(allowance - effort, 0)
 
@@ -335,7 +336,7 @@ class DerivedIndexes:
 
         oldest_first = sorted(self.by_name.values(), key=lambda index: index.used_at)
         now = self.now.monotonic
-        spare = [index for index in oldest_first if now - index.used_at >= IN_USE_MS or index.effort < CHEAP_EFFORT]
+        spare = [index for index in oldest_first if now - index.used_at >= IN_USE_MS or index.is_small]
 
         # With only one slot less, the other collection would take it back.
         slots = Counter(index.keys for index in oldest_first)
@@ -343,8 +344,8 @@ class DerivedIndexes:
         spare += [index for index in oldest_first if index.keys == largest and most > slots[keys] + 1]
         if not spare:
             raise InvalidRequest(
-                f"a keyspace without a leader can have {INDEXES_MAX} indexes in use within a minute, and this "
-                "collection has its share: use fewer indexes, or spread the collections over several keyspaces"
+                f"a keyspace without a leader can have {INDEXES_MAX} indexes in use within a minute, and this keyspace "
+                "has that many: use fewer indexes, or spread the collections over several keyspaces"
             )
         self._memory.drop(spare[0])
 
@@ -374,9 +375,7 @@ class DerivedIndexes:
         for key, record in records:
             if not self._memory.has_time(self.now.monotonic):
                 return key
-            effort = _effort_of(record) + index.replace(key, self._values_of(record, [index]))
-            index.effort += effort
-            self._memory.spend(effort)
+            self._memory.spend(_effort_of(record) + index.replace(key, self._values_of(record, [index])))
         return None
 
     def _expiry_time(self) -> Millis:

@@ -34,7 +34,7 @@ class OldOrder:
     status: str
 
 
-COSTLY = {f"o{number}": Order("open", number) for number in range(derived_indexes.CHEAP_EFFORT // 2)}
+COSTLY = {f"o{number}": Order("open", number) for number in range(derived_indexes.SMALL_BYTES // 300)}
 """So many documents that their index keeps its slot."""
 
 
@@ -277,6 +277,32 @@ def test_a_query_is_refused_while_its_quorum_differs_in_too_many_documents(clust
     assert orders.count({"status": "open"}, order_by="-created", start=5) == 30
 
 
+@pytest.mark.parametrize("stale", [["n1"], ["n2"], ["n1", "n4"]], ids="-".join)
+def test_a_query_uses_the_quorum_that_agrees_beside_stale_replicas(stale, monkeypatch):
+    monkeypatch.setattr(summaries, "SECTION_CELLS", 8)
+    size = 2 * len(stale) + 1
+    with SimCluster(size, seed=1, partitions=1) as cluster:
+        orders = orders_in(keyspace(cluster, "leaderless", conflicts=UNION, partitions=1, replicas=size))
+        fresh = [node for node in cluster.nodes if node not in stale]
+        cluster.pause_repair()
+        cluster.kill(*stale)
+        cluster.sleep(5)
+        orders.put_many({f"o{number}": Order("open", number) for number in range(60)})
+        for node in fresh:
+            cluster.kill(node)  # with its hints
+            cluster.start(node)
+        for node in stale:
+            cluster.start(node)
+        cluster.sleep(5)
+
+        for node in cluster.nodes:
+            assert list(orders_at(cluster, node).page({"status": "open"}, order_by="-created", limit=1)) == [b"o59"]
+
+        cluster.kill(fresh[-1])  # the coordinator still takes it for a spare
+        with pytest.raises(errors.NotReady, match="differ in too many documents"):
+            listed(orders)
+
+
 @pytest.mark.detects("queries-list-the-entries-of-a-quorum")
 def test_a_quorum_finds_what_its_coordinator_has_missed(cluster):
     orders = orders_in(keyspace(cluster, "leaderless"))
@@ -427,6 +453,16 @@ def test_a_replica_has_a_limited_number_of_indexes(cluster, monkeypatch):
     assert list(orders.find(created=3)) == [b"o3"]
 
 
+def test_a_small_index_gives_way_after_any_number_of_writes(cluster, monkeypatch):
+    monkeypatch.setattr(derived_indexes, "INDEXES_MAX", 1)
+    orders = orders_in(keyspace(cluster, partitions=1))
+    for created in range(13):
+        orders.put_many({f"o{number}": Order("open", created) for number in range(10)})
+
+    orders.create_index("created")
+    assert len(orders.find(created=12)) == 10
+
+
 @pytest.mark.parametrize("mode", MODES)
 def test_the_indexes_of_some_collections_do_not_block_those_of_another(cluster, mode, monkeypatch):
     monkeypatch.setattr(derived_indexes, "INDEXES_MAX", 4)
@@ -439,7 +475,7 @@ def test_the_indexes_of_some_collections_do_not_block_those_of_another(cluster, 
     for name in "abcd":
         greedy.create_index(name)
     orders.create_index("created")
-    with pytest.raises(errors.InvalidRequest, match="has its share"):
+    with pytest.raises(errors.InvalidRequest, match="this keyspace has that many"):
         greedy.create_index("e")
 
     for number in range(8):  # a reader can name any number of empty collections
