@@ -7,7 +7,6 @@ may ask for. Each index has its own key there, so that no rule for conflicts can
 from asyncio import gather
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
 from itertools import batched
@@ -22,6 +21,7 @@ from kvstore.client.values import codecs
 from kvstore.client.values.codecs import Codec
 from kvstore.client.values.records import KeyspaceInfo, Record
 from kvstore.core.errors import CodecError, ConflictError, InvalidRequest, KvError, WrongMode
+from kvstore.core.text_format import quoted
 from kvstore.indexing.entry_pages import EntryRange
 from kvstore.indexing.index_format import ID_BYTES, Index
 from kvstore.layers.documents import document_format as form
@@ -69,7 +69,7 @@ def check_replaceable(record: Record[Any], *, replace: bool) -> None:
     """Raise ConflictError if a put would discard a conflict that its caller may never have seen."""
     if record.has_conflict and not replace:
         raise ConflictError(
-            f"the document {record.key!r} has {len(record.concurrent)} siblings (concurrent values); nothing was "
+            f"the document {quoted(record.key)} has {len(record.concurrent)} siblings (concurrent values); nothing was "
             "written: read and resolve them, or put it with the option replace, which overwrites all",
             key=record.key,
             record=record,
@@ -148,13 +148,8 @@ class CausalCollection[V]:
         same = [index for index in (await self.catalog()).values() if index.has_columns(new.columns)]
         index = max(same, key=lambda each: each.is_paired) if same else _named_by_content(new)
         await self._base.entries(DocumentKey.PREFIX, EntryRange(index, b"", b""), 1, BUILD_S_MAX)
-        if same:
-            return
-
-        # Only a write that keeps the lack of an expiry is spared the default ttl of the keyspace.
-        record = await self._base.keys.read(INDEXES + index.id.encode())
-        lasting = replace(record, exists=True, expires=None)
-        await self._base.keys.resolve(lasting, _INDEX_CODEC.encode(index), keep_ttl=True)
+        if not same:
+            await self._base.put_lasting(INDEXES + index.id.encode(), _INDEX_CODEC.encode(index))
 
     async def drop_index(self, field: str) -> None:
         for index in (await self.catalog()).values():

@@ -25,6 +25,7 @@ from kvstore.client.foundation.transactions import all_or_nothing, as_layer, key
 from kvstore.client.values import codecs
 from kvstore.client.values.records import Record, Sibling
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, PreconditionFailed, WrongMode
+from kvstore.core.text_format import quoted
 from kvstore.data_model.commands import StoredValue
 from kvstore.data_model.edits import Expire
 from kvstore.indexing.index_format import ID_BYTES, Index, name_of
@@ -104,6 +105,8 @@ class AsyncDocuments[V]:
         self, key: Key, document: V, *, replace: bool = False, if_absent: bool = False, ttl: Ttl | None = None
     ) -> None:
         """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue.
+
+        A stored value or sibling that does not fit the type raises CodecError, even with `replace`: delete it first.
 
         With `if_absent=True` it raises PreconditionFailed if the key has a document, which is in `error.current`. That
         error does not fail a transaction.
@@ -465,7 +468,9 @@ class AsyncDocuments[V]:
         for key in documents if expected is not _ANY else ():
             if (before[key].value if key in before else None) != expected:
                 current = (await tx.read(DocumentKey(key).encode())).decoded(partial(self._decode, key), key)
-                raise PreconditionFailed(f"the document {key!r} exists; nothing was written", key=key, current=current)
+                raise PreconditionFailed(
+                    f"the document {quoted(key)} exists; nothing was written", key=key, current=current
+                )
 
         if ttl is None:  # the entries follow the default that this client knows, so the document must do so, too
             ttl = (await keyspace_of(tx)).ttl_ms / 1000 or None

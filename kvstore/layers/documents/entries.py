@@ -9,6 +9,7 @@ from typing import Final
 from kvstore.client.foundation.transactions import is_serializable, keyspace_of, put_until, takes_locks
 from kvstore.client.values import codecs
 from kvstore.core.errors import DuplicateValue, TransactionTooLarge, WrongMode
+from kvstore.core.text_format import quoted
 from kvstore.data_model.commands import StoredValue
 from kvstore.indexing.index_format import ENTRIES_MAX, Index, parsed
 from kvstore.indexing.paths import Terms, shared_parents
@@ -89,8 +90,8 @@ async def update_entries(
             if count > ENTRIES_MAX // 2:  # such a document can fill a transaction by itself, which nobody can split
                 advice = "delete it before you replace it" if count <= ENTRIES_MAX else "drop an index of its lists"
                 raise TransactionTooLarge(
-                    f"the {count:,} index entries of {key!r} do not fit this transaction; nothing was written: change "
-                    f"that document in a transaction of its own, or {advice}",
+                    f"the {count:,} index entries of {quoted(key)} do not fit this transaction; nothing was written: "
+                    f"change that document in a transaction of its own, or {advice}",
                     key=key,
                 ) from error
         raise
@@ -171,7 +172,7 @@ def _check_count(key: bytes, counts: list[tuple[Index, int]], old_count: int) ->
     if sum(count for _, count in counts) > max(ENTRIES_MAX, old_count):
         largest, count = max(counts, key=lambda pair: pair[1])
         raise TransactionTooLarge(
-            f"{key!r} would have more than {ENTRIES_MAX:,} index entries, at least {count:,} of them for "
+            f"{quoted(key)} would have more than {ENTRIES_MAX:,} index entries, at least {count:,} of them for "
             f"{largest.field!r}; nothing was written: shorten its lists, or store their elements as documents"
             f"{_advice_to_pair(largest)}",
             key=key,
@@ -198,5 +199,5 @@ async def _check_unique(tx: Tx, new: Mapping[bytes, _Entry], stored: Mapping[byt
 
 
 def _duplicate(key: bytes, index: Index, holder: bytes) -> DuplicateValue:
-    message = f"{key!r} has the {index.field!r} of {holder!r}, which must be unique{_advice_to_pair(index)}"
+    message = f"{quoted(key)} has the {index.field!r} of {quoted(holder)}, which must be unique{_advice_to_pair(index)}"
     return DuplicateValue(message, key=holder)

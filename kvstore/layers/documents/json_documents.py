@@ -20,6 +20,7 @@ from kvstore.client.foundation.transactions import keyspace_of
 from kvstore.client.values.records import Record
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError, InvalidRequest, PreconditionFailed
+from kvstore.core.text_format import quoted
 from kvstore.indexing.index_format import Index, name_of
 from kvstore.indexing.index_terms import Reading
 from kvstore.layers.documents.causal import CausalCollection, check_replaceable
@@ -162,7 +163,7 @@ class _Condition(NamedTuple):
             problem = "has another version"
         else:
             return
-        message = f"the document {current.key!r} {problem}; nothing was written"
+        message = f"the document {quoted(current.key)} {problem}; nothing was written"
         raise PreconditionFailed(message, key=current.key, current=current)
 
 
@@ -218,7 +219,9 @@ class _Texts(AsyncDocuments[bytes]):
         check(current := await documents.read(key))
         if condition.version is not OMITTED:
             if current.expires is not None and ttl is None and condition.keep_ttl is not False:
-                raise InvalidRequest(f"{key!r} expires: a conditional write needs ttl or keep_ttl=false here", key=key)
+                raise InvalidRequest(
+                    f"{quoted(key)} expires: a conditional write needs ttl or keep_ttl=false here", key=key
+                )
             await documents.put(key, data, if_version=condition.version, ttl=ttl)
         else:
             await documents.resolve(current, data, ttl=ttl, keep_ttl=True)
@@ -231,7 +234,9 @@ class _Texts(AsyncDocuments[bytes]):
         try:
             return super()._encode(key, document)
         except CodecError as error:
-            raise InvalidRequest(f"the document {key!r} is not valid; nothing was written: {error}", key=key) from None
+            raise InvalidRequest(
+                f"the document {quoted(key)} is not valid; nothing was written: {error}", key=key
+            ) from None
 
     async def _replace(
         self, tx: Tx, documents: Mapping[bytes, bytes | None], ttl: Ttl | None, expected: object, keep_ttl: bool

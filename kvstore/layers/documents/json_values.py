@@ -16,6 +16,7 @@ import msgspec
 
 from kvstore.client.values.codecs import json_form
 from kvstore.core.errors import CodecError, InvalidRequest
+from kvstore.core.text_format import quoted
 from kvstore.indexing.index_format import Column, Document
 from kvstore.indexing.index_terms import Reading, term_of
 from kvstore.indexing.paths import values_at
@@ -111,13 +112,13 @@ def check_kinds(key: bytes, data: bytes, stored: bytes | None, columns: Iterable
     if not typed:
         return
 
-    document = exact_json(data, f"the document {key!r}")
+    document = exact_json(data, f"the document {quoted(key)}")
     for column in typed:
         unfit = [value for value in values_at(document, column.path, []) if not _fits(column.reading, value)]
         if unfit and not _texts_of(unfit) <= _texts_of(_stored_values(stored, column.path)):
             raise InvalidRequest(
-                f"{column.path!r} of {key!r} does not fit the kind {column.reading} of its index; nothing was written: "
-                f"write {KINDS[column.reading].form}",
+                f"{column.path!r} of {quoted(key)} does not fit the kind {column.reading} of its index; nothing was "
+                f"written: write {KINDS[column.reading].form}",
                 key=key,
             )
 

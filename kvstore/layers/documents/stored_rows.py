@@ -12,6 +12,7 @@ from kvstore.client.arguments.times import Ttl
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.core.claims import Claims, claim_of
 from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, PermissionDenied
+from kvstore.core.text_format import quoted
 from kvstore.indexing.index_format import ID_BYTES, Index, parsed
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.documents import AsyncDocuments
@@ -107,7 +108,7 @@ def check_document(prefix: bytes, key: bytes, data: bytes) -> None:
     try:
         JsonText().encode(data)
     except CodecError as error:
-        raise InvalidRequest(f"the document {key!r} of {prefix!r} is not valid: {error}", key=key) from None
+        raise InvalidRequest(f"the document {quoted(key)} of {quoted(prefix)} is not valid: {error}", key=key) from None
 
 
 async def put_in_batches(
@@ -118,7 +119,7 @@ async def put_in_batches(
     async def work(tx: Tx, keys: Sequence[bytes]) -> None:
         await read_catalog(tx, for_write=True)  # all writers lock the catalog before their documents
         for key in await read_documents(tx, filter(new_keys.__contains__, keys)):
-            raise InvalidRequest(f"the document {key!r} was created meanwhile, and is kept", key=key)
+            raise InvalidRequest(f"the document {quoted(key)} was created meanwhile, and is kept", key=key)
         await put_stored(tx, {key: documents[key] for key in keys}, checks_kinds=checks_kinds)
 
     return await run_in_batches(space, work, list(documents), stops_early=False)

@@ -99,8 +99,8 @@ def test_rows_without_a_catalog_use_that_of_the_target_and_each_failure_is_named
 
     done = run(target, "import", "-", stdin=rows({f"users/{key}": value for key, value in values.items()}))
     assert done.code != 0
-    assert "line 2: twin has the 'email' of bob" in done.err
-    assert "lines: 3, 4: the document list" in done.err and "line 5: users/indexes is the catalog" in done.err
+    assert "line 2: 'twin' has the 'email' of 'bob'" in done.err
+    assert "lines: 3, 4: the document 'list'" in done.err and "line 5: users/indexes is the catalog" in done.err
     assert list(users.page()) == [b"ada", b"bob"] and list(users.find(email="a@x")) == [b"ada"]
     assert target.get("users/doc/ada") == exact.encode()
 

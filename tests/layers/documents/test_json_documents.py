@@ -114,7 +114,7 @@ def test_a_value_that_does_not_fit_its_kind_is_refused(typed, texts, field, valu
     typed.create_index(field)
     document = f'{{"{field}": {value}}}'.encode()
 
-    with pytest.raises(errors.InvalidRequest, match=f"'{field}' of b'1' does not fit the kind"):
+    with pytest.raises(errors.InvalidRequest, match=f"'{field}' of '1' does not fit the kind"):
         texts.put("1", document)
     with pytest.raises(errors.InvalidRequest):
         texts.find(json.loads(document))
@@ -149,7 +149,7 @@ def test_numbers_keep_their_digits(typed, texts):
     ids=lambda document: repr(document[:12]),
 )
 def test_only_json_objects_are_documents(texts, document):
-    with pytest.raises(errors.InvalidRequest, match="the document b'1' is not valid; nothing was written"):
+    with pytest.raises(errors.InvalidRequest, match="the document '1' is not valid; nothing was written"):
         texts.put("1", document)
 
 

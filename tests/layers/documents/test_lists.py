@@ -150,7 +150,7 @@ def test_the_entries_of_all_indexes_count_in_a_backfill_and_in_a_put(db, booking
     large = {"rows": [*range(5)], "tags": [*range(6)]}
     bookings.put_many({"a": {"tags": [1]}, "large": large})
     bookings.create_index("rows")
-    with pytest.raises(errors.TransactionTooLarge, match=r"b'large' would have more than 10 .* for 'tags'"):
+    with pytest.raises(errors.TransactionTooLarge, match=r"^'large' would have more than 10 .* for 'tags'"):
         bookings.create_index("tags")
     assert ([index["field"] for index in catalog(db)], entries(db)) == (["rows"], 6)
 
@@ -186,7 +186,7 @@ def test_the_largest_document_can_be_deleted(db, bookings, strategy):
 def test_a_stored_document_that_is_too_large_to_delete_says_what_to_do(db, bookings):
     bookings.create_index("tags")
     past_claims(db).put("doc/a", json.dumps({"tags": [*range(10_000)]}).encode())
-    with pytest.raises(errors.TransactionTooLarge, match=r"entries of b'a'.*drop an index"):
+    with pytest.raises(errors.TransactionTooLarge, match=r"entries of 'a'.*drop an index"):
         bookings.delete("a")
     bookings.drop_index("tags")
     assert bookings.delete("a")
