@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.error_messages import describe_error
 from kvstore.cli.file_formats.expiry import NEVER
-from kvstore.cli.file_formats.pairs import Pair
+from kvstore.cli.file_formats.pairs import REFUSED, Pair
+from kvstore.cli.file_formats.streams import write_temporary
 from kvstore.client.aio.claims import keep_claimed
 from kvstore.client.aio.view import view_of
 from kvstore.client.api.space import AsyncSpace
@@ -28,8 +29,9 @@ from kvstore.client.values import codecs
 from kvstore.core.claims import Claims, claim_of
 from kvstore.core.errors import DuplicateValue, InvalidRequest, TransactionTooLarge
 from kvstore.layers.documents import stored_rows
-from kvstore.layers.documents.entries import IndexCatalog
-from kvstore.layers.documents.layout import CATALOG, DocumentKey
+from kvstore.layers.documents.causal import index_in
+from kvstore.layers.documents.entries import CATALOG_CODEC, IndexCatalog
+from kvstore.layers.documents.layout import CATALOG, INDEXES, DocumentKey
 from kvstore.layers.documents.stored_rows import StoredDocument, catalog_in, possible_prefixes
 from kvstore.layers.queues.dead_notes import parse_note
 from kvstore.layers.queues.layout import DUE, KEY_END, NOTES
@@ -37,7 +39,7 @@ from kvstore.layers.queues.layout import DUE, KEY_END, NOTES
 if TYPE_CHECKING:
     from kvstore.cli.verbs.import_keys import ImportSummary, ImportWriter
 
-_MAY_BE_OF_LAYER: Final = re.compile(rb"doc/|index/|indexes\Z|dropped\Z|/due/|/dead/|/dead-notes/")
+_MAY_BE_OF_LAYER: Final = re.compile(rb"doc/|index/|indexes\Z|indexes/|dropped\Z|/due/|/dead/|/dead-notes/")
 HELD_BYTES_IN_MEMORY: Final = 1 << 20
 OWN_ENTRIES: Final = "a collection writes its own catalog and index entries, so those of the file are not copied"
 
@@ -74,7 +76,7 @@ class LayerRows:
                     yield Part(plain)
                 if others:
                     self._find_layers(others, layers)
-                    pickle.dump(others, held)
+                    write_temporary(held, pickle.dumps(others))
                     held_batches += 1
 
             held.seek(0)
@@ -90,8 +92,10 @@ class LayerRows:
         plain: list[Pair] = []
         others: list[Pair] = []
         for pair in batch:
-            is_held = _MAY_BE_OF_LAYER.search(pair.key) and self._writer.has_leader(pair.keyspace)
-            (others if is_held else plain).append(pair)
+            if _MAY_BE_OF_LAYER.search(pair.key):
+                others.append(_with_one_catalog_form(pair))
+            else:
+                plain.append(pair)
         return plain, self._writer.check(others)
 
     def _find_layers(self, pairs: list[Pair], layers: DistinctKeys) -> None:
@@ -100,12 +104,19 @@ class LayerRows:
         for pair in pairs:
             if pair.key.endswith(CATALOG) and (catalog := catalog_in(pair.value)):
                 layers.add([(pair.keyspace, pair.key)])
-                if self._creates_indexes:
-                    self._create_indexes(pair, catalog)
+                self._create_indexes(pair, catalog)
 
     def _create_indexes(self, pair: Pair, catalog: IndexCatalog) -> None:
         prefix = pair.key.removesuffix(CATALOG)
         name = self._summary.context.key_text(prefix)
+        unique = [index.field for index in catalog.values() if index.unique and (index.ready or index.was_ready)]
+        if unique and not self._writer.has_leader(pair.keyspace):
+            what = f"line {pair.line}: the unique index {unique[0]!r} of {name} needs a keyspace with a leader"
+            remedy = "no document of the file was written: choose such a keyspace, or export without that index"
+            raise CommandRefused(what, remedy, REFUSED)
+        if not self._creates_indexes:
+            return
+
         space = self._writer.view(pair.keyspace).space(prefix, codec=codecs.raw)
         try:
             remarks = space._thread.run(stored_rows.create_missing(space._inner, catalog))  # noqa: SLF001
@@ -120,19 +131,24 @@ class LayerRows:
     def _parts_of(self, pairs: list[Pair], layers: DistinctKeys) -> Iterator[Part]:
         """Divide pairs of one keyspace."""
         keyspace = pairs[0].keyspace
+        prefixes = {prefix for pair in pairs for prefix in possible_prefixes(pair.key)}
+        in_file = {prefix for prefix in prefixes if layers.has(keyspace, prefix + CATALOG)}
+        if not self._writer.has_leader(keyspace):  # it has no queues, and its replicas index plain writes
+            yield Part(
+                [pair for pair in pairs if (at := _collection_of(pair, in_file)) is None or self._is_document(at, pair)]
+            )
+            return
+
         view = self._writer.view(keyspace)
         if keyspace not in self._claims:  # all indexes of the file are created by now
             self._claims[keyspace] = tuple(view.claims())
         claims = self._claims[keyspace]
-
-        prefixes = {prefix for pair in pairs for prefix in possible_prefixes(pair.key)}
-        in_file = {prefix for prefix in prefixes if layers.has(keyspace, prefix + CATALOG)}
         in_target = view._thread.run(stored_rows.collections_among(view._inner, claims, prefixes - in_file))  # noqa: SLF001
         collections = in_file | in_target
 
         groups: dict[tuple[bytes | None, bytes | None], list[Pair]] = {}
         for pair in pairs:
-            collection = next((prefix for prefix in possible_prefixes(pair.key) if prefix in collections), None)
+            collection = _collection_of(pair, collections)
             if collection is None:
                 queue = _queue_of(pair, claims, layers)
                 stays = queue is not None and pair.expires is None  # despite a default ttl
@@ -160,6 +176,18 @@ class LayerRows:
             self._summary.report_refused(pair.line, describe_error(error), f"document {error.code}")
             return False
         return True
+
+
+def _with_one_catalog_form(pair: Pair) -> Pair:
+    """Return the row of one index, from a keyspace without a leader, as a catalog. Other pairs stay as they are."""
+    if (index := index_in(pair.key, pair.value)) is None:
+        return pair
+    prefix = pair.key.removesuffix(INDEXES + index.id.encode())
+    return replace(pair, key=prefix + CATALOG, value=CATALOG_CODEC.encode({index.id: index}), siblings=())
+
+
+def _collection_of(pair: Pair, collections: Collection[bytes]) -> bytes | None:
+    return next((prefix for prefix in possible_prefixes(pair.key) if prefix in collections), None)
 
 
 def _queue_shown_by(pair: Pair) -> bytes | None:

@@ -594,12 +594,32 @@ class _DocumentReader:
             return names, "key" in names and "value" in names
 
         converted = self._converted(fields)
+        self._check_one_expiry(converted)
         names = [
             "value" if self._names.get(name.lower()) == "siblings" else name
             for name in converted.fields
             if name in converted.users_fields or name.lower() in (*self._wanted, self._chosen_expiry)
         ]
         return names, self._wanted <= set(map(str.lower, names))
+
+    def _is_expiry(self, name: str, converted: Converted) -> bool:
+        is_of_store = name.lower() in EXPIRY_NAMES and name not in converted.users_fields
+        return not self._options.no_expiry and (is_of_store or name.lower() in self._expiry_names)
+
+    def _check_one_expiry(self, converted: Converted) -> None:
+        """Raise Undecided if several fields give an expiry, unless another store has defined all of them."""
+        names = [name for name in converted.fields if self._is_expiry(name, converted)]
+        if len(names) < 2 or self._chosen_expiry:
+            return
+
+        given = [name for name in names if expiry_from(name.lower(), converted.fields[name]) is not None]
+        if len(given) > 1 and any(name in converted.users_fields for name in given):
+            choices = {
+                f"to let keys expire by {name}": {"expiry_column": name, "value_column": "value"} for name in given
+            }
+            raise Undecided(
+                "a document has more than one expiry", choices, f"its fields are {quoted_names(converted.fields)}"
+            )
 
     def _is_export(self, fields: dict[str, Any]) -> bool:
         return self._is_plain and fields.keys() <= _OWN and not is_dynamodb_item(fields)
@@ -637,14 +657,13 @@ class _DocumentReader:
         for name, value in converted.fields.items():
             lower = name.lower()
             ours = self._names.get(lower)
-            is_users = name in converted.users_fields
-            is_expiry = lower in self._expiry_names or (lower in EXPIRY_NAMES and not is_users)
             if ours is not None and ours not in known:
                 known[ours] = value
-            elif is_expiry and not options.no_expiry:
-                if (expires := expiry_from(lower, value)) is not None:
+            elif self._is_expiry(name, converted):
+                has_chosen = "expires" in known and known["expiry_field"].lower() == self._chosen_expiry
+                if not has_chosen and (expires := expiry_from(lower, value)) is not None:
                     known |= {"expires": expires, "expiry_field": name}
-            elif is_users:
+            elif name in converted.users_fields:
                 omitted.append(name)
 
         if options.whole_rows:

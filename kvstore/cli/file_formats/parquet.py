@@ -5,7 +5,6 @@ place of the last two. An export of all keyspaces also has `keyspace`.
 """
 
 import io
-import shutil
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from tempfile import TemporaryFile
@@ -26,6 +25,7 @@ from kvstore.cli.file_formats.pairs import (
     ReadOptions,
     quoted_names,
 )
+from kvstore.cli.file_formats.streams import copy_to_temporary
 from kvstore.cli.formats import json_bytes
 from kvstore.client.arrow.columns import rows_of
 from kvstore.client.basics.extras import require
@@ -68,7 +68,7 @@ def write_parquet(
 def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
     """Yield the pairs of a file, numbered by rows. Raises CommandRefused."""
     with TemporaryFile() as copy:  # the description of the file is at its end
-        shutil.copyfileobj(stream, copy, 1 << 20)
+        copy_to_temporary(stream, copy)
         try:
             file = pq.ParquetFile(
                 copy,

@@ -1,7 +1,6 @@
 """Detects the format of a file by its name and content, and reads its pairs."""
 
 import re
-import shutil
 from tempfile import TemporaryFile
 from typing import BinaryIO, cast
 
@@ -13,7 +12,7 @@ from kvstore.cli.file_formats.json_pairs import check_fields, read_json
 from kvstore.cli.file_formats.json_scanner import REMARKS
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
 from kvstore.cli.file_formats.redis_commands import read_commands, read_dump
-from kvstore.cli.file_formats.streams import as_utf8, decompressed, with_head
+from kvstore.cli.file_formats.streams import as_utf8, copy_to_temporary, decompressed, with_head
 lazy from kvstore.cli.file_formats.parquet import read_parquet
 
 _PART_OF_LOG = re.compile(r"\.(base\.rdb|base\.aof|incr\.aof|aof\.manifest)$")
@@ -82,8 +81,7 @@ def read_pairs(file: BinaryIO, options: ReadOptions, name: str = "") -> Entries:
 def _read_piped_json(stream: BinaryIO, options: ReadOptions, *, has_lines: bool) -> Entries:
     """JSON is read twice, so that of a pipe needs a copy."""
     with TemporaryFile() as copy:
-        shutil.copyfileobj(stream, copy)
-        copy.seek(0)
+        copy_to_temporary(stream, copy)
         check_fields(*with_head(cast(BinaryIO, copy)), options, has_lines=has_lines)
         copy.seek(0)
         yield from read_json(*with_head(cast(BinaryIO, copy)), options)

@@ -6,10 +6,10 @@ import io
 import zlib
 from collections.abc import Iterable, Iterator
 from compression import zstd
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain
-from typing import BinaryIO, cast
+from typing import IO, BinaryIO, cast
 
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.extensions import compression_of
@@ -84,6 +84,28 @@ def with_head(stream: BinaryIO) -> tuple[bytes, BinaryIO]:
 def prepended(head: bytes, stream: BinaryIO) -> BinaryIO:
     """Return a stream of `head` and then the rest of `stream`."""
     return stream_of(chain([head], iter(partial(stream.read, CHUNK_BYTES), b"")))
+
+
+def copy_to_temporary(stream: BinaryIO, copy: IO[bytes]) -> None:
+    """Fill a temporary file, and go back to its beginning. Raises CommandRefused if it cannot be written."""
+    while chunk := stream.read(CHUNK_BYTES):
+        write_temporary(copy, chunk)
+    copy.seek(0)
+
+
+def write_temporary(file: IO[bytes], data: bytes) -> None:
+    try:
+        file.write(data)
+        file.flush()
+    except OSError as error:
+        with suppress(OSError):  # closing repeats the write, and its error would replace this one
+            file.close()
+        raise failed_copy(error.strerror) from error
+
+
+def failed_copy(reason: object) -> CommandRefused:
+    what = f"the temporary copy of the input failed: {reason}"
+    return CommandRefused(what, "name a folder with more room in TMPDIR", exit_code=REFUSED)
 
 
 def decompressed(stream: BinaryIO) -> tuple[bytes, BinaryIO]:

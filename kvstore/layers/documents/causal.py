@@ -76,6 +76,14 @@ def check_replaceable(record: Record[Any], *, replace: bool) -> None:
         )
 
 
+def index_in(key: bytes, value: bytes) -> Index | None:
+    """Return the index in a row of a catalog, below any prefix; None for other rows."""
+    with suppress(CodecError):
+        if INDEXES in key and key.endswith(INDEXES + (index := _INDEX_CODEC.decode(value)).id.encode()):
+            return index
+    return None
+
+
 class CausalCollection[V]:
     """The documents below the prefix of a space. It has the `Rows` of a search."""
 
@@ -131,10 +139,9 @@ class CausalCollection[V]:
         """Return the indexes. A value that is no index is left out, so that `create_index` replaces it."""
         catalog = {}
         async for record in self._base.keys.scan_records(INDEXES):
-            with suppress(CodecError):
-                index = _INDEX_CODEC.decode(record.siblings[-1].value)  # equal keys have equal indexes
-                if record.key == INDEXES + index.id.encode():
-                    catalog[index.id] = index
+            found = index_in(record.key, record.siblings[-1].value)  # equal keys have equal indexes
+            if found is not None and record.key == INDEXES + found.id.encode():
+                catalog[found.id] = found
         return catalog
 
     async def create_index(self, new: Index) -> None:

@@ -83,7 +83,9 @@ async def _is_collection(space: AsyncDataSpace[bytes], claims: Claims, prefix: b
 async def create_missing(space: AsyncDataSpace[bytes], indexes: IndexCatalog) -> list[str]:
     """Create the indexes of another catalog unless their fields have one. Return remarks on those that are left out."""
     present = {index.name: index for index in await JsonDocuments(space).indexes()}
-    own_space = AsyncDocuments(space, dict)._plain_space()  # noqa: SLF001 - only it may write the catalog
+    collection = AsyncDocuments(space, dict)
+    causal = await collection._causal()  # noqa: SLF001
+    own_space = collection._plain_space()  # noqa: SLF001 - only it may write the catalog
     base = Foundation.of(space)
 
     remarks = []
@@ -93,10 +95,10 @@ async def create_missing(space: AsyncDataSpace[bytes], indexes: IndexCatalog) ->
             remarks.append(f"its index of {index.field!r} keeps unique={own.unique}, although that of the file differs")
         elif not index.ready and not index.was_ready:  # its documents may violate it
             remarks.append(f"the file's index of {index.field!r} is left out, because it was never finished")
-        elif own is None or not own.ready:
+        elif own is None or not own.ready or causal:  # without a leader, fields may have an index for each type
             random_id = base.rng.getrandbits(4 * ID_BYTES)
             new = Index.of(index.columns, index.unique, index.is_paired, random_id, sorted_bytes_below(base.prefix))
-            await create_index(own_space, new, rebuild=False)
+            await (causal.create_index(new) if causal else create_index(own_space, new, rebuild=False))
     return remarks
 
 

@@ -4,6 +4,8 @@ import gzip
 import io
 import json
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
@@ -191,3 +193,44 @@ def test_export_writes_no_file_that_import_refuses(tmp_path, extension, compress
         assert run.code == 0 and target("import", name).code == 0 and stored(target) == {"city": "Lund"}
     else:
         assert run.code == 2 and "end the name in" in run.err and not list(tmp_path.iterdir())
+
+
+def test_a_column_named_escaped_may_be_the_users(tmp_path):
+    file = tmp_path / "cats.csv"
+    file.write_text("key,value,escaped\na,1,yes\n")
+    assert readings(file) == [{"a": row(key="a", value="1", escaped="yes")}, {"a": "1"}]
+
+    line = CommandLine()
+    late = line("import", "-", stdin=b"key,value,escaped\n" + b"a,'=1,value\n" * 300 + b"b,2,yes\n")
+    assert late.code == 1 and "line 302: the cell of escaped" in late.err and stored(line) == {"a": "=1"}
+
+
+def test_a_document_with_two_expiries_is_refused(tmp_path):
+    file = tmp_path / "both.jsonl"
+    file.write_text(row(key="a", value="1", ttl=3600, expires=PAST))
+    assert readings(file) == [{"a": "1"}, {}]
+
+    for fields in ({"ttl": 60, "expires": None}, {"expiration": 1_000_000_000, "expiration_ttl": 60}):
+        assert CommandLine()("import", "-", stdin=row(key="a", value="1", **fields).encode()).code == 0
+
+
+def test_json_lines_in_a_file_named_tsv_get_their_format_as_advice(tmp_path):
+    (tmp_path / "old.tsv").write_text(row(key="a", value="1"))
+    assert "--format jsonl" in CommandLine()("import", "old.tsv").err
+    assert CommandLine()("import", "old.tsv", "--format", "jsonl").code == 0
+
+
+@pytest.mark.parametrize(
+    ("start", "options"),
+    [(b"{", ["/dev/stdin"]), (b"{", ["-", "--all-or-nothing"]), (b"SQLite format 3\0", ["-"]), (b"PAR1\x15", ["-"])],
+)
+def test_a_temporary_copy_without_room_names_tmpdir(start, options):
+    if start.startswith(b"PAR1"):
+        pytest.importorskip("pyarrow")
+    program = "import sys; from tests.support.cli.fake_client import CommandLine as C"
+    program += "; print(C()('import', *sys.argv[1:], stdin=sys.stdin.buffer.read() if '-' in sys.argv else b'').err)"
+    command = ["bash", "-c", 'ulimit -f 1; exec "$@"', "-", sys.executable, "-B", "-c", program, *options]
+    done = subprocess.run(
+        command, input=start + b" " * 5000, capture_output=True, cwd=Path(__file__).parents[3], check=True
+    )
+    assert b"more room in TMPDIR" in done.stdout

@@ -196,11 +196,46 @@ def test_the_target_keeps_its_own_index_of_the_same_fields(source, target, trans
     assert target.get("users/indexes") == catalog
 
 
-def test_a_keyspace_without_a_leader_gets_plain_keys(node, run, source):
+def indexed_users(node, mode):
+    space = new_keyspace(node, mode=mode, replicas=1)
+    users = space.documents("users/", User)
+    users.create_index("email")
+    users.create_index("-joined")
+    users.put("ada", User("a@x"))
+    return space
+
+
+@pytest.mark.parametrize("modes", [("leader", "leaderless"), ("leaderless", "leader"), ("leaderless", "multileader")])
+def test_a_collection_keeps_its_indexes_in_another_mode(node, run, modes):
+    exported = run(indexed_users(node, modes[0]), "export").out
+    target = new_keyspace(node, mode=modes[1], replicas=1)
+    for _ in range(2):
+        done = run(target, "import", "-", stdin=exported)
+        assert done.code == 0 and "imported 1 key " in done.text + done.err, done.err
+
+    assert list(target.documents("users/", User).find(email="a@x")) == [b"ada"]
+    assert len(list(target.scan())) == len(list(indexed_users(node, modes[1]).scan()))
+
+
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_a_keyspace_without_a_leader_refuses_a_unique_index(node, run, source, options):
     users_of(source, ada="a@x")
     target = new_keyspace(node, mode="leaderless", replicas=1)
-    assert run(target, "import", "-", stdin=run(source, "export").out).code == 0
-    assert list(target.scan()) == list(source.scan())
+    done = run(target, "import", "-", *options, stdin=run(source, "export").out)
+    assert done.code == 1 and "needs a keyspace with a leader" in done.err
+    assert not list(target.scan())
+
+
+@pytest.mark.parametrize("modes", [("leader", "leaderless"), ("leaderless", "leader")])
+def test_keyspace_copy_to_another_mode_says_how_to_get_the_indexes(node, modes):
+    source = indexed_users(node, modes[0])
+    target = new_keyspace(node, mode=modes[1], replicas=1)
+    done = command_line_on(node)("keyspace", "copy", source.info().name, target.info().name)
+    assert done.code == 0 and "call create_index" in done.err, done.err
+
+    users = target.documents("users/", User)
+    users.create_index("email")
+    assert list(users.find(email="a@x")) == [b"ada"]
 
 
 @pytest.mark.parametrize("options", [(), ("--all-or-nothing",)])
