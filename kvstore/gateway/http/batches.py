@@ -152,12 +152,14 @@ def _problem_of_batch(failures: list[ApiProblem], results: list[WriteResult]) ->
     succeeded = sum(each.problem is None for each in results)
     maybe_applied = worst.maybe_applied or succeeded > 0
     may_be_repeated = worst.retryable and not maybe_applied
-    summary = f"{len(results) - succeeded:,} of {len(results):,} writes have failed, see `results`"
+
+    # The text of one error may say "nothing was written", which holds only for its own key.
+    summary = f"{len(results) - succeeded:,} of {len(results):,} writes have failed and {succeeded:,} succeeded"
     return BatchProblem(
         title=worst.title,
         status=worst.status,
         code=worst.code,
-        detail=f"{summary}. One of their errors: {worst.detail}",
+        detail=f"{summary}. The worst error is {worst.code}; `results` has the outcome of each write",
         maybe_applied=maybe_applied,
         retryable=may_be_repeated,
         retry_after_ms=worst.retry_after_ms if may_be_repeated else None,

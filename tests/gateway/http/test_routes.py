@@ -338,6 +338,9 @@ async def test_a_batch_fails_if_a_write_fails_for_another_reason_than_its_condit
     assert answer.problem == (409, "WrongType") and answer.json["maybe_applied"]
     assert [each.get("problem", {}).get("status") for each in answer.json["results"]] == [412, None, 409]
     assert await api.db.get("failing:new") == b"v"
+    detail = answer.json["detail"]
+    assert "2 of 3 writes have failed and 1 succeeded" in detail and "WrongType" in detail
+    assert answer.json["results"][2]["problem"]["detail"] not in detail
 
 
 @pytest.mark.parametrize(
