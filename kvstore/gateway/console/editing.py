@@ -4,6 +4,7 @@ The browser names the state that it has shown, and sends only what was changed. 
 the browser never decides when a key expires.
 """
 
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Annotated, Literal
 
@@ -13,8 +14,9 @@ from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.api.space import AsyncSpace
 from kvstore.client.arguments.keys import replacing
 from kvstore.client.arguments.times import ttl_ms_of
+from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.values import codecs, records
-from kvstore.core.errors import InvalidRequest, PreconditionFailed
+from kvstore.core.errors import InvalidRequest, KeyTooLarge, PermissionDenied, PreconditionFailed
 from kvstore.core.text_format import quoted
 from kvstore.data_model.typed_values import ValueType, escape, is_lock, to_plain_value, type_of
 from kvstore.gateway.console.looking import space_for_looking
@@ -22,10 +24,18 @@ from kvstore.gateway.console.previews import find_lost_value
 from kvstore.gateway.console.replicas import Key
 from kvstore.gateway.http.routing import Call
 from kvstore.gateway.http.schema import Data, KeyspaceName, OperationText, Record, bytes_of
+from kvstore.layers.documents.causal import CausalCollection
 from kvstore.layers.documents.entries import read_catalog
 from kvstore.layers.documents.json_documents import JsonDocuments
 from kvstore.layers.documents.layout import DocumentKey
-from kvstore.layers.documents.stored_rows import NEVER, StoredDocument, collections_among, possible_prefixes, put_stored
+from kvstore.layers.documents.stored_rows import (
+    NEVER,
+    StoredDocument,
+    check_document,
+    collections_among,
+    possible_prefixes,
+    put_stored,
+)
 
 
 class OpenedKey(msgspec.Struct, frozen=True):
@@ -116,9 +126,25 @@ def _checked_ttl(typed: str) -> str:
     return typed
 
 
+def _document_prefixes(key: bytes) -> list[bytes]:
+    return [prefix for prefix in possible_prefixes(key) if key.startswith(prefix + DocumentKey.PREFIX)]
+
+
+async def _check_causal_document(space: AsyncSpace[bytes], key: bytes, value: bytes) -> None:
+    """Raise InvalidRequest if a collection without a leader could not read the value. Only its indexes reveal it."""
+    prefixes = _document_prefixes(key)
+    if not prefixes or not (info := await space.info()).is_leaderless or info.merges:
+        return
+
+    for prefix in prefixes:
+        with suppress(PermissionDenied, KeyTooLarge):  # a user who cannot read a catalog cannot query its collection
+            if await CausalCollection(Foundation.of(space).below(prefix), info, codecs.raw).catalog():
+                check_document(prefix, key.removeprefix(prefix + DocumentKey.PREFIX), value)
+
+
 async def _collection_of(space: AsyncSpace[bytes], key: bytes) -> bytes | None:
     """Return the prefix of the collection in which a key is a document."""
-    prefixes = [prefix for prefix in possible_prefixes(key) if key.startswith(prefix + DocumentKey.PREFIX)]
+    prefixes = _document_prefixes(key)
     if not prefixes or (await space.info()).is_leaderless:
         return None
 
@@ -146,6 +172,8 @@ async def _save_document(tx: AsyncTransaction[bytes], prefix: bytes, change: Cha
 
 async def _put(space: AsyncSpace[bytes], record: records.Record[bytes], change: Change) -> None:
     value, expires = _value_and_expiry(record, change)
+    await _check_causal_document(space, record.key, value)
+
     if change.ttl == NEVER or (record.exists and change.ttl is None):
         await space._put_until(record.key, value, None if change.ttl else expires, record)  # noqa: SLF001
     else:
@@ -160,6 +188,7 @@ async def _restore(space: AsyncSpace[bytes], record: records.Record[bytes], id: 
     elif lost.expires is not None and lost.expires <= datetime.now(UTC):
         raise InvalidRequest("this lost value has expired: download it, and save it with a new expiry")
     else:
+        await _check_causal_document(space, record.key, lost.value)
         await space._put_until(record.key, lost.value, lost.expires, record)  # noqa: SLF001
 
 

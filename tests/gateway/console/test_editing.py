@@ -265,3 +265,18 @@ async def test_a_duplicate_or_broken_json_is_an_error(api, value, message):
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_key_outside_any_collection_is_no_document(api, mode):
     assert await saved(api, mode, "manual/doc/1", "", value="no JSON") is None
+
+
+@pytest.mark.parametrize("keyspace", MODES[1:] + LWW)
+async def test_broken_json_does_not_replace_a_document_without_a_leader(api, keyspace):
+    people = api.db.keyspace(keyspace).documents("causal/", dict)
+    await people.create_index("name")
+    await people.put("1", {"name": "ada"})
+    key, seen = "causal/doc/1", await opened(api, keyspace, "causal/doc/1")
+
+    for value in ('{"name": ', "7"):
+        answer = await api.post(f"/page/keyspaces/{keyspace}/save", json={"key": key, "seen": seen, "value": value})
+        assert answer.status == 422 and "is not valid" in answer.json["detail"], answer
+
+    assert await saved(api, keyspace, key, seen, value='{"name": "rose"}') is None
+    assert list(await people.find(name="rose")) == [b"1"]
