@@ -6,17 +6,17 @@ an error. If the pool's process is killed, the next use of the pipe ends the wor
 
 import multiprocessing
 import signal
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from functools import partial
 from multiprocessing.connection import Connection, wait
-from threading import current_thread, main_thread
-from typing import Any, Self
+from typing import Self
 
 from kvstore.benchmark.record_count import RecordCount
 from kvstore.benchmark.tally import Tally
 from kvstore.benchmark.worker import REPORT_INTERVAL_S, OpenClient, Worker
 from kvstore.benchmark.workloads import Workload
+from kvstore.system.signal_handlers import signal_handler
 
 OnProgress = Callable[[Tally], None]
 """Receives the sum of all reports so far."""
@@ -90,15 +90,6 @@ class WorkerPool:
             if on_progress is not None:
                 on_progress(total)
         return total
-
-
-@contextmanager
-def signal_handler(number: int, handler: Any) -> Iterator[None]:
-    """Replace the handler of a signal during a block, if this is the main thread."""
-    with ExitStack() as restore:
-        if current_thread() is main_thread():
-            restore.callback(signal.signal, number, signal.signal(number, handler))
-        yield
 
 
 def _receive(pipe: Connection) -> Tally | None:

@@ -1,15 +1,14 @@
 """Runs `kvstore bench` in a keyspace of its own."""
 
 import secrets
-import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import NamedTuple, cast
 
-from kvstore.benchmark.pool import WorkerFailed, WorkerPool, signal_handler
+from kvstore.benchmark.pool import WorkerFailed, WorkerPool
 from kvstore.benchmark.tally import Tally
 from kvstore.benchmark.worker import REPORT_INTERVAL_S, StoreClient
 from kvstore.benchmark.workloads import CORE_WORKLOADS
@@ -23,11 +22,11 @@ from kvstore.cli.results import CliResult
 from kvstore.client.arguments.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, PermissionDenied
+from kvstore.system.signal_handlers import stop_as_interrupt
 
 WARMUP_SHARE = 0.2
 TIMEOUT_S = 30.0
 """Longer than usual: all workers log in at the same time, and the load makes the cluster slow."""
-STOP_SIGNALS = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGHUP")]
 
 
 class Plan(NamedTuple):
@@ -46,7 +45,7 @@ def run_benchmark(context: Context, plan: Plan, workloads: Sequence[str]) -> Cli
     keyspace = TemporaryKeyspace(context, plan.mode)
     measured = []
     try:
-        with _stop_as_interrupt(), keyspace, WorkerPool(plan.workers) as pool, progress_display(context) as show:
+        with stop_as_interrupt(), keyspace, WorkerPool(plan.workers) as pool, progress_display(context) as show:
             pool.connect(partial(_open_keyspace, new_client, replace(context.settings, keyspace=keyspace.name)))
             phases = Phases(pool, plan, show)
             phases.load()
@@ -68,16 +67,6 @@ def run_benchmark(context: Context, plan: Plan, workloads: Sequence[str]) -> Cli
 def _open_keyspace(new_client: Callable[..., Client], settings: GlobalOptions) -> Iterator[StoreClient]:
     with closing(Connection(new_client(timeout=TIMEOUT_S))) as connection:
         yield connection.view(settings)
-
-
-@contextmanager
-def _stop_as_interrupt() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that the temporary keyspace is still dropped."""
-    with ExitStack() as handlers:
-        for number in STOP_SIGNALS:
-            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-                handlers.enter_context(signal_handler(number, signal.default_int_handler))
-        yield
 
 
 class TemporaryKeyspace:

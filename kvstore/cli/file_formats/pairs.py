@@ -13,6 +13,8 @@ from kvstore.core.errors import InvalidRequest
 FORMATS = ("jsonl", "csv", "json", "tsv", "parquet")
 REFUSED = 1
 """Exit code for files and lines that cannot be imported."""
+EXPORT_FAILED = b"the export has failed or omitted keys: see its messages and export again"
+"""The value in the last row of an incomplete export. The key is empty, so the row is never data."""
 RECORD_ERRORS = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError)
 """What the conversion of a record with an unexpected structure raises. Only that record is refused."""
 

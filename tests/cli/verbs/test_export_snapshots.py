@@ -59,6 +59,11 @@ def values_of(run):
     return {row["key"]: int(row["value"]) for row in map(json.loads, run.out.splitlines())}
 
 
+def keys_of(run):
+    """The row that ends an incomplete export has an empty key."""
+    return [json.loads(line)["key"] for line in run.out.splitlines()]
+
+
 def move(db, source="k00", target="k39"):
     with db.transaction() as tx:
         tx.put(source, b"%d" % (int(tx.get(source)) - 1))
@@ -206,7 +211,7 @@ def test_a_keyspace_that_is_replaced_meanwhile_fails_the_export(cluster, meanwhi
 
     run = export(cluster.client())
 
-    assert run.code != 0 and not run.out
+    assert run.code != 0 and keys_of(run) == [""]
 
 
 def test_a_node_with_a_full_disk_serves_an_export(cluster):
@@ -231,7 +236,7 @@ def test_a_full_temporary_folder_is_named(cluster, monkeypatch):
     monkeypatch.setattr(sqlite3, "connect", connect_to_small_disk)
     run = export(db)
 
-    assert (run.code, run.out) == (1, b"") and "TMPDIR" in run.err
+    assert (run.code, keys_of(run)) == (1, [""]) and "TMPDIR" in run.err
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
@@ -252,7 +257,7 @@ def test_a_value_whose_parts_expire_at_different_times_is_named(mode, other_ttl)
         db = cluster.client()
         run = export(db)
         assert run.code == 4 and "key visits is omitted" in run.err and "expire()" in run.err
-        assert [json.loads(line)["key"] for line in run.out.splitlines()] == ["whole"]
+        assert keys_of(run) == ["whole", ""]
 
         db.expire("visits", "2h")
         cluster.settle()
@@ -286,7 +291,7 @@ def export_with_the_right_to_read_a_prefix(url, meanwhile):
         assert values.keys() == ACCOUNTS.keys() and sum(values.values()) == 4000 and values["k00"] < 100
 
         refused = export(limited)
-        assert (refused.code, refused.out) == (errors.PermissionDenied.exit_code, b"")
+        assert (refused.code, keys_of(refused)) == (errors.PermissionDenied.exit_code, [""])
 
 
 async def test_the_right_to_read_a_prefix_is_enough(tmp_path, meanwhile):

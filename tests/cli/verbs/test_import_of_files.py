@@ -168,7 +168,7 @@ def test_export_to_a_file(line: CommandLine, db: kvstore.Client, tmp_path: Path)
 def test_a_prefix_that_is_meant_as_a_file_name(line: CommandLine, db: kvstore.Client) -> None:
     db.put("user:1", b"Ada")
     run = line("export", "users.jsonl")
-    assert run.code == 2 and run.out == b"" and "kvstore export --to users.jsonl" in run.err
+    assert run.code == 2 and "the export has failed" in run.text and "kvstore export --to users.jsonl" in run.err
     db.put("users.jsonl", b"x")
     assert line("export", "users.jsonl").text == '{"key":"users.jsonl","value":"x"}\n'
 

@@ -1,7 +1,9 @@
 """export and import of keys with siblings, on a real node; and exports that end early."""
 
 import json
+import signal
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -54,7 +56,51 @@ def test_where_a_key_has_one_value_siblings_are_refused_by_name(
 def test_csv_omits_siblings_and_reports_it(line: CommandLine) -> None:
     run = line("export", "-k", "carts", "--format", "csv")
     assert run.code == 4 and "key cart:1 is omitted" in run.err and "--format jsonl" in run.err
-    assert sorted(row.split(",")[1] for row in run.text.split()) == ["bread", "salt", "value"]
+    *rows, last = run.text.splitlines()
+    assert sorted(row.split(",")[1] for row in rows) == ["bread", "salt", "value"] and "export has failed" in last
+
+    imported = line("import", "-", "--dry-run", stdin=run.out)
+    assert imported.code == 1 and "line 4: the export has failed" in imported.err and "import 2 keys" in imported.text
+
+
+def test_an_incomplete_export_keeps_the_existing_file(line: CommandLine, tmp_path: Path) -> None:
+    target = tmp_path / "carts.csv"
+    assert line("export", "-k", "carts", "--to", str(target)).code == 4 and "bread" in target.read_text()
+    target.write_text("earlier")
+
+    run = line("export", "-k", "carts", "--to", str(target))
+
+    assert run.code == 4 and "was not written" in run.err and "a new file" in run.err
+    assert target.read_text() == "earlier" and list(tmp_path.iterdir()) == [target]
+
+
+@pytest.mark.parametrize("form", ["jsonl", "csv", "parquet"])
+@pytest.mark.parametrize("words", [("-k", "missing"), ("--all-keyspaces", "--as-of", "1s")])
+@pytest.mark.parametrize("key_format", ["text", "hex"])
+def test_import_refuses_an_export_that_failed_before_its_first_key(
+    line: CommandLine, form: str, words: tuple[str, ...], key_format: str
+) -> None:
+    exported = line("export", *words, "--format", form, "--key-format", key_format)
+    run = line("import", "-", "--key-format", key_format, stdin=exported.out)
+    assert exported.code != 0 and run.code == 1 and "the export has failed" in run.err, run
+
+
+@pytest.mark.parametrize("form", ["jsonl", "csv"])
+def test_an_export_without_keys_is_no_failure(line: CommandLine, form: str) -> None:
+    exported = line("export", "nothing:", "--format", form)
+    assert (exported.code, line("import", "-", stdin=exported.out).code) == (0, 0)
+
+
+def test_sigterm_leaves_no_partial_file_and_marks_a_pipe(
+    line: CommandLine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def stopped(*_: object) -> Iterator[object]:
+        assert callable(signal.getsignal(signal.SIGTERM)), "the signal would end the tests"
+        yield signal.raise_signal(signal.SIGTERM)
+
+    monkeypatch.setattr("kvstore.client.arrow.snapshots._records_of", stopped)
+    assert line("export", "--to", str(tmp_path / "all.jsonl")).code == 130 and not list(tmp_path.iterdir())
+    assert "the export has failed" in line("export").text
 
 
 def test_an_export_that_ends_early_reports_the_number_of_keys(
@@ -72,7 +118,7 @@ def test_an_export_that_ends_early_reports_the_number_of_keys(
     for code in (kvstore.errors.NoLeader.exit_code, 130):
         run = line("export")
         assert run.code == code and "it ends after 2 keys" in run.err
-        assert run.out.count(b"\n") == 2
+        assert run.out.count(b"\n") == 3 and "the export has failed" in run.text.splitlines()[-1]
 
 
 @pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
