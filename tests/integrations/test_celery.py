@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from celery import Celery, chord, group
+from celery.exceptions import NotRegistered
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
@@ -14,6 +15,12 @@ from tests.support.cluster.examples import ExampleRunner, examples_of
 
 TRANSPORT = "kvstore.integrations.celery:Transport"
 HOUR_S = 3600
+MALFORMED = [
+    b"\xff",
+    b"[]",
+    b'{"__type__": "decimal", "__value__": "abc"}',
+    b'{"body": "a", "properties": {"body_encoding": "base64", "delivery_tag":"","delivery_info":{"routing_key":""}}}',
+]
 in_virtual_time = pytest.mark.kvstore(seeds=1)
 
 
@@ -92,37 +99,116 @@ def test_a_countdown_passes_in_the_queue(app, add, jobs, kv_sim):
 
 @in_virtual_time
 def test_a_task_has_more_retries_than_a_job_has_attempts(app, jobs):
-    @app.task(bind=True, max_retries=7, shared=False)
+    @app.task(bind=True, max_retries=11, shared=False)
     def stubborn(self):
-        if self.request.retries < 7:
+        if self.request.retries < 11:
             raise self.retry(countdown=0.1)
         return "done"
 
     result = stubborn.delay()
-    assert (run_tasks(app), result.result, jobs.counts()) == (8, "done", kvstore.JobCounts())
+    assert (run_tasks(app), result.result, jobs.counts()) == (12, "done", kvstore.JobCounts())
 
 
 @in_virtual_time
-def test_a_message_is_a_dead_letter_only_if_celery_rejects_it(app, add, jobs):
+def test_a_rejected_message_is_a_dead_letter(app, add, jobs):
     add.delay(1, 2)
     connection, messages = consume(app)
     with connection:
-        for _ in range(8):
-            connection.drain_events(timeout=5)
-            messages[-1].requeue()
         connection.drain_events(timeout=5)
         messages[-1].reject()
 
-    assert [message.delivery_info["redelivered"] for message in messages] == [False] + [True] * 8
     (letter,) = jobs.list_dead_letters()
     assert "Celery has rejected" in letter.error
 
 
 @in_virtual_time
-def test_a_foreign_job_is_a_dead_letter(app, add, jobs):
-    jobs.put_many([b"\xff", b"[]"])
+def test_requeues_back_off_and_use_attempts_but_shutdowns_do_not(app, add, jobs, kv_sim, monkeypatch):
+    monkeypatch.setattr("kvstore.integrations.celery.broker.ATTEMPTS", 3)
     add.delay(1, 2)
-    assert (run_tasks(app), jobs.counts()) == (1, kvstore.JobCounts(dead=2))
+    redelivered = []
+    for is_requeued in [False] * 4 + [True] * 3:
+        connection, messages = consume(app)
+        with connection:
+            connection.drain_events(timeout=5)
+            if is_requeued:
+                redelivered.append(messages[0].delivery_info["redelivered"])
+                messages[0].requeue()
+        if is_requeued and len(redelivered) < 3:
+            assert jobs.counts() == kvstore.JobCounts(delayed=1)
+            kv_sim.sleep(2 ** (len(redelivered) - 1))
+
+    assert redelivered == [False, True, True]
+    assert [letter.attempts for letter in jobs.list_dead_letters()] == [3]
+
+
+@in_virtual_time
+def test_a_message_whose_consumer_fails_uses_an_attempt(app, add, jobs):
+    add.delay(1, 2)
+    with app.connection_for_read() as connection, pytest.raises(ZeroDivisionError):
+        connection.Consumer([Queue("celery")], on_message=lambda _: 1 / 0).consume()
+        connection.drain_events(timeout=5)
+    assert jobs.counts() == kvstore.JobCounts(delayed=1)
+
+
+@in_virtual_time
+def test_a_foreign_job_is_a_dead_letter(app, add, jobs):
+    jobs.put_many(MALFORMED)
+    add.delay(1, 2)
+    assert (run_tasks(app), jobs.counts()) == (1, kvstore.JobCounts(dead=len(MALFORMED)))
+
+
+@in_virtual_time
+def test_a_foreign_broadcast_is_skipped(app, kv_sim, caplog):
+    news = Exchange("news", type="fanout")
+    messages = []
+    with app.connection_for_read() as connection:
+        connection.Consumer([Queue("mine", news)], on_message=messages.append).consume()
+        for value in MALFORMED:
+            kv_sim.client().put("celery-broadcasts/news", value)
+        connection.Producer().publish("goal", exchange=news)
+        drain(connection)
+    assert [message.payload for message in messages] == ["goal"]
+    assert caplog.text.count("malformed") == len(MALFORMED)
+
+
+@in_virtual_time
+def test_run_tasks_finds_all_queues_and_fails_an_unknown_task(app, add, jobs):
+    app.conf.task_routes = {"add": {"queue": "routed"}}
+    results = [
+        add.delay(1, 1),
+        add.apply_async((1, 2), queue=Queue("mail/eu", routing_key="mail/eu")),
+        (add.s(1, 1) | add.s(2).set(queue="later")).delay(),
+    ]
+    unknown = app.send_task("unknown")
+    assert (run_tasks(app), [result.result for result in results]) == (4, [2, 3, 4])
+    assert (type(unknown.result), jobs.counts()) == (NotRegistered, kvstore.JobCounts(dead=1))
+
+
+@in_virtual_time
+def test_storing_a_result_outlasts_an_outage_and_reading_does_not(app, kv_sim, monkeypatch):
+    monkeypatch.setattr("kvstore.integrations.celery.backend.TIMEOUT_S", 1)
+    app.backend.mark_as_started("id")
+    kv_sim.kill(*kv_sim.nodes)
+    with pytest.raises(kvstore.errors.KvError):
+        app.backend.get_state("id")
+
+    def mend_later():
+        kv_sim.sleep(5)
+        kv_sim.mend()
+
+    kv_sim.concurrently(lambda: app.backend.mark_as_done("id", 1), mend_later)
+    assert app.AsyncResult("id").state == "SUCCESS"
+
+
+@pytest.mark.kvstore(seeds=1, ttl="1s")
+def test_bindings_and_lasting_results_outlast_the_ttl_of_their_keyspace(app, kv_sim):
+    app.conf.result_expires = None
+    app.backend.mark_as_done("id", 1)
+    with app.connection_for_write() as connection:
+        Queue("sport", Exchange("news"), "ball").declare(channel=connection.default_channel)
+        kv_sim.sleep(3)
+        connection.Producer().publish("goal", exchange="news", routing_key="ball")
+    assert app.AsyncResult("id").state == "SUCCESS"
 
 
 @in_virtual_time
@@ -179,7 +265,7 @@ def test_a_topic_exchange_uses_the_bindings_of_other_connections(app, add, kv_si
         Queue("sport", news, "sport.#").declare(channel=connection.default_channel)
 
     with app.connection_for_write() as connection:
-        connection.Producer().publish("goal", exchange=news, routing_key="sport.ball", declare=[news])
+        connection.Producer().publish("goal", exchange="news", routing_key="sport.ball")
         with pytest.raises(InvalidRequest, match="no queue is bound"):
             connection.Producer().publish("rain", exchange=news, routing_key="weather")
     assert kv_sim.client().queue("celery/sport").counts().ready == 1
@@ -200,6 +286,19 @@ def test_a_task_commits_with_data(app, add, kv_sim):
         chained = (add.s(1, 1) | add.s(5)).apply_async(tx=tx)
         assert run_tasks(app, wait=0.5) == 0
     assert (run_tasks(app), single.result, several.get(timeout=1), chained.result) == (5, 4, [6, 8], 7)
+
+
+@in_virtual_time
+def test_a_chord_takes_a_transaction_only_after_a_task(app, add, jobs, kv_sim):
+    work = group(add.s(1), add.s(2)) | add.s([0])
+    with kv_sim.client().transaction() as tx, pytest.raises(InvalidRequest, match="chord"):
+        work.apply_async([1], tx=tx)
+    assert jobs.counts() == kvstore.JobCounts()
+
+    with kv_sim.client().transaction() as tx:
+        result = (add.s(1, 1) | work).apply_async(tx=tx)
+    run_tasks(app)
+    assert result.result == [3, 4, 0]
 
 
 def test_a_transaction_of_another_cluster_is_refused(add, tmp_path):
@@ -252,10 +351,20 @@ def test_a_test_does_not_reach_the_broker_url_of_production(app, add, jobs):
     assert jobs.counts().ready == 1
 
 
-def test_the_url_is_shown_without_its_password():
-    assert Connection("kvs://ada:secret@a:1,b:2/shop").as_uri() == "kvs://**@a:1,b:2/shop"
+@pytest.mark.parametrize(
+    ("url", "shown"),
+    [
+        ("kvs://ada:s3cret@a:1,b:2/shop", "kvs://a:1,b:2/shop"),
+        ("ada:s3cret@a", "kv://**"),
+        ("kv://a?password=s3cret", "kv://**"),
+        ("kv://ada:s3cret", "kv://**"),
+    ],
+)
+def test_the_url_is_shown_without_its_password(url, shown):
+    assert Connection(url, transport=TRANSPORT).as_uri() == shown
 
 
+@pytest.mark.cluster
 def test_the_files_of_the_guide(tmp_path):
     page = (Path(__file__).parents[2] / "docs/guides/tasks.md").read_text(encoding="utf-8")
     section = page.partition("\n## Django\n")[0]  # that section has files of the same names
@@ -264,4 +373,5 @@ def test_the_files_of_the_guide(tmp_path):
         (tmp_path / name).write_text(files[f"# {name}"], encoding="utf-8")
 
     runner = ExampleRunner(tmp_path)
-    assert "1 passed" in runner.script("PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p kvstore.testing.plugin")
+    command = "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p kvstore.testing.plugin -o kvstore_nodes=1"
+    assert "2 passed" in runner.script(command)

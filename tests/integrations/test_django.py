@@ -98,8 +98,8 @@ def test_the_guide(empty_project):
     section = (ROOT / "docs/guides/tasks.md").read_text("utf-8").partition("\n## Django\n")[2].partition("\n## ")[0]
     for path, code in re.findall(r"```python\n# (\S+\.py)\n(.*?)```", section, re.DOTALL):
         append(empty_project / path, code)
-    output = run_pytest(empty_project)
-    assert "= 1 passed in " in output, output
+    output = run_pytest(empty_project, "-o", "kvstore_nodes=1")
+    assert "= 2 passed in " in output, output
 
 
 def test_sigterm_lets_the_running_task_end_and_leaves_the_next(project):

@@ -22,7 +22,7 @@ from kvstore.client.sync.client import Client
 from kvstore.client.sync.transaction import TransactionSpace
 from kvstore.client.values import codecs
 from kvstore.core.errors import InvalidRequest
-from kvstore.layers.queues.layout import ATTEMPTS_MAX
+from kvstore.layers.queues.layout import KEY_END
 from kvstore.layers.queues.queue import AsyncQueue
 
 QUEUES: Final = "celery/"
@@ -30,6 +30,8 @@ BINDINGS: Final = "celery-bindings/"
 BROADCASTS: Final = "celery-broadcasts/"
 RESULTS: Final = "celery-results/"
 VISIBILITY_S: Final = 30
+ATTEMPTS: Final = 10
+"""A requeue uses one, and a worker that dies uses one of all that it has prefetched. A retry of Celery is a new job."""
 BROKERS_MAX: Final = 8
 """A process has one or two. Its tests have one each, and a client closes when it is no longer in use."""
 
@@ -42,7 +44,7 @@ def encode(message: RawMessage) -> bytes:
 
 
 def decode(data: bytes) -> RawMessage:
-    """Raises ValueError for a value that another program has written."""
+    """Raises ValueError for a value that another program has written, or any error of kombu's JSON types."""
     message = json.loads(data)
     match message:
         case {"body": _, "properties": {"delivery_tag": str(), "delivery_info": dict()}}:
@@ -51,8 +53,7 @@ def decode(data: bytes) -> RawMessage:
 
 
 def queue_in(space: AsyncSpace[bytes], name: str, visibility: Ttl = VISIBILITY_S) -> AsyncQueue[bytes]:
-    # Celery counts the retries of a task itself. A worker that dies also uses an attempt of all that it has prefetched.
-    return space.queue(QUEUES + name, visibility=visibility, attempts=ATTEMPTS_MAX)
+    return space.queue(QUEUES + name, visibility=visibility, attempts=ATTEMPTS)
 
 
 class Broker:
@@ -63,6 +64,11 @@ class Broker:
         self.space: AsyncSpace[bytes] = self.db._inner
         self.base = Foundation.of(self.space)
         self.loop = self.db._thread
+
+    def queue_names(self) -> set[str]:
+        """Return the queues that have jobs or dead letters. It reads all their keys."""
+        keys = self.db.space(QUEUES).scan(keys_only=True)
+        return {key[: end.start() - 1].decode() for key in keys if (end := KEY_END.search(key))}
 
     def put(self, queue: str, message: RawMessage, delay_s: float, tx: object) -> None:
         """Add a task. With `tx`, it uses the client of that transaction, which must be one of the same cluster."""

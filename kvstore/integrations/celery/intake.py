@@ -48,11 +48,11 @@ class Inbox:
     """The deliveries of one connection, and the errors that end its consumers."""
 
     def __init__(self) -> None:
-        self.items: deque[Delivery | KvError] = deque()
+        self.items: deque[Delivery | Exception] = deque()
         self._arrival: asyncio.Event | None = None
         self._sockets: tuple[socket.socket, ...] = ()
 
-    def add(self, item: Delivery | KvError) -> None:
+    def add(self, item: Delivery | Exception) -> None:
         self.items.append(item)
         self.signal()
         if self._arrival is not None:
@@ -165,7 +165,7 @@ class Intake:
         async def read() -> None:
             try:
                 await reading
-            except KvError as error:  # no outage, but for example a missing right
+            except Exception as error:  # no outage, but for example a missing right
                 self._inbox.add(error)
 
         reader = self._readers[name] = asyncio.create_task(read())
@@ -189,8 +189,8 @@ class Intake:
     async def _offer(self, name: str, job: AsyncJob[bytes]) -> None:
         try:
             message = decode(job.value)
-        except ValueError as error:
-            await self._end(job, "reject", str(error))
+        except Exception as error:
+            await self._end(job, "reject", error)
             return
 
         # A job that comes again has the same message, and its earlier delivery may still be running here.
@@ -215,11 +215,11 @@ class Intake:
         async with job:
             await self._end(job, await verdict, REJECTED)
 
-    async def _end(self, job: AsyncJob[bytes], verdict: Verdict, reason: str) -> None:
+    async def _end(self, job: AsyncJob[bytes], verdict: Verdict, reason: Exception | str) -> None:
         """The end of the block finishes a job, and keeps trying during an outage."""
         try:
             if verdict == "requeue":
-                await job.retry(0)
+                await job.retry(error=reason)
             elif verdict == "reject":
                 await job.reject(reason)
         except KvError as error:
@@ -254,8 +254,14 @@ class Intake:
                 continue
 
             retries.on_success()
-            if event.kind is EventKind.PUT and is_wanted(message := decode(event.value or b"")):
-                await self._wait_until(lambda: self._has_room() and len(self._unsettled) < BROADCASTS_MAX)
-                tag = message["properties"]["delivery_tag"] = self._broker.base.new_id()
-                self._unsettled[tag] = None
-                self._inbox.add(Delivery(self, name, message))
+            try:
+                if event.kind is not EventKind.PUT or not is_wanted(message := decode(event.value or b"")):
+                    continue
+            except Exception as error:
+                log.warning("a malformed broadcast of exchange %r is skipped: %r", exchange, error)
+                continue
+
+            await self._wait_until(lambda: self._has_room() and len(self._unsettled) < BROADCASTS_MAX)
+            tag = message["properties"]["delivery_tag"] = self._broker.base.new_id()
+            self._unsettled[tag] = None
+            self._inbox.add(Delivery(self, name, message))

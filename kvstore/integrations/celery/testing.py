@@ -1,10 +1,13 @@
 """run_tasks: a worker for an application's tests. It needs no thread or process, so it also runs in a simulation."""
 
 from contextlib import suppress
+from itertools import filterfalse
 from typing import Any
 
 from celery.app.trace import build_tracer
+from celery.exceptions import NotRegistered
 from celery.worker.request import Request
+from kombu import Queue
 
 
 def run_tasks(app: Any, *, wait: float = 2) -> int:
@@ -16,8 +19,15 @@ def run_tasks(app: Any, *, wait: float = 2) -> int:
 
     def run(message: Any) -> None:
         nonlocal runs
+        name = message.headers.get("task")
+        if name not in app.tasks:
+            message.reject()
+            if task_id := message.headers.get("id"):
+                app.backend.mark_as_failure(task_id, NotRegistered(name))
+            return
+
         runs += 1
-        task = app.tasks[message.headers["task"]]
+        task = app.tasks[name]
         task.__trace__ = task.__trace__ or build_tracer(task.name, task, app=app)
 
         def end(*_: object) -> None:
@@ -28,7 +38,16 @@ def run_tasks(app: Any, *, wait: float = 2) -> int:
     with app.connection_for_read() as connection:
         consumer = app.amqp.TaskConsumer(connection, on_message=run)
         consumer.qos(prefetch_count=1)
-        with consumer, suppress(TimeoutError):
+        queue_names = connection.transport.broker.queue_names
+        with consumer:
             while True:
-                connection.drain_events(timeout=wait)
+                for name in sorted(filterfalse(consumer.consuming_from, queue_names())):
+                    consumer.add_queue(Queue(name))
+                consumer.consume()
+
+                with suppress(TimeoutError):
+                    while True:
+                        connection.drain_events(timeout=wait)
+                if all(map(consumer.consuming_from, queue_names())):  # a task may have begun another queue
+                    break
     return runs

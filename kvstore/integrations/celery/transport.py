@@ -18,6 +18,7 @@ from celery.worker.consumer.mingle import Mingle
 from kombu.exceptions import ConnectionError as BrokerUnreachable
 from kombu.transport import TRANSPORT_ALIASES, virtual
 
+from kvstore.client.arguments.config import parse_url
 from kvstore.client.values import codecs
 from kvstore.core.errors import ClientClosed, InvalidRequest, KvError
 from kvstore.integrations.celery.broker import (
@@ -32,12 +33,13 @@ from kvstore.integrations.celery.broker import (
 )
 from kvstore.integrations.celery.intake import Inbox, Intake, Verdict
 from kvstore.layers.queues.backlog import purge
+from kvstore.layers.queues.job_store import lasting_ttl, log
 from kvstore.layers.queues.queue import store_of
+from kvstore.transport.credentials import split_credentials
 
 DRIVER: Final = "kvstore"
 BROADCAST_TTL_S: Final = 60
 _RPC_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_CREDENTIALS: Final = re.compile(r"(?<=://).*@")
 
 
 @contextmanager
@@ -101,7 +103,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._broker.loop.run(self.intake.subscribe(queue, exchange))
         else:
             with _outage_as_connection_error():
-                self._bindings(exchange).put(f"{queue}/{routing_key}", binding)
+                self._bindings(exchange).put(f"{queue}/{routing_key}", binding, ttl=lasting_ttl(self._broker.db.info()))
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", *_: Any, **__: Any) -> None:
         with _outage_as_connection_error():
@@ -112,6 +114,16 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def get_table(self, exchange: str) -> list[Any]:
         return [binding for _, binding in self._bindings(exchange).scan()]
+
+    def _lookup(self, exchange: str, routing_key: str, default: str | None = None) -> Any:
+        """kombu knows the type of an exchange only where it was declared. The bindings of a topic have a pattern."""
+        if not exchange:
+            return super()._lookup(exchange, routing_key, default)
+        return {
+            queue
+            for key, pattern, queue in self.get_table(exchange)
+            if (re.match(pattern, routing_key) if pattern else key == routing_key)
+        }
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         if self._subscriptions.pop(queue, None):
@@ -187,16 +199,27 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._broker.loop.run(self.intake.cancel(queue))
 
     def deliver(self, queue: str, raw: RawMessage) -> bool:
-        """Pass a message to its consumer. Returns False if that was cancelled meanwhile."""
+        """Pass a message to its consumer. Returns False if it is malformed, or the consumer was cancelled."""
         tag = raw["properties"]["delivery_tag"]
         if queue not in self._callbacks:
             self._post(Intake.give_back, tag)
             return False
 
+        try:
+            message = self.Message(raw, channel=self)
+        except Exception as error:
+            log.warning("a malformed message of queue %r is rejected: %r", queue, error)
+            self.basic_reject(tag)
+            return False
+
         callback, no_ack = self._callbacks[queue]
         if no_ack:
             self.basic_ack(tag)
-        callback(self.Message(raw, channel=self))
+        try:
+            callback(message)
+        except Exception:
+            self.basic_reject(tag, requeue=True)  # this counts the attempt, so it cannot end workers for ever
+            raise
         return True
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
@@ -252,8 +275,14 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         return {}  # kombu would fill in `localhost`
 
     def as_uri(self, uri: str | None, include_password: bool = False, mask: str = "**") -> str:
-        uri = uri or os.environ.get("KVSTORE_URL") or "kv://"
-        return uri if include_password else _CREDENTIALS.sub(f"{mask}@", uri)
+        uri = uri or os.environ.get("KVSTORE_URL")
+        if not uri or include_password:
+            return uri or "kv://"
+        try:
+            parse_url(uri)
+        except InvalidRequest:
+            return f"kv://{mask}"  # a mistyped URL may have its password anywhere
+        return split_credentials(uri)[0]
 
     def establish_connection(self) -> Any:
         self.close_connection(self)
@@ -294,7 +323,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def _deliver_next(self) -> bool:
         while self.inbox.items:
             item = self.inbox.items.popleft()
-            if isinstance(item, KvError):
+            if isinstance(item, Exception):
                 raise item
             channel = next((each for each in self.channels if each.intake is item.intake), None)
             if channel is not None and channel.deliver(item.queue, item.message):  # closing has returned the others

@@ -1,7 +1,6 @@
 """TaskBackend: enqueues the tasks of Django, and returns their results."""
 
 import re
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC
 from typing import Any, Final
@@ -106,7 +105,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         )
 
     def _add(self, tx: TransactionSpace[Any], call: Call) -> None:
-        delay_s = 0 if call.run_after is None else max(call.run_after.timestamp() - time.time(), 0)
+        delay_s = 0 if call.run_after is None else max(call.run_after.timestamp() - call.enqueued_at.timestamp(), 0)
         self.queue(call.queue_name).put(call, delay=delay_s, tx=tx)
         StoredResult(tx, self.client, self.alias, call.id).put(call, State())
 

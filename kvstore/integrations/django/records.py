@@ -18,11 +18,9 @@ from kvstore.client.aio.view import view_of
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.transaction import TransactionSpace
 from kvstore.client.values import codecs
-from kvstore.core.limits import TTL_MS_MAX
+from kvstore.layers.queues.job_store import lasting_ttl
 
 RESULT_ID: Final = r"\A[0-9a-f]{32}\Z"
-UNTIL_FINISHED_S: Final = TTL_MS_MAX / 1000
-"""The ttl of the result of an unfinished task. Like its job, it outlasts the default ttl of its keyspace."""
 
 
 class Call(msgspec.Struct, frozen=True):
@@ -85,6 +83,7 @@ class StoredResult:
 
     def __init__(self, tx: TransactionSpace[Any], client: Space[Any], alias: str, result_id: str) -> None:
         view = view_of(client)
+        self._client = client
         self._keys = tx.keyspace(view.keyspace).space(view.prefix).space(f"django-results:{alias}:{result_id}/")
 
     def call(self) -> Call | None:
@@ -93,6 +92,7 @@ class StoredResult:
     def state(self) -> State | None:
         return self._keys.space(codec=STATES).get("state")
 
-    def put(self, call: Call, state: State, ttl_s: float = UNTIL_FINISHED_S) -> None:
+    def put(self, call: Call, state: State, ttl_s: float | None = None) -> None:
+        ttl_s = ttl_s or lasting_ttl(self._client.info())  # the result of an unfinished task lasts like its job
         self._keys.space(codec=CALLS).put("call", call, ttl=ttl_s)
         self._keys.space(codec=STATES).put("state", state, ttl=ttl_s)

@@ -20,6 +20,7 @@ from kvstore.client.arguments.times import Ttl
 from kvstore.client.basics.deadlines import seconds_of
 from kvstore.client.foundation.foundation import Foundation
 from kvstore.client.foundation.transactions import never_wait, snapshot_time
+from kvstore.client.values.records import KeyspaceInfo
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.core.errors import InvalidRequest, WrongMode
 from kvstore.core.limits import TTL_MS_MAX
@@ -58,6 +59,11 @@ def delay_of(duration: Ttl, what: str = "delay") -> int:
         if isinstance(duration, str) and seconds_from(duration) == 0:
             return 0
     return timestamps_of(duration, what) if duration else 0
+
+
+def lasting_ttl(keyspace: KeyspaceInfo) -> float | None:
+    """Return the ttl with which a key outlasts the default of its keyspace."""
+    return TTL_MS_MAX / 1000 if keyspace.ttl_ms else None
 
 
 def list_of_values[V](values: Iterable[V]) -> list[V]:
@@ -118,7 +124,7 @@ class JobStore:
 
     async def ttl(self) -> float | None:
         """Return the ttl with which a job outlasts the default of its keyspace."""
-        return TTL_MS_MAX / 1000 if (await self.keys.info()).ttl_ms else None
+        return lasting_ttl(await self.keys.info())
 
     def transaction(self) -> AsyncTransaction[bytes]:
         """Begin a transaction that takes no locks, because a worker that dies would leave them behind."""

@@ -114,6 +114,16 @@ def test_a_deferred_task_waits_and_only_a_finished_result_expires(kv_sim, has_zo
         assert list(kv_sim.client().scan(keys_only=True)) == []
 
 
+@pytest.mark.kvstore(seeds=1)
+def test_a_deferred_task_waits_in_virtual_time(kv_sim):
+    result = tasks.echo.using(run_after=timezone.now() + timedelta(seconds=6)).enqueue()
+    work(result)
+    assert result.status == "READY"
+    kv_sim.sleep(7)
+    work(result)
+    assert result.status == "SUCCESSFUL"
+
+
 @pytest.mark.kvstore(ttl="1s")
 def test_a_waiting_task_outlasts_the_ttl_of_its_keyspace(kv_sim):
     result = tasks.echo.enqueue()
