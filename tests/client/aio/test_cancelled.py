@@ -55,7 +55,7 @@ async def test_a_closed_client_releases_a_lock_that_it_was_acquiring(tmp_path: P
         names = [b"lock%d" % turns for turns in range(TURNS)]
         given = [name for turns, name in enumerate(names) if await cancelled_after(turns, db.lock(name).acquire())]
     async with await kvstore.open_async(tmp_path / "data") as db:
-        held = [key async for key in db.scan("lock", keys_only=True)]
+        held = [key async for key in db.space(codec=kvstore.codecs.stored).scan("lock", keys_only=True)]
     assert given[:3] == names[:3]
     assert set(held) == set(names) - set(given), "those that were taken before they could be cancelled"
 
