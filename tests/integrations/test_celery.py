@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from celery import Celery, chord, group
-from celery.exceptions import NotRegistered
+from celery.exceptions import NotRegistered, WorkerLostError
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
@@ -123,8 +123,10 @@ def test_a_rejected_message_is_a_dead_letter(app, add, jobs):
 
 @in_virtual_time
 def test_requeues_back_off_and_use_attempts_but_shutdowns_do_not(app, add, jobs, kv_sim, monkeypatch):
-    monkeypatch.setattr("kvstore.integrations.celery.broker.ATTEMPTS", 3)
-    add.delay(1, 2)
+    for module in ("broker", "intake"):
+        monkeypatch.setattr(f"kvstore.integrations.celery.{module}.ATTEMPTS", 3)
+    monkeypatch.setattr("kvstore.integrations.celery.transport.current_app", app)  # as in a worker
+    result = (add.s(1, 2) | add.s(3)).delay()
     redelivered = []
     for is_requeued in [False] * 4 + [True] * 3:
         connection, messages = consume(app)
@@ -133,12 +135,19 @@ def test_requeues_back_off_and_use_attempts_but_shutdowns_do_not(app, add, jobs,
             if is_requeued:
                 redelivered.append(messages[0].delivery_info["redelivered"])
                 messages[0].requeue()
-        if is_requeued and len(redelivered) < 3:
+        if is_requeued:
             assert jobs.counts() == kvstore.JobCounts(delayed=1)
             kv_sim.sleep(2 ** (len(redelivered) - 1))
 
     assert redelivered == [False, True, True]
-    assert [letter.attempts for letter in jobs.list_dead_letters()] == [3]
+
+    assert run_tasks(app) == 0
+    for failed in (result.parent, result):
+        with pytest.raises(WorkerLostError, match="no worker has completed the task"):
+            failed.get(timeout=1)
+
+    assert jobs.requeue_all() == 1
+    assert (run_tasks(app), app.AsyncResult(result.id).get()) == (2, 6)
 
 
 @in_virtual_time

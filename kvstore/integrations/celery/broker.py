@@ -53,7 +53,7 @@ def decode(data: bytes) -> RawMessage:
 
 
 def queue_in(space: AsyncSpace[bytes], name: str, visibility: Ttl = VISIBILITY_S) -> AsyncQueue[bytes]:
-    return space.queue(QUEUES + name, visibility=visibility, attempts=ATTEMPTS)
+    return space.queue(QUEUES + name, visibility=visibility, attempts=ATTEMPTS + 1)  # the last only stores the failure
 
 
 class Broker:

@@ -19,13 +19,13 @@ from kvstore.client.basics.tasks import cancel_all
 from kvstore.client.foundation.retries import Retries
 from kvstore.client.values.results import EventKind
 from kvstore.core.errors import KvError
-from kvstore.integrations.celery.broker import BROADCASTS, Broker, RawMessage, decode, queue_in
+from kvstore.integrations.celery.broker import ATTEMPTS, BROADCASTS, Broker, RawMessage, decode, queue_in
 from kvstore.layers.queues.job import AsyncJob
 from kvstore.layers.queues.job_store import log
 from kvstore.layers.queues.queue import AsyncQueue, close_search
 
-TAKERS: Final = 4
-"""Taking a job needs two round trips, so this many overlap if the prefetch count has room for them."""
+TAKERS: Final = 8
+"""This many takes overlap if the prefetch count has room for them, so that their commits share a request and a sync."""
 ROOM_WAIT_S: Final = 0.25
 """A job that was taken while another queue filled the prefetch count returns to its queue after this time."""
 BROADCASTS_MAX: Final = 1_000
@@ -42,6 +42,8 @@ class Delivery(NamedTuple):
     intake: "Intake"
     queue: str
     message: RawMessage
+    is_exhausted: bool = False
+    """Whether its task has used all attempts, and may only get its failure stored."""
 
 
 class Inbox:
@@ -206,7 +208,7 @@ class Intake:
                 async with asyncio.timeout(ROOM_WAIT_S):
                     await self._wait_until(self._has_room)
                 self._unsettled[tag] = _Hold(task, verdict)
-                self._inbox.add(Delivery(self, name, message))
+                self._inbox.add(Delivery(self, name, message, is_exhausted=job.attempt > ATTEMPTS))
         finally:
             if tag not in self._unsettled:
                 task.cancel()

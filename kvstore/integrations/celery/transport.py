@@ -10,18 +10,22 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from amqp.protocol import queue_declare_ok_t
 from celery import current_app
+from celery.app.task import Context
+from celery.exceptions import WorkerLostError
 from celery.worker.consumer.mingle import Mingle
 from kombu.exceptions import ConnectionError as BrokerUnreachable
+from kombu.serialization import prepare_accept_content
 from kombu.transport import TRANSPORT_ALIASES, virtual
 
 from kvstore.client.arguments.config import parse_url
 from kvstore.client.values import codecs
 from kvstore.core.errors import ClientClosed, InvalidRequest, KvError
 from kvstore.integrations.celery.broker import (
+    ATTEMPTS,
     BINDINGS,
     BROADCASTS,
     VISIBILITY_S,
@@ -31,7 +35,7 @@ from kvstore.integrations.celery.broker import (
     encode,
     queue_in,
 )
-from kvstore.integrations.celery.intake import Inbox, Intake, Verdict
+from kvstore.integrations.celery.intake import Delivery, Inbox, Intake, Verdict
 from kvstore.layers.queues.backlog import purge
 from kvstore.layers.queues.job_store import lasting_ttl, log
 from kvstore.layers.queues.queue import store_of
@@ -61,6 +65,17 @@ def _delay_of(message: RawMessage) -> float:
             now: datetime = current_app.now()  # the clock that has made the eta, also in a simulation
             return max(eta.timestamp() - now.timestamp(), 0)
     return 0
+
+
+def _fail_task(message: Any) -> NoReturn:
+    """Store and raise the error of a task without attempts left. Its caller, chain or chord would wait for ever."""
+    error = WorkerLostError(f"no worker has completed the task in {ATTEMPTS} attempts")
+    message.accept = prepare_accept_content(current_app.conf.accept_content)
+    _, _, workflow = message.decode()
+
+    request = Context(message.headers, **workflow)
+    current_app.backend.mark_as_failure(request.id, error, request=request, store_result=not request.ignore_result)
+    raise error
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]
@@ -198,8 +213,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             del self._callbacks[queue]
             self._broker.loop.run(self.intake.cancel(queue))
 
-    def deliver(self, queue: str, raw: RawMessage) -> bool:
-        """Pass a message to its consumer. Returns False if it is malformed, or the consumer was cancelled."""
+    def deliver(self, delivery: Delivery) -> bool:
+        """Pass a message to its consumer. Returns False if it is malformed or exhausted, or has no consumer left."""
+        queue, raw = delivery.queue, delivery.message
         tag = raw["properties"]["delivery_tag"]
         if queue not in self._callbacks:
             self._post(Intake.give_back, tag)
@@ -207,8 +223,11 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
         try:
             message = self.Message(raw, channel=self)
+            if delivery.is_exhausted:
+                _fail_task(message)
         except Exception as error:
-            log.warning("a malformed message of queue %r is rejected: %r", queue, error)
+            kind = "an exhausted" if delivery.is_exhausted else "a malformed"
+            log.warning("%s message of queue %r is rejected: %r", kind, queue, error)
             self.basic_reject(tag)
             return False
 
@@ -326,7 +345,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
             if isinstance(item, Exception):
                 raise item
             channel = next((each for each in self.channels if each.intake is item.intake), None)
-            if channel is not None and channel.deliver(item.queue, item.message):  # closing has returned the others
+            if channel is not None and channel.deliver(item):  # closing has returned the others
                 return True
         return False
 
