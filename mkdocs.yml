@@ -115,7 +115,6 @@ nav:
       - internals/moves.md
       - internals/splits.md
       - internals/formats.md
-      - internals/measuring.md
       - internals/planning.md
       - internals/contributing.md
       - internals/testing.md

@@ -9,11 +9,7 @@ from bench.compare import OURS
 from bench.harness.report import ROOT, Row, error_remarks, interval_text
 from bench.harness.workers import GRPC, GRPC_ALONE
 
-PAGES: Final = (
-    ROOT / "README.md",
-    ROOT / "docs" / "reference" / "benchmarks.md",
-    ROOT / "docs" / "internals" / "measuring.md",
-)
+PAGES: Final = (ROOT / "README.md", ROOT / "docs" / "reference" / "benchmarks.md")
 REFERENCE: Final = "etcd"
 LEASES: Final = "leases"
 """The name of the only kvstore cluster whose nodes have another setting than the default."""

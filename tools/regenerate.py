@@ -2,6 +2,7 @@
 
 Run `python tools/regenerate.py` after a change of a .proto file, the client, a command, a setting, an error
 or a metric. The output is committed, so that an installation needs no compiler; `test_generated.py` proves it fresh.
+It also updates the line numbers in the links of the source tour.
 """
 
 import re
@@ -15,7 +16,7 @@ from grpc_tools import protoc
 ROOT = Path(__file__).parents[1]
 sys.path.insert(0, str(ROOT))  # for a start as a script
 
-from tools import sync_client  # noqa: E402
+from tools import source_tour, sync_client  # noqa: E402
 lazy from tools import reference  # noqa: E402  # it imports the generated code, so it is used after that is written
 
 PACKAGE = Path("kvstore", "v1")
@@ -67,7 +68,8 @@ def main() -> None:
         print(path)
 
     reference.generate(ROOT)
-    print(*reference.PAGES, sep="\n")
+    source_tour.generate(ROOT)
+    print(*reference.PAGES, source_tour.PAGE, sep="\n")
 
 
 if __name__ == "__main__":

@@ -1,12 +1,12 @@
 """Links in README.md and docs/ have existing targets, also those to functions, and they lead to every page."""
 
-import ast
 import re
 from pathlib import Path
 
 import pytest
 
 from tests.support.repository import files
+from tools import source_tour
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
@@ -16,7 +16,6 @@ _FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 _HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
 _PATH = re.compile(r"`((?:kvstore|tests|cluster|chaos|bench|proto|docs)/[\w/.-]*|\w[\w/]*/\w+\.py)`")
-_SOURCE_LINK = re.compile(r"\[`([\w.]+)`\]\(([^)\s]+\.py)\)")
 _MODULE_FILE = re.compile(r"(?<![\w/*}.\"-])(?:\w+/)*\w+\.py\b")
 """A name in double quotes is data, such as a file of a debugger."""
 _PACKAGE = re.compile(r"`(kvstore(?:\.[a-z_]+)+)`")
@@ -41,7 +40,8 @@ def test_links_and_paths_exist(page: Path) -> None:
         path, _, anchor = link.partition("#")
         target = (page.parent / path).resolve() if path else page
         assert target.exists(), f"{link}: no such file"
-        assert not anchor or anchor in anchors_of(target), f"{link}: no such heading"
+        if anchor and target.suffix != ".py":  # a test below checks the lines
+            assert anchor in anchors_of(target), f"{link}: no such heading"
     for path in _PATH.findall(text_of(page)):
         assert (ROOT / path).exists() or (ROOT / "kvstore" / path).exists(), f"{path}: no such file"
 
@@ -59,22 +59,28 @@ def test_packages_exist() -> None:
         assert ROOT.joinpath(*package.split(".")).is_dir(), f"{package}: no such package"
 
 
-def defined_names(scope):
-    """Yield the functions and classes of a module, and their members as `Class.method`."""
-    for node in scope.body:
-        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node.name
-            yield from (f"{node.name}.{member}" for member in defined_names(node))
-
-
 @pytest.mark.parametrize("page", ["architecture.md", "source-tour.md"])
 def test_the_guides_to_the_source_link_each_function_to_the_file_that_defines_it(page: str) -> None:
     guide = DOCS / "internals" / page
-    links = _SOURCE_LINK.findall(text_of(guide))
-    assert len(links) == text_of(guide).count(".py)") > 0, "the text of a link to a module names a function or class"
-    for name, path in links:
-        module = ast.parse((guide.parent / path).read_text(encoding="utf-8"))
-        assert name in defined_names(module), f"{path} does not define {name}"
+    modules = [link for link in _LINK.findall(text_of(guide)) if ".py" in link]
+    named = source_tour.SOURCE_LINK.findall(text_of(guide))
+    assert len(named) == len(modules) > 0, "the text of a link to a module names a function or class"
+    source_tour.with_lines(guide)  # raises LookupError for a name that its file does not define
+
+
+def test_the_source_tour_links_to_the_present_lines() -> None:
+    tour = ROOT / source_tour.PAGE
+    assert tour.read_text(encoding="utf-8") == source_tour.with_lines(tour), "run python tools/regenerate.py"
+    others = [page.name for page in [README, *PAGES] if page != tour and ".py#" in text_of(page)]
+    assert not others, "only the lines of the tour are kept up to date"
+
+
+def test_the_source_tour_links_to_the_eleven_files_that_it_promises() -> None:
+    core = text_of(ROOT / source_tour.PAGE).partition("\n## A layer")[0]
+    promised = re.findall(r"`(\w+\.py)`", core.partition("\n## ")[0])
+    linked = {path for _, path in source_tour.SOURCE_LINK.findall(core)}
+    assert len(promised) == 11
+    assert sorted(Path(path).name for path in linked) == sorted(promised)
 
 
 def test_links_lead_from_the_front_page_to_every_page() -> None:
