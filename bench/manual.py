@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import asdict, replace
 from functools import partial
+from importlib.metadata import version
 from pathlib import Path
 from statistics import fmean
 from typing import Final, NamedTuple
@@ -34,7 +35,7 @@ from bench.load import (
     store_folder,
 )
 from bench.manual_pages import LEASES, REFERENCE, publish, sections_of
-from bench.scenarios import cold, tasks
+from bench.scenarios import celery_tasks, cold, tasks
 from bench.stores.etcd_peer import EtcdCluster
 from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
 from bench.stores.valkey_peer import ValkeyServers
@@ -60,6 +61,9 @@ KEYS_PER_RECORD: Final = 5
 """The records of YCSB are ten times as large as the other values, so fewer are loaded."""
 QUIET_SAMPLE_S: Final = 2.0
 TASKS: Final = "tasks"
+CELERY: Final = "celery"
+CELERY_ROUNDS: Final = 6
+"""The fewest that give an interval. A round takes about a minute."""
 FEATURES: Final = "features"
 COLD: Final = "cold"
 COLD_PLAN: Final = cold.Plan(loads=("get", "put_many"))
@@ -110,7 +114,7 @@ TABLES: Final = (
     Table("lasting puts", ("put",), 64, (OURS, *PEERS), has_workers=False, is_lasting=True),
     Table("lasting batches", ("batch",), WORKERS, (GRPC, "etcd"), is_lasting=True),
 )
-NAMES: Final = (*(table.name for table in TABLES), TASKS, FEATURES, COLD)
+NAMES: Final = (*(table.name for table in TABLES), TASKS, CELERY, FEATURES, COLD)
 
 
 class Clients:
@@ -263,6 +267,14 @@ def command(
             facts |= versions
             section = f"{as_markdown(costs)}\n\n{facts_line(run_facts | versions)}"
             deliver({TASKS: section}, fmean(cost.background_cpu_share for cost in costs))
+
+        if CELERY in names:
+            results = celery_tasks.measure_all(celery_tasks.Plan(), rounds or CELERY_ROUNDS, folder)
+            figures[CELERY] = list(map(asdict, results))
+
+            versions = {"valkey": _new_store("valkey", folder).version, "celery": version("celery")}
+            section = f"{celery_tasks.as_markdown(results)}\n\n{facts_line(run_facts | versions)}"
+            deliver({CELERY: section}, _background_share())
 
         if FEATURES in names:
             scale = seconds / WINDOW_S

@@ -12,7 +12,7 @@ from bench import manual, manual_pages
 from bench.features import table as features
 from bench.harness.cpu_costs import CpuCost
 from bench.harness.paired import paired
-from bench.scenarios import tasks
+from bench.scenarios import celery_tasks, tasks
 from tests.support.bench_rows import row_with_rate
 
 
@@ -33,8 +33,14 @@ def background(monkeypatch, tmp_path):
     def rows(table, *_):
         return [row(name, op) for op in table.ops for name in table.stores if table.has_row(op, name)]
 
+    def celery_result(store, rate):
+        times = {"server_cpu_us": 9_000, "p50_ms": 2.0, "p99_ms": 3.0, "single_cpu_us": 20_000}
+        return celery_tasks.CeleryResult(store=store, sent_per_s=100, tasks_per_s=rate, **times)
+
     monkeypatch.setattr(tasks, "measure_all", costs)
     monkeypatch.setattr(features, "measure_all", costs)
+    monkeypatch.setattr(celery_tasks, "_on_kvstore", lambda *_: celery_result("kvstore", 240))
+    monkeypatch.setattr(celery_tasks, "_on_valkey", lambda *_: celery_result("valkey", 300))
     monkeypatch.setattr(manual_pages, "PAGES", [shutil.copy(page, tmp_path / page.name) for page in manual_pages.PAGES])
     monkeypatch.setattr(manual, "_new_store", lambda name, _: SimpleNamespace(name=name, version="1"))
     monkeypatch.setattr(manual, "sample_cpu", lambda *_: (0.0, background.before))
@@ -62,6 +68,7 @@ def test_one_command_writes_every_table(background):
     assert "| leader, with our client on gRPC alone | 800 |" in sections()["summary of workers"]
     assert "| multi-leader | 800 | 0.80 | 800 | 0.80 |" in sections()["summary of workers"]
     assert "| lock | etcd | 3,000 | 2,000 | 40 | 50 | 1.50 | 1.40–1.60 | 6 |" in sections()["tasks"]
+    assert "| kvstore | 100 | 240 | 9,000 | 2.0 | 3.0 | 20,000 | 0.80 | 0.80–0.80 |" in sections()["celery"]
 
 
 def test_the_readme_has_leases_and_valkey_and_leaves_the_details_to_the_manual(background):
