@@ -4,9 +4,11 @@ The node cannot tell whether such a jump is right. A clock that was behind is co
 monotonic clock of a virtual machine does not count a pause. So its time goes on with the monotonic clock, and the
 clocks of its callers decide (`node/peers/jump_evidence.py`):
 
-1. A write of a caller that has the earlier time disputes the jump, which is then held without a limit.
-2. A read or write of a caller with a later time ends the hold before it is handled, and so does a write or transaction
-   without a clock. Otherwise the read would find expired values, and the write would lose the time of the jump later.
+1. A caller that has the earlier time disputes the jump, which is then held without a limit. A read counts only once the
+   hold is too old for a request that has waited during a pause of the node, which has the earlier time, too.
+2. A read or write of a caller whose time is nearer to the later one ends the hold before it is handled, and so does a
+   write or transaction without a clock. Otherwise the read would find expired values, and the write would lose the time
+   of the jump later.
 3. A jump that nobody has disputed is followed after `HOLD_MS`, so that readers do not find expired values for long.
 
 The hold also ends when the clock returns. Nothing is stored: a restart cannot tell a jump from the time it was down.
@@ -56,6 +58,10 @@ class HeldJump:
 
     def dispute(self) -> None:
         self.is_disputed = True
+
+    def is_older_than_waiting_requests(self, now: Instant) -> bool:
+        """Return whether a request that was sent before the jump could no longer agree with the held time."""
+        return now.monotonic - self._held_since > 2 * self._ahead_ms_max
 
     def follow(self, held: Instant) -> Instant:
         """End the hold. Return the time that replaces the one from `begin_step`."""

@@ -3,14 +3,14 @@
 from collections.abc import Callable
 from typing import Any
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.clocks import running_time
 from kvstore.clocks.held_jump import HeldJump
 from kvstore.clocks.hybrid_clock import HybridClock, wall_of
 from kvstore.clocks.running_time import RunningTime
 from kvstore.node.leader.group import partition_group, proposals
 from kvstore.node.multileader.home_clock import HomeClock
-from kvstore.node.peers import peer_clocks
+from kvstore.node.peers import jump_evidence, peer_clocks
 from kvstore.node.peers.peer_clocks import PeerClocks
 
 
@@ -71,6 +71,21 @@ RULES = (
         "callers-dispute-a-jump",
         "A jump stays held once a caller has written with the earlier time.",
         replace_with(HeldJump, "dispute", do_nothing),
+    ),
+    Rule(
+        "readers-dispute-a-jump",
+        "A jump stays held while callers read with the earlier time.",
+        replace_with(HeldJump, "is_older_than_waiting_requests", return_false),
+    ),
+    Rule(
+        "waiting-reads-dispute-no-jump",
+        "A read that may have waited during a pause of its node does not keep a jump held.",
+        replace_with(HeldJump, "is_older_than_waiting_requests", return_true),
+    ),
+    Rule(
+        "fast-callers-confirm-no-long-jump",
+        "A caller ends the hold of a jump only if its time is nearer to the later one.",
+        replace_with(jump_evidence, "_confirms", lambda reading, wall, jump: reading.wall - wall > jump.tolerance_ms),
     ),
     Rule(
         "callers-confirm-a-jump",

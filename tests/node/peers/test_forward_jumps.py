@@ -82,6 +82,33 @@ def test_a_jump_that_one_write_has_disputed_stays_held_and_values_expire_on_time
         assert db.get_many(["session", "code"]) == {"session": b"ada"}
 
 
+@pytest.mark.detects("readers-dispute-a-jump")
+@pytest.mark.parametrize(("nodes", "mode"), [(1, "leader"), (3, "leaderless")])
+def test_a_program_that_only_reads_keeps_its_values(nodes, mode):
+    with SimCluster(nodes, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("session", b"ada", ttl=3_600)
+        shift_all(cluster, JUMP_S)
+        for _ in range(3):
+            cluster.sleep(HOLD_S / 2)
+            assert db.get("session") == b"ada"
+
+
+@pytest.mark.detects("fast-callers-confirm-no-long-jump")
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_client_whose_clock_is_a_minute_fast_does_not_confirm_a_jump_of_hours(nodes, monkeypatch):
+    with SimCluster(nodes, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("session", b"ada", ttl=3_600)
+        db.lock("job", ttl=3_600).acquire()
+        shift_all(cluster, JUMP_S)
+        cluster.sleep(1)
+
+        monkeypatch.setattr(SimClock, "epoch", SimClock.epoch + 60 * 10**6)
+        assert db.get("session") == b"ada"
+        assert not cluster.client().lock("job", ttl=5).acquire(blocking=False)
+
+
 def test_a_transaction_across_nodes_does_not_end_the_hold():
     with SimCluster(3, partitions=8) as cluster:
         db = cluster.client()
@@ -177,13 +204,16 @@ def test_a_read_of_a_recent_snapshot_confirms_a_jump(monkeypatch):
         assert cluster.client().get("visit", as_of=cluster.utcnow()) == b""
 
 
-def test_a_jump_is_followed_if_no_write_disputes_it():
+@pytest.mark.detects("waiting-reads-dispute-no-jump")
+def test_a_jump_is_followed_if_no_caller_disputes_it():
     with SimCluster(1) as cluster:
         db = cluster.client()
         db.put("session", b"ada", ttl=3_600)
         cluster.shift_clock("n1", JUMP_S)
-        cluster.sleep(HOLD_S - 1)
-        assert db.get("session") == b"ada"
+        cluster.sleep(1)
+        assert db.get("session") == b"ada"  # this read may have waited during a pause of the node
+        cluster.sleep(HOLD_S - 2)
+        assert times_ahead_s(db) == pytest.approx([-JUMP_S], abs=1)
         cluster.sleep(2)
         assert db.get("session") is None
 
