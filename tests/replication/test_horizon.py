@@ -96,6 +96,28 @@ def test_it_also_stays_away_if_that_replica_was_rebuilt_elsewhere_meanwhile(mode
         assert db.get("carl") is None
 
 
+@pytest.mark.detects("new-replicas-keep-ids-for-absent-replicas")
+def test_it_also_stays_away_if_the_other_leaderless_replicas_were_rebuilt_elsewhere_too():
+    with SimCluster(mode="leaderless", partitions=1, settings=SETTINGS | {"replacement": {"after_s": 1}}) as cluster:
+        retry_beside_n1(cluster, lambda db, name: db.put(name, b"admin"))
+        db = cluster.client()
+        db.delete("carl")
+        keep_writing(cluster, db, 2 * WINDOW_S, keys=5)
+        for lost in ("n1", "n2", "n3"):
+            cluster.add_node(zone=cluster.zone_of(lost))
+            if cluster.state(lost) == "up":
+                cluster.sleep(3)
+                cluster.kill(lost)
+            cluster.sleep(10)
+            keep_writing(cluster, db, 2, keys=5)
+        assert {node.id for node in db.where("carl").replicas} == {"n4", "n5", "n6"}
+
+        cluster.start("n1")
+        cluster.sleep(12)
+
+        assert db.get("carl") is None
+
+
 @pytest.mark.detects("leaders-keep-ids-for-absent-replicas")
 @BOTH_MODES
 def test_so_does_a_removed_element(mode):

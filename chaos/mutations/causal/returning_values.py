@@ -10,6 +10,7 @@ from kvstore.clocks.causality import Context, Dot, Sibling, Versions
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.crdt.merge_functions.merger import Merger
 from kvstore.node.causal.causal_partition import CausalPartition
+from kvstore.node.causal.operations import RecentOperations
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.replication import write_rules
 from kvstore.replication.leaderless import record_store
@@ -162,6 +163,12 @@ RULES = (
         "replicas-keep-ids-for-rebuilt-replicas",
         "A leaderless replica keeps the operation ids until one that was rebuilt elsewhere has delivered its writes.",
         replace_with(leaderless_horizon, "_former_replicas", _find_no_nodes),
+        mode="leaderless",
+    ),
+    Rule(
+        "new-replicas-keep-ids-for-absent-replicas",
+        "A new leaderless replica takes over the operation ids that its source keeps for a replica which is away.",
+        replace_with(RecentOperations, "keep_copied", do_nothing),
         mode="leaderless",
     ),
     _multileader_rule(

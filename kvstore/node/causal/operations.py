@@ -35,6 +35,8 @@ class RecentOperations:
         self.timestamp = timestamp
         """The largest timestamp that was ever recorded."""
         self.horizon: int = TIMESTAMP_MAX
+        self.oldest_copied: int = TIMESTAMP_MAX
+        """The earliest timestamp that was passed to `keep_copied`."""
 
     @property
     def _oldest(self) -> int:
@@ -59,6 +61,11 @@ class RecentOperations:
         # It has arrived out of order. The table keeps answers in the order of their third field, the time of their
         # decision, so this answer gets the latest timestamp there.
         window.record_answer(sequence, (_WRITTEN, timestamp, self.timestamp))
+
+    def keep_copied(self, timestamp: int) -> None:
+        """Move the horizon back to an operation that the source of this replica still keeps for one that is away."""
+        self.oldest_copied = min(self.oldest_copied, timestamp)
+        self.horizon = min(self.horizon, timestamp)
 
     def remember_all(self, client: int, sequence: int, count: int, timestamp: int) -> None:
         """Record `count` operations that are new (`is_new`), at consecutive timestamps."""
@@ -113,7 +120,7 @@ class RecentOperations:
 
     def runs_below(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes]:
         """Return a page of the flushed operations below the timestamp `bound`, and the `start` of the next page."""
-        return self._client_table.written_runs(start, bound - WINDOW_TIMESTAMPS, bound, limit)
+        return self._client_table.written_runs(start, min(bound, self.horizon) - WINDOW_TIMESTAMPS, bound, limit)
 
     def known_outcome(self, client: int, sequence: int) -> CommandAnswer | None:
         """Like `outcome`, but None means that it was not executed. Raises OperationExpired if that is unknown."""

@@ -91,6 +91,7 @@ class CausalState:
         # The protocols see records and operations as one table.
         self.remember = self.operations.remember
         self.remember_once = self.operations.remember_once
+        self.keep_copied = self.operations.keep_copied
         self.remember_all = self.operations.remember_all
         self.remember_fingerprint = self.operations.remember_fingerprint
         self.fingerprint = self.operations.fingerprint

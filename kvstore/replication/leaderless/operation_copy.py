@@ -1,7 +1,8 @@
 """Copies the operations that an old replica remembers to a new one, which then recognises the same retries.
 
 Records show only the operations of their present siblings. Without the others, the retry of a replaced put would write
-again, and that of an increment would count twice.
+again, and that of an increment would count twice. That includes the old operations that the source keeps for a replica
+that is away (`anti_entropy/horizon.py`), whose attempt of a write could otherwise bring a deleted value back.
 
 A remembered operation that is no sibling counts as replaced (`record_store.py`), so a replica must not remember one
 before it has merged its record. Hence the order:
@@ -43,6 +44,7 @@ def remember_runs(state: ReplicaState, runs: list[OperationRun]) -> None:
     """Remember and log those of these operations that are new to this replica."""
     table = state.table
     for client, first, count, timestamp in runs:
+        table.keep_copied(timestamp)
         for offset in range(count):
             try:
                 is_known = table.outcome(client, first + offset) is not None

@@ -118,6 +118,9 @@ class DictTable:
         self.operations.setdefault((client, sequence), (0, timestamp))
         self.timestamp = max(self.timestamp, timestamp)
 
+    def keep_copied(self, timestamp: int) -> None:
+        """This table forgets no operation."""
+
     def remember_all(self, client: int, sequence: int, count: int, timestamp: int) -> None:
         assert self.is_new(client, sequence)
         for offset in range(count):
