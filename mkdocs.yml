@@ -93,7 +93,6 @@ nav:
       - reference/http.md
       - reference/documents.md
       - reference/import.md
-      - reference/forks.md
       - reference/redis.md
       - reference/rights.md
       - reference/features.md
