@@ -12,7 +12,9 @@ from kvstore.clocks import encoding
 from kvstore.clocks.causality import Context
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import METADATA_GROUP, Index, RaftGroupId, ReplicaSetId
+from kvstore.core.ids import METADATA_GROUP, Index, Millis, RaftGroupId, ReplicaSetId
+from kvstore.crdt import state as crdt
+from kvstore.crdt.maps import NEVER
 from kvstore.data_model.log_entries import Entry
 from kvstore.node.causal.state import CausalState
 from kvstore.node.leader.group.contradicted_writes import all_keys
@@ -29,6 +31,7 @@ from kvstore.node.old_data.level1.state import SinglePartitionState
 from kvstore.node.storage.state_store import StateStore
 from kvstore.partitioning.hand_over import partition_settings
 from kvstore.partitioning.keyspace_table import Place
+from kvstore.replication.crdt import causal_records
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.storage import entry_log
 from kvstore.storage.checksummed import verified_body
@@ -79,11 +82,11 @@ class StoredKeys:
             with self._noting_gap(f"group {replica_set_id}"):
                 self._open(replica_set_id, row)
 
-    def unassigned_keys(self) -> Iterator[tuple[int, Iterator[tuple[bytes, Values]]]]:
+    def unassigned_keys(self, now: Millis) -> Iterator[tuple[int, Iterator[tuple[bytes, Values]]]]:
         """Yield the keys whose keyspace is unknown, by the number under which they are stored."""
         for storage_id in sorted(self._unread):
             if self._engine.get(deletion_key(storage_id)) is None:
-                yield storage_id, self._keys_under(storage_id)
+                yield storage_id, self._keys_under(storage_id, now)
 
     @contextmanager
     def _noting_gap(self, what: str) -> Iterator[None]:
@@ -165,13 +168,13 @@ class StoredKeys:
             for entry in entry_log.load(self._engine, replica_set_id, applied):
                 apply(entry)
 
-    def _keys_under(self, storage_id: int) -> Iterator[tuple[bytes, Values]]:
+    def _keys_under(self, storage_id: int, now: Millis) -> Iterator[tuple[bytes, Values]]:
         if (state := self._unassigned_states.get(storage_id)) is not None:
             yield from ((each.key, [(each.value or b"", each.expires)]) for each in all_keys(state))
             return
         for row_key, row in self._engine.scan(*value_range(storage_id, b"", b"")):
             try:
-                values = values_of(verified_body(row, "a value"))
+                values = values_of(verified_body(row, "a value"), now)
             except Corruption:  # the row is of leader mode
                 _, value, expires = read_current(row)
                 values = [] if value is None else [(value, expires)]
@@ -187,5 +190,15 @@ def _causal_rows(state: CausalState) -> Iterator[Row]:
             return
 
 
-def values_of(record: bytes) -> Values:
-    return [(each.value, each.expires) for each in encoding.decode(record).writes if each.value is not None]
+def values_of(record: bytes, now: Millis) -> Values:
+    """Return the values of a record for an import. The settings of its keyspace may be lost. Raises Corruption."""
+    known = encoding.decode(record)
+    values = [(each.value, each.expires) for each in known.writes if each.value is not None]
+    if not values or not all(value.startswith(crdt.MAGIC) for value, _ in values):
+        return values
+
+    # An import takes one value with one expiry. It is the last one, as in a restore, so that no update ends early.
+    state = crdt.merge_states(known)
+    content, _ = causal_records.content_at(state, now)
+    last = causal_records.last_expiry(state)
+    return [(crdt.encode(crdt.State(state.seen, content)), 0 if last == NEVER else last)] if content else []

@@ -5,14 +5,19 @@ import mmap
 import re
 import shlex
 import shutil
+from types import SimpleNamespace
 
 import lmdb
 import pytest
 
 import kvstore
 from kvstore.cli import main
+from kvstore.cli.salvage import key_files
+from kvstore.node.upkeep import stored_keys
+from kvstore.testing import SimCluster
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.real_client import command_line_on
+from tests.support.server.operator import SimulatedOperator
 
 MODES = ["leader", "leaderless", "multileader"]
 
@@ -129,3 +134,46 @@ def test_no_count_is_claimed_without_the_beginning_of_the_file(folder, size, cod
         file.write(bytes(size))
     done = salvage(folder)
     assert done.code == code and message in done.text + done.err and "rows 0" not in done.text
+
+
+@pytest.mark.parametrize(
+    ("mode", "cause", "later_ttl"),
+    [
+        ("leaderless", "split", None),
+        ("multileader", "split", 7200),
+        ("leaderless", "unknown", 7200),
+        ("multileader", "unknown", None),
+    ],
+)
+def test_a_crdt_in_a_file_lasts_as_long_as_its_last_part(tmp_path, monkeypatch, mode, cause, later_ttl):
+    with SimCluster(seed=1, mode=mode, conflicts="crdt", partitions=1) as cluster:
+        level = {"read": 1, "write": 1} if mode == "leaderless" else {}
+        here, there = (cluster.client(near=node, timeout=60).with_options(**level) for node in ("n1", "n3"))
+        there.get("hits")
+        cluster.partition(["n1", "n2"], ["n3"])
+        here.counter("hits", ttl=3600).add(1)
+        there.counter("hits", ttl=later_ttl).add(2)
+        cluster.heal()
+        cluster.settle()
+        now_ms = round(cluster.utcnow().timestamp() * 1000)
+        monkeypatch.setattr(key_files, "time", SimpleNamespace(time_ns=lambda: now_ms * 1_000_000))
+
+        operator = SimulatedOperator(cluster, tmp_path)
+        if cause == "split":
+            operator.moved.append(operator.read_disk("n1"))
+            cluster.client(timeout=60).alter_keyspace("default", partitions=2)
+            cluster.sleep(10)
+            operator.moved.append(operator.read_disk("n1"))
+        else:
+            cluster.sleep(40)  # without its records, only the flushed rows of a replica are found
+            monkeypatch.setattr(stored_keys, "load_all_metadata", lambda engine: [])
+            operator.moved.append(operator.read_disk("n1"))
+        operator.salvage()
+
+    lines = [json.loads(line) for file in operator.salvaged.glob("*.jsonl") for line in file.read_text().splitlines()]
+    (saved,) = (line for line in lines if line["key"] == "hits")
+    assert saved.pop("expires", None) == (later_ttl and pytest.approx(now_ms + 1000 * later_ttl, abs=60_000))
+    with kvstore.open(tmp_path / "new") as db:
+        db.create_keyspace("new", mode=mode, conflicts="crdt")
+        assert command_line_on(db)("-k", "new", "import", "-", stdin=json.dumps(saved).encode()).code == 0
+        assert db.keyspace("new").counter("hits").value() == 3 and db.keyspace("new").read("hits").expires is None
