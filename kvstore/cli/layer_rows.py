@@ -28,10 +28,11 @@ from kvstore.client.sync.transaction import TransactionSpace
 from kvstore.client.values import codecs
 from kvstore.core.claims import Claims, claim_of
 from kvstore.core.errors import DuplicateValue, InvalidRequest, TransactionTooLarge
+from kvstore.indexing.entry_pages import INDEXES
 from kvstore.layers.documents import stored_rows
 from kvstore.layers.documents.causal import index_in
 from kvstore.layers.documents.entries import CATALOG_CODEC, IndexCatalog
-from kvstore.layers.documents.layout import CATALOG, INDEXES, DocumentKey
+from kvstore.layers.documents.layout import CATALOG, DocumentKey
 from kvstore.layers.documents.stored_rows import StoredDocument, catalog_in, possible_prefixes
 from kvstore.layers.queues.dead_notes import parse_note
 from kvstore.layers.queues.layout import DUE, KEY_END, NOTES

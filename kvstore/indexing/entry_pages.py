@@ -12,6 +12,8 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.indexing.index_format import Index
 
+INDEXES: Final = b"indexes/"
+"""Below the prefix of a collection, the catalog has each index under this name and its id."""
 BUILDING: Final = b"\0"
 """It precedes all entries, because no term begins with this byte."""
 UNLISTED: Final = b""
@@ -29,6 +31,15 @@ class EntryRange(msgspec.Struct, array_like=True):
     index: Index
     start: bytes
     end: bytes
+
+    @classmethod
+    def of_creation(cls, index: Index) -> "EntryRange":
+        """Return a range without entries, by which `create_index` lets the replicas build an index."""
+        return cls(index, b"", BUILDING)
+
+    @property
+    def is_creation(self) -> bool:
+        return self.end == BUILDING
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode((msgspec.json.encode(self.index), self.start, self.end))

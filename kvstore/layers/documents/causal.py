@@ -22,12 +22,12 @@ from kvstore.client.values.codecs import Codec
 from kvstore.client.values.records import KeyspaceInfo, Record
 from kvstore.core.errors import CodecError, ConflictError, InvalidRequest, KvError, WrongMode
 from kvstore.core.text_format import quoted
-from kvstore.indexing.entry_pages import EntryRange
+from kvstore.indexing.entry_pages import INDEXES, EntryRange
 from kvstore.indexing.index_format import ID_BYTES, Index
 from kvstore.layers.documents import document_format as form
 from kvstore.layers.documents.batches import BATCH_KEYS, depends_on_documents
 from kvstore.layers.documents.entries import IndexCatalog
-from kvstore.layers.documents.layout import INDEXES, DocumentKey, IndexEntry
+from kvstore.layers.documents.layout import DocumentKey, IndexEntry
 from kvstore.layers.documents.search import Entries, Stored
 
 BUILD_S_MAX: Final = 600.0
@@ -154,7 +154,7 @@ class CausalCollection[V]:
 
         same = [index for index in (await self.catalog()).values() if index.has_columns(new.columns)]
         index = max(same, key=lambda each: each.is_paired) if same else _named_by_content(new)
-        await self._base.entries(DocumentKey.PREFIX, EntryRange(index, b"", b""), 1, BUILD_S_MAX)
+        await self._base.entries(DocumentKey.PREFIX, EntryRange.of_creation(index), 1, BUILD_S_MAX)
         if not same:
             await self._base.put_lasting(INDEXES + index.id.encode(), _INDEX_CODEC.encode(index))
 

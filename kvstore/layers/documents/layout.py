@@ -19,7 +19,6 @@ from kvstore.indexing.index_format import HASH_BYTES, ID_BYTES, Index
 from kvstore.indexing.paths import Terms
 
 CATALOG: Final = b"indexes"
-INDEXES: Final = b"indexes/"
 DROPPED: Final = b"dropped"
 
 

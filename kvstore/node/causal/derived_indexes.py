@@ -9,7 +9,7 @@ replica may get: each sibling, or what the merge function makes of them. Any ind
 For a leaderless merge function, it also has a summary of the siblings, by which a quorum finds where it disagrees.
 """
 
-from collections import Counter
+import re
 from collections.abc import Iterable, Sequence
 from itertools import islice, takewhile
 from typing import Final, NamedTuple, Protocol
@@ -19,6 +19,7 @@ import msgspec
 from kvstore.clocks.causality import Sibling
 from kvstore.clocks.encoding import decode, visible_at
 from kvstore.clocks.hybrid_clock import HybridClock
+from kvstore.core.claims import DOCUMENTS
 from kvstore.core.errors import Corruption, InvalidRequest, Overloaded
 from kvstore.core.ids import Instant, KeyspaceId, Millis, NodeId
 from kvstore.core.ranges import KeyRange, is_within
@@ -43,11 +44,9 @@ EXPIRY_MARGIN_MS: Final = 120_000
 UNLISTED_MAX: Final = 100
 """The documents without entries that an index of a replica may have. Every query reads them."""
 INDEXES_MAX: Final = 64
-"""The indexes of one replica. Each write is compared with their ranges."""
+"""The indexes of one collection in a replica. Each write of a document changes them all."""
 IN_USE_MS: Final = 60_000
 """An index that was used within this time does not give way to another. Neither would ever be complete."""
-SMALL_BYTES: Final = 64 << 10
-"""A smaller index gives up its slot at any time. With about 180 documents, one request usually builds it again."""
 REFUSED_MS: Final = 1_000
 """An index that did not fit is refused for this time, because the same query may still reach further partitions."""
 IDLE_MS: Final = 24 * 3_600_000
@@ -56,6 +55,7 @@ INDEX_BYTES: Final = 2 << 10
 DOCUMENT_BYTES: Final = 200
 ENTRY_BYTES: Final = 120
 """The memory that an index, a document in it, an entry, an expiry or an element takes besides its content."""
+_DOCUMENTS: Final = re.compile(DOCUMENTS)
 
 
 class Table(PageReader, LoadingTable, Protocol):
@@ -84,7 +84,7 @@ class _Listed(NamedTuple):
 class DerivedIndex:
     """One index of the records in one range of one replica."""
 
-    def __init__(self, index: Index, keyspace: KeyspaceId, owner: "dict[_Name, DerivedIndex]", name: "_Name") -> None:
+    def __init__(self, index: Index, keyspace: KeyspaceId, owner: "_ByCollection", name: "_Name") -> None:
         self.index = index
         self.keys = keys = name[0]
         self.full_name = (keyspace, name)
@@ -107,10 +107,6 @@ class DerivedIndex:
     @property
     def size_bytes(self) -> int:
         return self._size_bytes + (self._summary.size_bytes if self._summary else 0)
-
-    @property
-    def is_small(self) -> bool:
-        return self._size_bytes < SMALL_BYTES
 
     def covers(self, key: bytes) -> bool:
         return key in self.keys and (self.unread is None or key < self.unread)
@@ -184,11 +180,16 @@ class DerivedIndex:
         return EntryPage(unlisted + found[:limit], upto, self._summary and self._summary.copy())
 
     def leave_replica(self) -> None:
-        del self._owner[self._name]
+        beside = self._owner[self.keys.start]
+        del beside[self._name]
+        if not beside:
+            del self._owner[self.keys.start]
 
 
 _Name = tuple[KeyRange, bytes, bool]
 """The range, the definition, and whether the index has a summary."""
+_ByCollection = dict[bytes, dict[_Name, DerivedIndex]]
+"""The indexes of a replica, by what the keys of their documents begin with."""
 
 
 def _size_of(key: bytes, listed: _Listed) -> int:
@@ -223,6 +224,9 @@ class IndexMemory:
 
     def spend(self, effort: int) -> None:
         self._effort += effort
+
+    def has(self, index: DerivedIndex) -> bool:
+        return index in self._sizes
 
     def on_used(self, index: DerivedIndex, now: Millis) -> None:
         index.used_at = now
@@ -266,7 +270,7 @@ class DerivedIndexes:
         self._keyspace = keyspace
         self._clock = clock
         self._merger = merger
-        self.by_name: dict[_Name, DerivedIndex] = {}
+        self.by_collection: _ByCollection = {}
         self.now = Instant(Millis(0), Millis(0))
         """The time of the replica's present step."""
 
@@ -277,12 +281,13 @@ class DerivedIndexes:
             self.drop_all()
 
     def drop_all(self) -> None:
-        for index in list(self.by_name.values()):
+        for index in [each for beside in self.by_collection.values() for each in beside.values()]:
             self._memory.drop(index)
 
     def on_change(self, key: bytes, record: bytes) -> None:
         """Handle the new record of a key; b"" if it has none."""
-        indexes = [index for index in self.by_name.values() if index.covers(key)]
+        collections = (self.by_collection.get(key[: found.end()], {}) for found in _DOCUMENTS.finditer(key))
+        indexes = [index for beside in collections for index in beside.values() if index.covers(key)]
         if not indexes:
             return
 
@@ -298,7 +303,7 @@ class DerivedIndexes:
             allowance = max(allowance - effort, 0)
 
         for index in indexes:
-            if index in self.by_name.values():  # another may just have taken its room
+            if self._memory.has(index):  # another may just have taken its room
                 self._memory.keeps(index, self.now.monotonic)
 
     def page(self, table: Table, keys: KeyRange, request: bytes, limit: int, summarises: bool) -> EntryPage:
@@ -319,35 +324,31 @@ class DerivedIndexes:
 
     def _index_for(self, keys: KeyRange, definition: Index, summarises: bool) -> DerivedIndex:
         name = (keys, msgspec.json.encode(definition), summarises)
-        index = self.by_name.get(name)
+        index = self.by_collection.get(keys.start, {}).get(name)
         if index is not None and self._expiry_time() < index.expired_until:  # the clock went back, so values return
             self._memory.drop(index)
+            index = None
 
-        if name not in self.by_name:
+        if index is None:
             self._make_room(keys)
-            self.by_name[name] = DerivedIndex(definition, self._keyspace, self.by_name, name)
-        self._memory.on_used(self.by_name[name], self.now.monotonic)
-        return self.by_name[name]
+            index = DerivedIndex(definition, self._keyspace, self.by_collection, name)
+            self.by_collection.setdefault(keys.start, {})[name] = index
+        self._memory.on_used(index, self.now.monotonic)
+        return index
 
     def _make_room(self, keys: KeyRange) -> None:
-        """Free a slot. Any reader can ask for any index, so one collection must not keep the slots from the others."""
-        if len(self.by_name) < INDEXES_MAX:
+        """Let a collection have one more index. Raises InvalidRequest."""
+        beside = self.by_collection.get(keys.start, {}).values()
+        if len(beside) < INDEXES_MAX:
             return
 
-        oldest_first = sorted(self.by_name.values(), key=lambda index: index.used_at)
-        now = self.now.monotonic
-        spare = [index for index in oldest_first if now - index.used_at >= IN_USE_MS or index.is_small]
-
-        # With only one slot less, the other collection would take it back.
-        slots = Counter(index.keys for index in oldest_first)
-        ((largest, most),) = slots.most_common(1)
-        spare += [index for index in oldest_first if index.keys == largest and most > slots[keys] + 1]
-        if not spare:
+        oldest = min(beside, key=lambda index: index.used_at)
+        if self.now.monotonic - oldest.used_at < IN_USE_MS:
             raise InvalidRequest(
-                f"a keyspace without a leader can have {INDEXES_MAX} indexes in use within a minute, and this keyspace "
-                "has that many: use fewer indexes, or spread the collections over several keyspaces"
+                f"a collection without a leader can have {INDEXES_MAX} indexes in use within a minute, and "
+                f"{quoted(keys.start.removesuffix(DOCUMENTS))} has that many: use fewer indexes"
             )
-        self._memory.drop(spare[0])
+        self._memory.drop(oldest)
 
     def _build_some(self, table: Table, index: DerivedIndex) -> bool:
         """Derive the next slice of the records. Return whether the index has all."""

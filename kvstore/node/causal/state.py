@@ -188,7 +188,7 @@ class CausalState:
             self.tree.on_change(key, before, record)
         if self._deleted.blocks:
             self._deleted.forget(key)
-        if self.indexes is not None and self.indexes.by_name:
+        if self.indexes is not None and self.indexes.by_collection:
             self.indexes.on_change(key, record)
         dirty[key] = record
         self.dirty_rows += 1
@@ -202,7 +202,7 @@ class CausalState:
             self.tree.on_changes(keys, hashes, old, new)
         for key in keys if self._deleted.blocks else ():
             self._deleted.forget(key)
-        if self.indexes is not None and self.indexes.by_name:
+        if self.indexes is not None and self.indexes.by_collection:
             for key, record in zip(keys, records, strict=True):
                 self.indexes.on_change(key, record)
         dirty = self._dirty

@@ -11,6 +11,7 @@ request; nodes trust each other.
     caller.py          the rights of one user
     guard.py           the way of every request for data from a client to the node
     data_rules.py      the rights that these requests need
+    listed_indexes.py  the indexes of documents that a user may use without the right to create them
     admin_rules.py     the rights that calls of the service Admin need
     sync_rules.py      the rights that offline leaders need
     timestamps.py      the times that users may bring, so that they cannot advance the clock

@@ -34,10 +34,6 @@ class OldOrder:
     status: str
 
 
-COSTLY = {f"o{number}": Order("open", number) for number in range(derived_indexes.SMALL_BYTES // 300)}
-"""So many documents that their index keeps its slot."""
-
-
 @pytest.fixture
 def cluster():
     with SimCluster(seed=1, partitions=2) as cluster:
@@ -440,48 +436,31 @@ def test_an_index_has_a_limited_number_of_fields(cluster):
     assert not wide.find(f0=0)
 
 
-def test_a_replica_has_a_limited_number_of_indexes(cluster, monkeypatch):
+@pytest.mark.parametrize("mode", MODES)
+def test_only_the_indexes_of_one_collection_have_a_limited_number(cluster, mode, monkeypatch):
+    monkeypatch.setattr(derived_indexes, "INDEXES_MAX", 1)
+    monkeypatch.setattr(derived_indexes, "IN_USE_MS", 3_000)
+    space = keyspace(cluster, mode, partitions=1)
+    collections = [space.documents(prefix, Order) for prefix in ("", "orders/", "users/doc/ada/")]
+    for orders in collections:
+        orders.create_index(NEWEST_FIRST)
+    with pytest.raises(errors.InvalidRequest, match="1 indexes in use"):
+        collections[1].create_index("created")
+
+    for orders in collections:
+        orders.put("a", Order("open", 3))
+    assert [listed(orders) for orders in collections] == [["a"]] * 3
+
+
+def test_an_idle_index_gives_way_to_another_of_its_collection(cluster, monkeypatch):
     monkeypatch.setattr(derived_indexes, "INDEXES_MAX", 1)
     monkeypatch.setattr(derived_indexes, "IN_USE_MS", 3_000)
     orders = orders_in(keyspace(cluster, partitions=1))
-    orders.put_many(COSTLY)
-    with pytest.raises(errors.InvalidRequest, match="1 indexes in use"):
-        orders.create_index("created")
+    orders.put("a", Order("open", 3))
 
     cluster.sleep(4)
     orders.create_index("created")
-    assert list(orders.find(created=3)) == [b"o3"]
-
-
-def test_a_small_index_gives_way_after_any_number_of_writes(cluster, monkeypatch):
-    monkeypatch.setattr(derived_indexes, "INDEXES_MAX", 1)
-    orders = orders_in(keyspace(cluster, partitions=1))
-    for created in range(13):
-        orders.put_many({f"o{number}": Order("open", created) for number in range(10)})
-
-    orders.create_index("created")
-    assert len(orders.find(created=12)) == 10
-
-
-@pytest.mark.parametrize("mode", MODES)
-def test_the_indexes_of_some_collections_do_not_block_those_of_another(cluster, mode, monkeypatch):
-    monkeypatch.setattr(derived_indexes, "INDEXES_MAX", 4)
-    space = keyspace(cluster, mode, partitions=1)
-    greedy, orders = space.documents("greedy/", dict), space.documents("orders/", Order)
-    greedy.put_many({key: {} for key in COSTLY} | {f"x{key}": {} for key in COSTLY})
-    orders.put_many(COSTLY)
-    cluster.settle()
-
-    for name in "abcd":
-        greedy.create_index(name)
-    orders.create_index("created")
-    with pytest.raises(errors.InvalidRequest, match="this keyspace has that many"):
-        greedy.create_index("e")
-
-    for number in range(8):  # a reader can name any number of empty collections
-        space.documents(f"greedy/{number}/", dict).create_index("a")
-    monkeypatch.setattr(derived_indexes, "SLICE_EFFORT", 0)  # no index can be built again
-    assert list(orders.find(created=3)) == [b"o3"]
+    assert list(orders.find(created=3)) == [b"a"]
 
 
 def test_an_index_of_a_part_of_a_collection_is_refused(cluster, monkeypatch):
