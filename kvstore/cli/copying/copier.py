@@ -17,7 +17,10 @@ from kvstore.cli.copying.read_position import ReadPosition
 from kvstore.cli.copying.writer import CopyWriter
 from kvstore.cli.verbs.import_keys import BATCH_BYTES, BATCH_KEYS
 from kvstore.client.aio.view import view_of
+from kvstore.client.api.space import AsyncSpace
 from kvstore.client.basics.deadlines import clocks
+from kvstore.client.foundation.foundation import Foundation
+from kvstore.client.foundation.visible_records import VisibleRecords
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.watch import Watch
 from kvstore.client.values.records import Record
@@ -40,6 +43,7 @@ class Copier:
         self._source = source
         self._target = target
         self._keyspace_ids = (source.info().id, target.info().id)
+        self._holds_crdts = source.info().merges
         self._writer = writer
         self._follows = follows
         self._is_finishing = False
@@ -123,7 +127,13 @@ class Copier:
 
     def _current_source(self) -> Space[bytes]:
         """Return the source. A multileader one gets a session, so that reads are no older than the watch."""
-        return self._source if self._position is None else self._source.session(self._position.token)
+        source = self._source if self._position is None else self._source.session(self._position.token)
+        if not self._holds_crdts:
+            return source
+
+        # A plain read has the first expiry of the parts of a CRDT. In the target, that would end all of them.
+        with_last_expiry = VisibleRecords(Foundation(view_of(source))).keys
+        return Space(AsyncSpace(view_of(with_last_expiry)), source._thread)  # noqa: SLF001
 
     def _copy_batch(self) -> None:
         keys = list(islice(self._batch, self._batch_keys_max))

@@ -347,3 +347,25 @@ def test_a_source_with_offline_leaders_is_not_replaced(tmp_path):
         db.forget_leader("tablet")
         assert command_line_on(db)(*command).code == 0
         assert db.keyspace("notes").get("lunch") == b"pizza"
+
+
+@pytest.mark.parametrize(("mode", "later_ttl"), [("leaderless", None), ("multileader", 7200)])
+def test_a_crdt_lasts_as_long_as_its_last_part(mode, later_ttl):
+    with SimCluster(seed=1, mode=mode, conflicts="crdt", partitions=1) as cluster:
+        level = {"read": 1, "write": 1} if mode == "leaderless" else {}
+        here, there = (cluster.client(near=node).with_options(**level) for node in ("n1", "n3"))
+        there.get("hits")
+        cluster.partition(["n1", "n2"], ["n3"])
+        here.counter("hits", ttl=3600).add(1)
+        there.counter("hits", ttl=later_ttl).add(2)
+        cluster.heal()
+        cluster.settle()
+
+        db = cluster.client(timeout=30)
+        assert (
+            command_line_on(db)("keyspace", "copy", "default", "new", "--mode", "leader", "--replace", "--yes").code
+            == 0
+        )
+        expires = db.read("hits").expires
+        left_s = expires and (expires - cluster.utcnow()).total_seconds()
+        assert db.counter("hits").value() == 3 and left_s == (later_ttl and pytest.approx(later_ttl, abs=600))
