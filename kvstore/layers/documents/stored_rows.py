@@ -1,4 +1,4 @@
-"""Lets the tools that know only stored keys, `import` and the console, write a collection through its layer."""
+"""Lets the tools that know only stored keys, such as `import` and the console, write a collection through its layer."""
 
 from asyncio import gather
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
@@ -17,7 +17,7 @@ from kvstore.indexing.index_format import ID_BYTES, Index, parsed
 from kvstore.layers.documents.batches import run_in_batches
 from kvstore.layers.documents.documents import AsyncDocuments
 from kvstore.layers.documents.entries import CATALOG_CODEC, IndexCatalog, read_catalog, read_documents
-from kvstore.layers.documents.indexes import create_index
+from kvstore.layers.documents.indexes import create_index, drop_index
 from kvstore.layers.documents.json_documents import JsonDocuments
 from kvstore.layers.documents.json_values import JsonText
 from kvstore.layers.documents.layout import (
@@ -83,10 +83,7 @@ async def _is_collection(space: AsyncDataSpace[bytes], claims: Claims, prefix: b
 async def create_missing(space: AsyncDataSpace[bytes], indexes: IndexCatalog) -> list[str]:
     """Create the indexes of another catalog unless their fields have one. Return remarks on those that are left out."""
     present = {index.name: index for index in await JsonDocuments(space).indexes()}
-    collection = AsyncDocuments(space, dict)
-    causal = await collection._causal()  # noqa: SLF001
-    own_space = collection._plain_space()  # noqa: SLF001 - only it may write the catalog
-    base = Foundation.of(space)
+    is_leaderless = (await space.info()).is_leaderless
 
     remarks = []
     for index in indexes.values():
@@ -95,11 +92,36 @@ async def create_missing(space: AsyncDataSpace[bytes], indexes: IndexCatalog) ->
             remarks.append(f"its index of {index.field!r} keeps unique={own.unique}, although that of the file differs")
         elif not index.ready and not index.was_ready:  # its documents may violate it
             remarks.append(f"the file's index of {index.field!r} is left out, because it was never finished")
-        elif own is None or not own.ready or causal:  # without a leader, fields may have an index for each type
-            random_id = base.rng.getrandbits(4 * ID_BYTES)
-            new = Index.of(index.columns, index.unique, index.is_paired, random_id, sorted_bytes_below(base.prefix))
-            await (causal.create_index(new) if causal else create_index(own_space, new, rebuild=False))
+        elif own is None or not own.ready or is_leaderless:  # without a leader, fields may have an index for each type
+            await _create_like(space, index)
     return remarks
+
+
+async def set_indexes(space: AsyncDataSpace[bytes], indexes: Sequence[Index]) -> None:
+    """Make the indexes of another catalog the only ones of a collection."""
+    collection = AsyncDocuments(space, dict)
+    causal = await collection._causal()  # noqa: SLF001
+    present = await (causal.catalog() if causal else space.run_transaction(read_catalog))
+
+    wanted = [(index.columns, index.unique, index.is_paired) for index in indexes]
+    unwanted = {own.field for own in present.values() if (own.columns, own.unique, own.is_paired) not in wanted}
+    for field in sorted(unwanted):
+        await (causal.drop_index(field) if causal else drop_index(collection._plain_space(), field))  # noqa: SLF001
+
+    for index in sorted(indexes, key=lambda each: not each.is_paired):  # the first of two forms stands for both
+        await _create_like(space, index)
+
+
+async def _create_like(space: AsyncDataSpace[bytes], index: Index) -> None:
+    base = Foundation.of(space)
+    random_id = base.rng.getrandbits(4 * ID_BYTES)
+    new = Index.of(index.columns, index.unique, index.is_paired, random_id, sorted_bytes_below(base.prefix))
+
+    collection = AsyncDocuments(space, dict)
+    if causal := await collection._causal():  # noqa: SLF001
+        await causal.create_index(new)
+    else:
+        await create_index(collection._plain_space(), new, rebuild=False)  # noqa: SLF001 - only it may write the catalog
 
 
 def check_document(prefix: bytes, key: bytes, data: bytes) -> None:
@@ -125,6 +147,18 @@ async def put_in_batches(
         await put_stored(tx, {key: documents[key] for key in keys}, checks_kinds=checks_kinds)
 
     return await run_in_batches(space, work, list(documents), stops_early=False)
+
+
+async def delete_in_batches(space: AsyncDataSpace[bytes], keys: Sequence[bytes]) -> None:
+    """Delete any number of documents with their entries. Raises the first error."""
+
+    async def work(tx: Tx, some: Sequence[bytes]) -> None:
+        await read_catalog(tx, for_write=True)
+        for key in await read_documents(tx, some):
+            await AsyncDocuments(tx, dict).delete(key)
+
+    for error in (await run_in_batches(space, work, keys, stops_early=True)).values():
+        raise error
 
 
 async def put_stored(tx: Tx, documents: Mapping[bytes, StoredDocument], *, checks_kinds: bool) -> None:

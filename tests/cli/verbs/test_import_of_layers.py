@@ -226,18 +226,6 @@ def test_a_keyspace_without_a_leader_refuses_a_unique_index(node, run, source, o
     assert not list(target.scan())
 
 
-@pytest.mark.parametrize("modes", [("leader", "leaderless"), ("leaderless", "leader")])
-def test_keyspace_copy_to_another_mode_says_how_to_get_the_indexes(node, modes):
-    source = indexed_users(node, modes[0])
-    target = new_keyspace(node, mode=modes[1], replicas=1)
-    done = command_line_on(node)("keyspace", "copy", source.info().name, target.info().name)
-    assert done.code == 0 and "call create_index" in done.err, done.err
-
-    users = target.documents("users/", User)
-    users.create_index("email")
-    assert list(users.find(email="a@x")) == [b"ada"]
-
-
 @pytest.mark.parametrize("options", [(), ("--all-or-nothing",)])
 def test_jobs_join_a_claimed_queue(source, target, transfer, options):
     source.queue("mails").put_many([b"dead", b"ada"])

@@ -276,6 +276,7 @@ def test_a_copy_that_replaces_its_source_keeps_its_indexes_checked(db):
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_a_copy_without_a_leader_warns_that_it_has_no_claims(db, mode):
+    db.documents("users/", User).drop_index("name")  # a unique index needs a leader
     done = copy(db, "default", "other", "--mode", mode)
 
     assert "claims need a leader" in done.text + done.err
