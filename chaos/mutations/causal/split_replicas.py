@@ -153,7 +153,7 @@ RULES = (
     Rule(
         "unsealed-parents-are-set-aside",
         "The keys of a parent on an older disk are saved and reported if its children may lack some writes.",
-        replace_with(unsealed_parents, "_values_of", lambda state: iter(())),
+        replace_with(unsealed_parents, "_values_of", lambda state, now: iter(())),
         mode="split-multileader",
     ),
 )

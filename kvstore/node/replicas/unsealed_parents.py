@@ -8,9 +8,8 @@ did not know of the switch. The keys go into a file, and the node reports it (`u
 from collections.abc import Iterator
 
 from kvstore.clocks.causality import descends
-from kvstore.clocks.encoding import decode
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import Index, PartitionId
+from kvstore.core.ids import Index, Millis, PartitionId
 from kvstore.node.causal.state import CausalState
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.multileader.state import MultileaderState, open_log
@@ -18,6 +17,7 @@ from kvstore.node.step.effects import LostKey
 from kvstore.node.step.output import LostSuffix, StepOutput
 from kvstore.node.storage.row_sizes import SLICE_BYTES, SLICE_ROWS
 from kvstore.partitioning.keyspaces import Keyspace
+from kvstore.replication.crdt.causal_records import importable_values
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.replication.table_scans import readable_page
 from kvstore.storage.engine import Engine
@@ -26,8 +26,9 @@ from kvstore.storage.replica_metadata import ReplicaMetadata, kept_number
 
 def set_aside(out: StepOutput, parent: PartitionId, state: CausalState, successor: Keyspace) -> None:
     """Save all values of a parent, if it has any."""
-    if any(_values_of(state)):
-        out.lost_suffixes += (LostSuffix(parent, state.applied, {successor.first_partition: _values_of(state)}, "all"),)
+    if any(_values_of(state, out.now.wall)):
+        keys = {successor.first_partition: _values_of(state, out.now.wall)}
+        out.lost_suffixes += (LostSuffix(parent, state.applied, keys, "all"),)
 
 
 def set_aside_kept(
@@ -49,12 +50,11 @@ def set_aside_kept(
         set_aside(out, parent, state, successor)
 
 
-def _values_of(state: CausalState) -> Iterator[LostKey]:
+def _values_of(state: CausalState, now: Millis) -> Iterator[LostKey]:
     start = b""
     while True:
         records, start, _ = readable_page(state, start, b"", SLICE_ROWS, SLICE_BYTES)
         for key, record in records:
-            siblings = decode(record).siblings
-            yield from (LostKey(key, each.value, each.expires) for each in siblings if each.value is not None)
+            yield from (LostKey(key, value, expires) for value, expires in importable_values(record, now))
         if not start:
             return

@@ -8,13 +8,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from kvstore.clocks import encoding
 from kvstore.clocks.causality import Context
 from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, Index, Millis, RaftGroupId, ReplicaSetId
-from kvstore.crdt import state as crdt
-from kvstore.crdt.maps import NEVER
 from kvstore.data_model.log_entries import Entry
 from kvstore.node.causal.state import CausalState
 from kvstore.node.leader.group.contradicted_writes import all_keys
@@ -31,7 +28,7 @@ from kvstore.node.old_data.level1.state import SinglePartitionState
 from kvstore.node.storage.state_store import StateStore
 from kvstore.partitioning.hand_over import partition_settings
 from kvstore.partitioning.keyspace_table import Place
-from kvstore.replication.crdt import causal_records
+from kvstore.replication.crdt.causal_records import importable_values
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.storage import entry_log
 from kvstore.storage.checksummed import verified_body
@@ -174,7 +171,7 @@ class StoredKeys:
             return
         for row_key, row in self._engine.scan(*value_range(storage_id, b"", b"")):
             try:
-                values = values_of(verified_body(row, "a value"), now)
+                values = importable_values(verified_body(row, "a value"), now)
             except Corruption:  # the row is of leader mode
                 _, value, expires = read_current(row)
                 values = [] if value is None else [(value, expires)]
@@ -188,17 +185,3 @@ def _causal_rows(state: CausalState) -> Iterator[Row]:
         yield from records
         if not start:
             return
-
-
-def values_of(record: bytes, now: Millis) -> Values:
-    """Return the values of a record for an import. The settings of its keyspace may be lost. Raises Corruption."""
-    known = encoding.decode(record)
-    values = [(each.value, each.expires) for each in known.writes if each.value is not None]
-    if not values or not all(value.startswith(crdt.MAGIC) for value, _ in values):
-        return values
-
-    # An import takes one value with one expiry. It is the last one, as in a restore, so that no update ends early.
-    state = crdt.merge_states(known)
-    content, _ = causal_records.content_at(state, now)
-    last = causal_records.last_expiry(state)
-    return [(crdt.encode(crdt.State(state.seen, content)), 0 if last == NEVER else last)] if content else []

@@ -175,6 +175,28 @@ def test_writes_that_only_a_parent_on_an_older_disk_has_are_set_aside(mode, repl
         assert "writes to default may have been lost" in str(machine.node.lost_writes.losses[0])
 
 
+def test_a_crdt_that_is_set_aside_can_be_imported():
+    with SplittingCluster("leaderless", replicas=1, keys=0, conflicts="crdt") as cluster:
+        cluster.db.counter("hits", ttl=3600).add(3)
+        cluster.db.persist("hits")
+        name = cluster.parent.replicas[0]
+        machine = cluster.machines[name]
+        machine.copy_disk()
+        cluster.split()
+        cluster.sleep(1)
+        machine.restore_disk()
+        cluster.start(name, wait=False)
+        cluster.sleep(15)
+        cluster.client().cluster.recover()
+        cluster.wait_until_clean()
+
+        ((saved,),) = machine.lost_write_files.values()
+        assert saved.expires == 0
+        db = cluster.client()
+        db.put("imported", saved.value)
+        assert db.counter("imported").value() == 3
+
+
 @pytest.mark.detects("splits-report-hints")
 def test_a_write_that_is_left_only_as_a_hint_reaches_the_children():
     with SplittingCluster("leaderless", 4, replicas=3) as cluster:
