@@ -23,9 +23,9 @@ class Job[V](Handle):
     the job may be delivered again. If an outage prevents finishing it, the client keeps trying in the background.
 
     A shutdown returns the job without counting the attempt: KeyboardInterrupt, the cancellation of the task, closing
-    the client during the block, or SystemExit with the status 0, 130 or 143. Every other exception counts. So does a
-    CancelledError from something that the block awaits. It is passed on as RuntimeError, or the worker would end as if
-    it had been cancelled.
+    the client during the block, or SystemExit with the status 0, 130 or 143. Every other exception counts, and so does
+    an `asyncio.timeout` or `wait_for` around the block. A CancelledError from something that the block awaits counts,
+    too. It is passed on as RuntimeError, or the worker would end as if it had been cancelled.
 
     The methods raise LockLost if the job was already finished or given back, or if another worker has taken it after
     its visibility timeout.

@@ -1,6 +1,6 @@
 """AsyncJob: one delivery of a job to a worker. Its `with` block renews the job, and then finishes or returns it."""
 
-from asyncio import CancelledError, current_task, shield
+from asyncio import CancelledError, shield
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -16,11 +16,10 @@ from kvstore.client.values.codecs import Codec
 from kvstore.core.errors import ClientClosed, KvError, LockLost, Unavailable, UnknownKeyspace
 from kvstore.layers.queues.dead_notes import error_text
 from kvstore.layers.queues.held_job import HeldJob
+from kvstore.layers.queues.interruptions import is_shutdown, is_timeout
 from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, JobStore, TakenJob, delay_of, log, timestamps_of
 
 DOUBLINGS_MAX: Final = 10
-_SHUTDOWN_STATUSES: Final = (None, 0, 130, 143)
-"""Success, and what shells report for SIGINT and SIGTERM."""
 
 
 class AsyncJob[V]:
@@ -34,9 +33,9 @@ class AsyncJob[V]:
     the job may be delivered again. If an outage prevents finishing it, the client keeps trying in the background.
 
     A shutdown returns the job without counting the attempt: KeyboardInterrupt, the cancellation of the task, closing
-    the client during the block, or SystemExit with the status 0, 130 or 143. Every other exception counts. So does a
-    CancelledError from something that the block awaits. It is passed on as RuntimeError, or the worker would end as if
-    it had been cancelled.
+    the client during the block, or SystemExit with the status 0, 130 or 143. Every other exception counts, and so does
+    an `asyncio.timeout` or `wait_for` around the block. A CancelledError from something that the block awaits counts,
+    too. It is passed on as RuntimeError, or the worker would end as if it had been cancelled.
 
     The methods raise LockLost if the job was already finished or given back, or if another worker has taken it after
     its visibility timeout.
@@ -148,8 +147,11 @@ class AsyncJob[V]:
         # The block is not open in a forked child, or after closing the client has returned the job.
         is_open = self._base.tasks.remove_last_call(self._release)
 
-        is_shutdown = error is not None and _is_shutdown(error)
-        if not is_shutdown:
+        if is_timeout(error):  # the job would otherwise come again without end
+            error = TimeoutError("an asyncio timeout around the block has expired")
+
+        ends_worker = error is not None and is_shutdown(error)
+        if not ends_worker:
             ending = self._base.tasks.start_last_call(partial(self._settle, error))
         elif is_open:
             ending = self._base.tasks.start_last_call(self._release)
@@ -158,7 +160,7 @@ class AsyncJob[V]:
 
         # A cancellation at this moment would otherwise cause the completed work to be repeated.
         await shield(ending)
-        if not is_shutdown and isinstance(error, CancelledError):
+        if not ends_worker and isinstance(error, CancelledError):
             raise RuntimeError(f"job {self.id} has failed, because something that it awaited was cancelled") from error
 
     async def _settle(self, error: BaseException | None) -> None:
@@ -236,17 +238,3 @@ class AsyncJob[V]:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} of {self._store.name!r}, attempt {self.attempt}>"
-
-
-def _is_shutdown(error: BaseException) -> bool:
-    """Return whether an exception ends the worker, and says nothing about its job."""
-    match error:
-        case CancelledError():
-            task = current_task()
-            return task is not None and task.cancelling() > 0
-        case SystemExit():
-            return error.code in _SHUTDOWN_STATUSES
-        case BaseExceptionGroup():
-            return all(map(_is_shutdown, error.exceptions))
-    # gevent and eventlet end a green thread with GreenletExit. Their Timeout is no Exception either, but a failure.
-    return isinstance(error, KeyboardInterrupt | GeneratorExit) or type(error).__name__ == "GreenletExit"

@@ -179,6 +179,62 @@ def test_a_job_that_awaits_a_cancelled_task_fails_and_its_worker_goes_on(cluster
     assert cluster.run(work(cluster.async_client())) == ([1, 2, 3], JobCounts(dead=1))
 
 
+async def hang_in(job):
+    async with job:
+        await asyncio.sleep(60)
+
+
+async def timeout_in_the_same_frame(job):
+    async with asyncio.timeout(1), job:
+        await asyncio.sleep(60)
+
+
+@pytest.mark.parametrize(
+    "handle",
+    [
+        timeout_in_the_same_frame,
+        lambda job: asyncio.wait_for(hang_in(job), 1),
+        lambda job: asyncio.wait_for(asyncio.create_task(hang_in(job)), 1),
+        lambda job: asyncio.wait_for(asyncio.gather(hang_in(job)), 1),
+    ],
+    ids=["timeout", "wait_for", "task", "gather"],
+)
+def test_a_timeout_around_the_block_counts_as_a_failure(cluster, handle):
+    async def work(db):
+        queue = db.queue("q", attempts=3, backoff=0)
+        await queue.put(b"")
+        for attempt in (1, 2, 3):
+            job = await queue.take(timeout=5)
+            assert job.attempt == attempt
+            with pytest.raises(TimeoutError):
+                await handle(job)
+        return await queue.list_dead_letters()
+
+    (letter,) = cluster.run(work(cluster.async_client()))
+    assert "TimeoutError" in letter.error
+
+
+def test_a_cancellation_is_a_shutdown_beside_timeouts_that_have_not_caused_it(cluster):
+    async def work(queue):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0) as earlier:
+                await asyncio.sleep(1)
+        assert earlier.expired()
+        async with asyncio.timeout(30), await queue.take():
+            await asyncio.sleep(60)
+
+    async def main(db):
+        queue = db.queue("q")
+        await queue.put(b"")
+        worker = asyncio.create_task(work(queue))
+        await asyncio.sleep(1)
+        worker.cancel()
+        await asyncio.wait([worker])
+        return (await queue.take(timeout=0)).attempt
+
+    assert cluster.run(main(cluster.async_client())) == 1
+
+
 def test_closing_the_client_returns_the_job_of_a_block(db, queue, rival):
     with queue.take():
         db.close()
