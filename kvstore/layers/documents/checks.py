@@ -12,7 +12,7 @@ from kvstore.core.ranges import range_after
 from kvstore.indexing.index_format import Column
 from kvstore.indexing.index_terms import Tag
 from kvstore.layers.documents.query import Query, Source, Wanted
-from kvstore.layers.documents.refusals import may_be_other_values, texts_in, undeclared_error
+from kvstore.layers.documents.refusals import AWARE_TIME, NAIVE_TIME, may_be_other_values, texts_in, undeclared_error
 from kvstore.layers.documents.search import Match, Rows, search
 
 SAMPLE_DOCUMENTS: Final = 100
@@ -28,6 +28,20 @@ async def check_time_zones(rows: Rows, source: Source, query: Query) -> None:
             rows, source, query, column, own
         ):
             raise InvalidRequest(f"{column.path!r} has times {advice} a time zone: pass a time {advice} one")
+
+    for column in [each.column for each in query.wanted if each.is_time_as_text]:
+        if await _has_only_aware_times(rows, source, query, column):
+            raise undeclared_error(column.path, "and its times have a time zone, so none is equal to one without")
+
+
+async def _has_only_aware_times(rows: Rows, source: Source, query: Query, column: Column) -> bool:
+    """Return whether the first text of a field has times, all of them with a time zone."""
+    for limit in (1, SAMPLE_DOCUMENTS):  # for a correct query, the first document usually decides
+        matches = await _with_kind(rows, source, query, column, Tag.TEXT, limit)
+        texts = texts_in(column, [match.data for match in matches])
+        if not texts or any(map(NAIVE_TIME.fullmatch, texts)):
+            return False
+    return any(map(AWARE_TIME.fullmatch, texts))
 
 
 async def check_undeclared_text(rows: Rows, source: Source, query: Query, needs_order: bool) -> None:

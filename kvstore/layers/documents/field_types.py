@@ -39,6 +39,10 @@ def _is_number(value: Any) -> bool:
     return type(as_json(value)) in (int, float)
 
 
+def _is_whole_number(value: Any) -> bool:
+    return _is_number(value) and as_json(value).is_integer()
+
+
 def _scalar(kind: type, reading: Reading, samples: Sequence[Any] = (), bounds: tuple[type, ...] = ()) -> Scalar:
     """Describe a type that also equals what JSON stores of it, such as the text of a date."""
 
@@ -72,7 +76,7 @@ _DAYS: Final = date(1999, 12, 31), date(2000, 1, 2), date(2000, 2, 1), date(2000
 _BYTES: Final = Scalar("bytes", _BINARY, _is_binary, [b"a", b"az", b"b", b"z", "€".encode()])
 _SCALARS: Final[dict[type[inspect.Type], Scalar]] = {
     inspect.BoolType: _scalar(bool, "plain"),
-    inspect.IntType: Scalar("plain", (int, float), _is_number, _NUMBERS),
+    inspect.IntType: Scalar("plain", (int, float), _is_whole_number, _NUMBERS),
     inspect.FloatType: Scalar("plain", (int, float), _is_number, [*map(float, _NUMBERS)]),
     inspect.DecimalType: _scalar(Decimal, "decimal", [*map(Decimal, _NUMBERS)], (int, float)),
     inspect.StrType: _scalar(str, "plain", ["a", "az", "b", "z", "€"]),

@@ -26,10 +26,12 @@ class Wanted(NamedTuple):
     forms: list[Any]
     terms: Terms
     """Their terms. No term begins with another, so the beginning of one stands for all terms that have it."""
+    is_time_as_text: bool = False
+    """Whether the argument is a time without a zone, and the field has no declared type."""
 
     @classmethod
-    def of(cls, column: Column, forms: list[Any]) -> "Wanted":
-        return cls(column, forms, tuple(sorted(set(map(column.term, forms)))))
+    def of(cls, column: Column, forms: list[Any], *, is_time_as_text: bool = False) -> "Wanted":
+        return cls(column, forms, tuple(sorted(set(map(column.term, forms)))), is_time_as_text)
 
     def matches(self, document: Document) -> bool:
         return bool(self.matching(values_at(document, self.column.path, self.column.default)))

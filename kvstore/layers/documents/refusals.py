@@ -15,8 +15,9 @@ from kvstore.indexing.paths import values_at
 
 _DECIMAL: Final = r"-?(0|[1-9]\d*)(\.\d+)?(E[+-]\d+)?"
 _DURATION: Final = r"-?P(?=.*\d)(\d+Y)?(\d+D)?(T(\d+H)?(\d+M)?([\d.]+S)?)?"
-_AWARE_TIME: Final = r"(\d{4}-\d\d-\d\dT)?\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)"  # without a zone it sorts as text
-_STORED_VALUE: Final = re.compile(f"{_DECIMAL}|{_DURATION}|{_AWARE_TIME}")
+NAIVE_TIME: Final = re.compile(r"(\d{4}-\d\d-\d\dT)?\d\d:\d\d:\d\d(\.\d+)?")  # it sorts as its text does
+AWARE_TIME: Final = re.compile(NAIVE_TIME.pattern + r"(Z|[+-]\d\d:\d\d)")
+_STORED_VALUE: Final = re.compile(f"{_DECIMAL}|{_DURATION}|{AWARE_TIME.pattern}")
 _LOOKUPS: Final = (
     "[gl]te?|[gln]e|eq|n?in|not|range|between|isnull|exists|i?(exact|contains|startswith|endswith|like|regex)"
 )

@@ -110,7 +110,9 @@ class Schema:
         field = self._field(name)
         if is_undeclared(field) and _has_several_texts(value):
             raise undeclared_error(field.path, f"so equal values of {type(value).__name__} may have different text")
-        return Wanted.of(self._column(field), stored_forms(self._kind, field, value))
+
+        is_time_as_text = is_undeclared(field) and isinstance(value, datetime | time)
+        return Wanted.of(self._column(field), stored_forms(self._kind, field, value), is_time_as_text=is_time_as_text)
 
     def _check_order(self, field: Field, column: Column) -> None:
         """Raise InvalidRequest if the serializer of a field writes forms that do not sort as its values do."""

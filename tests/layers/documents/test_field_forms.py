@@ -186,8 +186,8 @@ def test_documents_from_before_a_serializer_or_a_field_are_still_found(db):
 
 def test_a_model_does_not_make_values_of_other_types_equal(db):
     bookings = indexed(db, Booking, "seats", a=Booking(room="A"))
-    assert [list(bookings.find(seats=each)) for each in (1, 1.0, 1.5)] == [[b"a"], [b"a"], []]
-    for argument in (True, "1", None):
+    assert [list(bookings.find(seats=each)) for each in (1, 1.0, 2)] == [[b"a"], [b"a"], []]
+    for argument in (True, "1", 1.5, None):
         with pytest.raises(InvalidRequest, match="never equal"):
             bookings.find(seats=argument)
     for argument in ([1], Booking(room="A")):

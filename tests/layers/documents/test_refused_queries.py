@@ -62,7 +62,8 @@ def walk(documents, where=None, **query):
 @pytest.mark.parametrize(
     ("annotation", "value", "equal", "never"),
     [
-        (int, 42, [42, 42.0], ["42", True, None, INF]),
+        (int, 42, [42, 42.0], ["42", 1.5, True, None, INF]),
+        (int | float, 1.5, [1.5], ["1.5"]),
         (int | None, None, [None], [""]),
         (bool, True, [True], [1, "true"]),
         (list[str], ["42"], ["42"], [42, None]),
@@ -110,6 +111,22 @@ def test_a_time_is_refused_if_only_it_or_only_the_documents_have_a_zone(db, inde
 
     tasks.put("b", {"owner": "ann", "due": other + timedelta(1)})
     assert tasks.find(owner="ann", due=other) == {}
+
+
+@pytest.mark.parametrize("own", [NOON, NOON.timetz()], ids=["datetime", "time"])
+def test_a_time_without_a_zone_is_refused_if_untyped_documents_have_one(db, own):
+    naive = own.replace(tzinfo=None)
+    tasks = db.documents("t/", dict)
+    tasks.create_index("due")
+    tasks.create_index("owner")
+    tasks.put_many({"a": {"owner": "ann", "due": naive}, "b": {"owner": "ann", "due": ""}})
+    assert list(tasks.find(due=naive)) == [b"a"]
+    assert tasks.find(due=naive.replace(hour=1)) == {}
+
+    tasks.put("a", {"owner": "ann", "due": own})
+    for where in ({"due": naive}, {"owner": "ann", "due": naive}):
+        with pytest.raises(InvalidRequest, match="its times have a time zone"):
+            tasks.count(where)
 
 
 @pytest.mark.parametrize("name", ["priority__gt", "priority__in", "priority >=", "priority.$gt"])
