@@ -24,6 +24,8 @@ class Scope:
     """One call of a transactional function. The tasks that it starts keep it in their contexts."""
 
     kind = "transactional function"
+    has_passed_plain_calls = False
+    """Whether it has allowed one. While a transaction is open, only the block of a suspended generator does."""
 
     def __init__(self, keys: Keys, tx_class: type) -> None:
         self.keys = keys
@@ -51,6 +53,9 @@ class Scope:
         open_scopes.set(tuple(scope for scope in open_scopes.get() if scope is not self))
         self.is_open = False
         self._has_failed = has_failed
+
+    def check_write_after_plain_calls(self) -> None:
+        """Raise InvalidRequest if the code that now writes with `tx` may have made those calls."""
 
 
 class BlockScope(Scope):
@@ -82,6 +87,17 @@ class BlockScope(Scope):
             return False
         return self._generator is None or _is_running(self._generator()) or bool(attempt.read_write_set.writes)
 
+    def check_write_after_plain_calls(self) -> None:
+        """A write during the `yield` shows that the generator has passed `tx` on, so its caller is inside the block."""
+        generator = None if self._generator is None else self._generator()
+        is_resumed = generator.ag_running if isinstance(generator, AsyncGeneratorType) else _is_running(generator)
+        if not is_resumed:
+            raise InvalidRequest(
+                "a generator has passed its tx on, and calls without tx have been made since, which are neither "
+                "validated nor rolled back; this write was refused: make them through tx. If they should take effect "
+                "by themselves, put them into `with kvstore.independent():`"
+            )
+
 
 def _generator_around(frame: FrameType | None) -> _Generator | None:
     """Return the generator whose `with` statement runs in this frame, if there is one."""
@@ -112,7 +128,10 @@ def check_plain_call(keys: Keys, corrected: str | None = None) -> None:
     for scope in reversed(open_scopes.get()):
         if scope is None:  # an `independent` block
             return
-        if scope.keys.runtime is not keys.runtime or not scope.refuses_plain_calls:
+        if scope.keys.runtime is not keys.runtime:
+            continue
+        if not scope.refuses_plain_calls:
+            scope.has_passed_plain_calls = True
             continue
         if not scope.is_open:
             raise InvalidRequest(

@@ -235,6 +235,40 @@ def test_the_rule_holds_where_a_generator_has_passed_its_transaction_on(db):
     assert db.get_many(["a", "b"]) == {"b": b""}
 
 
+@pytest.mark.parametrize("write", [lambda tx: tx.put("n", b"stale"), lambda tx: tx.counter("c").add(1)])
+def test_the_caller_of_a_generator_cannot_write_with_its_transaction_after_a_plain_call(db, write):
+    def transactions():
+        with db.transaction() as tx:
+            yield tx
+
+    for tx in transactions():
+        db.get("n")  # it would not be validated
+        with pytest.raises(InvalidRequest, match="this write was refused"):
+            write(tx)
+    assert db.get_many(["n", "c"]) == {}
+
+
+def test_a_generator_itself_may_write_after_the_plain_calls_of_its_caller(cluster, db):
+    def values():
+        with db.transaction() as tx:
+            yield tx.get("a")
+            tx.put("a", b"")
+
+    async def async_values(other):
+        async with other.transaction() as tx:
+            yield await tx.get("b")
+            await asyncio.gather(tx.put("b", b""))
+
+    async def main(other):
+        async for _ in async_values(other):
+            await other.get("c")
+
+    for _ in values():
+        db.get("c")
+    cluster.run(main(cluster.async_client()))
+    assert db.get_many(["a", "b"]) == {"a": b"", "b": b""}
+
+
 def test_a_batch_from_before_a_transaction_takes_no_write_inside_it(db):
     with db.batch() as batch, db.transaction(), pytest.raises(InvalidRequest, match="nothing was sent"):
         batch.put("mail", b"")
