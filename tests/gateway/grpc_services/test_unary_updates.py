@@ -1,5 +1,6 @@
 """CRDTs by unary calls, for other languages: updated, read as JSON, refused with typed errors."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -7,6 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.core import errors
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
@@ -57,6 +59,33 @@ async def test_an_update_creates_no_crdt_beside_a_default_ttl(tmp_path):
         await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="brief", partitions=1, ttl_ms=60_000))
         with pytest.raises(grpc.aio.AioRpcError, match="has a default ttl"):
             await Kv(cluster.kv(), "brief").update("COUNTER", "ADD", 1)
+
+
+async def test_no_update_brings_an_expired_crdt_back_for_ever_beside_a_default_ttl(tmp_path, monkeypatch):
+    async with running_cluster(tmp_path, 1) as cluster:
+        kv = Kv(cluster.kv(), "default")
+        await kv.update("COUNTER", "ADD", 1)
+        await kv.stub.Expire(pb.ExpireRequest(key=b"k", ttl_ms=3_600_000))
+        await cluster.admin().AlterKeyspace(admin_pb2.AlterKeyspaceRequest(name="default", ttl_ms=60_000))
+
+        await asyncio.gather(*(kv.update("COUNTER", "ADD", 1) for _ in range(4)))
+        assert (await kv.get()).value == b"5"
+        with pytest.raises(grpc.aio.AioRpcError, match="takes no operation id"):
+            operation = pb.OperationId(client=7, sequence=1)
+            await kv.stub.Update(
+                pb.UpdateRequest(key=b"k", type=1, verb=1, arguments=[pb.Scalar(whole=1)], operation=operation)
+            )
+
+        async def read_and_let_expire(*arguments):
+            found = await read_before_write(*arguments)
+            await kv.stub.Expire(pb.ExpireRequest(key=b"k", expires_ms=1))
+            return found
+
+        read_before_write = KeyspaceView.read_before_write
+        monkeypatch.setattr(KeyspaceView, "read_before_write", read_and_let_expire)
+        with pytest.raises(grpc.aio.AioRpcError, match="has a default ttl"):
+            await kv.update("COUNTER", "ADD", 1)
+        assert not (await kv.get()).exists
 
 
 async def test_updates_by_unary_calls(kv: Kv) -> None:
