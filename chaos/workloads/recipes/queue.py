@@ -13,7 +13,6 @@ adds the job without this sign. A worker dies by a cancellation, after which it 
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from itertools import count
 from typing import Final, cast
 
@@ -71,10 +70,15 @@ class Queues(Workload):
     async def run_in_background(self, me: RecordingClient, ready: Callable[[], None]) -> None:
         ready()
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(me.rng.uniform(0, LIFE_S_MAX)):
-                    await me.try_unrecorded("take", self._work(me))
-                    await asyncio.sleep(self.pause_s)
+            # A timeout would count as the failure of a job, so only a cancellation is a shutdown.
+            async with asyncio.TaskGroup() as group:
+                worker = group.create_task(self._live(me))
+                await asyncio.wait([worker], timeout=me.rng.uniform(0, LIFE_S_MAX))
+                worker.cancel()
+
+    async def _live(self, me: RecordingClient) -> None:
+        await me.try_unrecorded("take", self._work(me))
+        await asyncio.sleep(self.pause_s)
 
     async def _work(self, me: RecordingClient) -> None:
         async for job in _queue_of(me):
