@@ -25,15 +25,21 @@ CATALOG: Final = b"indexes"
 """The name of the key that lists the indexes of a collection."""
 DOCUMENTS: Final = b"doc/"
 """What follows the prefix of a collection in the keys of its documents."""
+ENTRIES: Final = b"index/"
+"""The same for the entries of its indexes."""
+DROPPED: Final = b"dropped"
+"""The name of the key that lists the dropped indexes that still have entries."""
+JOBS: Final = b"due/"
+"""What follows the prefix of a queue in the keys of its jobs."""
 PROTECTED: Final[dict[Layer, tuple[bytes, ...]]] = {
-    "documents": (DOCUMENTS, b"dropped", b"index/", CATALOG),
-    "queue": (b"due/",),
+    "documents": (DOCUMENTS, DROPPED, ENTRIES, CATALOG),
+    "queue": (JOBS,),
 }
-"""The names below a claimed prefix, as each layer's `layout.py` has them. One that ends with a slash is a prefix."""
+"""The names below a claimed prefix; see each layer's `layout.py`. One that ends with a slash is a prefix."""
 
 _LAYER_OF: Final = {name: layer for layer, names in PROTECTED.items() for name in names}
 _NAMES: Final = re.compile(b"|".join(name if name.endswith(b"/") else name + rb"\Z" for name in _LAYER_OF))
-_JOB: Final = re.compile(rb"due/[0-9a-f]{16}/")
+_JOB: Final = re.compile(JOBS + rb"[0-9a-f]{16}/")
 _PREFIX: Final = attrgetter("prefix")
 _IDENTITY: Final = attrgetter("prefix", "layer")
 _CALLS: Final[dict[Layer, str]] = {

@@ -13,17 +13,18 @@ from typing import ClassVar, Final
 
 from msgspec import Struct
 
+from kvstore.core import claims
 from kvstore.core.errors import KeyTooLarge
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.indexing.index_format import HASH_BYTES, ID_BYTES, Index
 from kvstore.indexing.paths import Terms
 
-CATALOG: Final = b"indexes"
-DROPPED: Final = b"dropped"
+CATALOG: Final = claims.CATALOG
+DROPPED: Final = claims.DROPPED
 
 
 class DocumentKey(Struct, frozen=True):
-    PREFIX: ClassVar[bytes] = b"doc/"
+    PREFIX: ClassVar[bytes] = claims.DOCUMENTS
 
     key: bytes
     """The key by which the application knows the document."""
@@ -37,7 +38,7 @@ class DocumentKey(Struct, frozen=True):
 
 
 class IndexEntry(Struct, frozen=True):
-    PREFIX: ClassVar[bytes] = b"index/"
+    PREFIX: ClassVar[bytes] = claims.ENTRIES
 
     index: Index
     terms: Terms
