@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvstore/v1/queues.proto\x12\nkvstore.v1\"Q\n\rPutJobRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05value\x18\x03 \x01(\x0c\x12\x10\n\x08\x64\x65lay_ms\x18\x04 \x01(\x04\"\x19\n\x0bPutJobReply\x12\n\n\x02id\x18\x01 \x01(\t\"\x93\x01\n\x0eTakeJobRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\x0f\n\x07wait_ms\x18\x03 \x01(\r\x12\x15\n\rvisibility_ms\x18\x04 \x01(\x04\x12\x10\n\x08\x61ttempts\x18\x05 \x01(\r\x12\x17\n\nbackoff_ms\x18\x06 \x01(\x04H\x00\x88\x01\x01\x42\r\n\x0b_backoff_ms\",\n\x0cTakeJobReply\x12\x1c\n\x03job\x18\x01 \x01(\x0b\x32\x0f.kvstore.v1.Job\"@\n\x03Job\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\r\x12\r\n\x05token\x18\x04 \x01(\t\"A\n\x0fJobTokenRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t\"\x1f\n\x0e\x45xtendJobReply\x12\r\n\x05token\x18\x01 \x01(\t\"t\n\x0fRetryJobRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x15\n\x08\x64\x65lay_ms\x18\x05 \x01(\x04H\x00\x88\x01\x01\x42\x0b\n\t_delay_ms\"Q\n\x10RejectJobRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t\"\x1f\n\x0b\x45ndJobReply\x12\x10\n\x08was_held\x18\x01 \x01(\x08\"3\n\x10JobCountsRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\"O\n\x0eJobCountsReply\x12\r\n\x05ready\x18\x01 \x01(\x04\x12\x0f\n\x07\x64\x65layed\x18\x02 \x01(\x04\x12\x0f\n\x07running\x18\x03 \x01(\x04\x12\x0c\n\x04\x64\x65\x61\x64\x18\x04 \x01(\x04\"W\n\x16ListDeadLettersRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x03 \x01(\t\x12\r\n\x05limit\x18\x04 \x01(\r\"M\n\x14ListDeadLettersReply\x12\'\n\x07letters\x18\x01 \x03(\x0b\x32\x16.kvstore.v1.DeadLetter\x12\x0c\n\x04next\x18\x02 \x01(\t\"|\n\nDeadLetter\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x11\n\tfailed_ms\x18\x03 \x01(\x04\x12\x15\n\x08\x61ttempts\x18\x04 \x01(\rH\x00\x88\x01\x01\x12\x12\n\x05\x65rror\x18\x05 \x01(\tH\x01\x88\x01\x01\x42\x0b\n\t_attemptsB\x08\n\x06_error\"@\n\x11\x44\x65\x61\x64LetterRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\t\" \n\x0f\x44\x65\x61\x64LetterReply\x12\r\n\x05\x66ound\x18\x01 \x01(\x08\x32\xaf\x05\n\x06Queues\x12\x39\n\x03Put\x12\x19.kvstore.v1.PutJobRequest\x1a\x17.kvstore.v1.PutJobReply\x12<\n\x04Take\x12\x1a.kvstore.v1.TakeJobRequest\x1a\x18.kvstore.v1.TakeJobReply\x12\x41\n\x06\x45xtend\x12\x1b.kvstore.v1.JobTokenRequest\x1a\x1a.kvstore.v1.ExtendJobReply\x12>\n\x06\x46inish\x12\x1b.kvstore.v1.JobTokenRequest\x1a\x17.kvstore.v1.EndJobReply\x12=\n\x05Retry\x12\x1b.kvstore.v1.RetryJobRequest\x1a\x17.kvstore.v1.EndJobReply\x12?\n\x06Reject\x12\x1c.kvstore.v1.RejectJobRequest\x1a\x17.kvstore.v1.EndJobReply\x12\x42\n\x06\x43ounts\x12\x1c.kvstore.v1.JobCountsRequest\x1a\x1a.kvstore.v1.JobCountsReply\x12W\n\x0fListDeadLetters\x12\".kvstore.v1.ListDeadLettersRequest\x1a .kvstore.v1.ListDeadLettersReply\x12\x45\n\x07Requeue\x12\x1d.kvstore.v1.DeadLetterRequest\x1a\x1b.kvstore.v1.DeadLetterReply\x12\x45\n\x07\x44iscard\x12\x1d.kvstore.v1.DeadLetterRequest\x1a\x1b.kvstore.v1.DeadLetterReplyB\x16Z\x14kvstore/v1;kvstorev1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17kvstore/v1/queues.proto\x12\nkvstore.v1\"\x83\x01\n\rPutJobRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05value\x18\x03 \x01(\x0c\x12\x10\n\x08\x64\x65lay_ms\x18\x04 \x01(\x04\x12\x1c\n\x0fidempotency_key\x18\x05 \x01(\tH\x00\x88\x01\x01\x42\x12\n\x10_idempotency_key\"\x19\n\x0bPutJobReply\x12\n\n\x02id\x18\x01 \x01(\t\"\x93\x01\n\x0eTakeJobRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\x0f\n\x07wait_ms\x18\x03 \x01(\r\x12\x15\n\rvisibility_ms\x18\x04 \x01(\x04\x12\x10\n\x08\x61ttempts\x18\x05 \x01(\r\x12\x17\n\nbackoff_ms\x18\x06 \x01(\x04H\x00\x88\x01\x01\x42\r\n\x0b_backoff_ms\",\n\x0cTakeJobReply\x12\x1c\n\x03job\x18\x01 \x01(\x0b\x32\x0f.kvstore.v1.Job\"@\n\x03Job\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\r\x12\r\n\x05token\x18\x04 \x01(\t\"A\n\x0fJobTokenRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t\"\x1f\n\x0e\x45xtendJobReply\x12\r\n\x05token\x18\x01 \x01(\t\"t\n\x0fRetryJobRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t\x12\x15\n\x08\x64\x65lay_ms\x18\x05 \x01(\x04H\x00\x88\x01\x01\x42\x0b\n\t_delay_ms\"Q\n\x10RejectJobRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05token\x18\x03 \x01(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t\"\x1f\n\x0b\x45ndJobReply\x12\x10\n\x08was_held\x18\x01 \x01(\x08\"3\n\x10JobCountsRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\"O\n\x0eJobCountsReply\x12\r\n\x05ready\x18\x01 \x01(\x04\x12\x0f\n\x07\x64\x65layed\x18\x02 \x01(\x04\x12\x0f\n\x07running\x18\x03 \x01(\x04\x12\x0c\n\x04\x64\x65\x61\x64\x18\x04 \x01(\x04\"W\n\x16ListDeadLettersRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x03 \x01(\t\x12\r\n\x05limit\x18\x04 \x01(\r\"M\n\x14ListDeadLettersReply\x12\'\n\x07letters\x18\x01 \x03(\x0b\x32\x16.kvstore.v1.DeadLetter\x12\x0c\n\x04next\x18\x02 \x01(\t\"|\n\nDeadLetter\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x11\n\tfailed_ms\x18\x03 \x01(\x04\x12\x15\n\x08\x61ttempts\x18\x04 \x01(\rH\x00\x88\x01\x01\x12\x12\n\x05\x65rror\x18\x05 \x01(\tH\x01\x88\x01\x01\x42\x0b\n\t_attemptsB\x08\n\x06_error\"@\n\x11\x44\x65\x61\x64LetterRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05queue\x18\x02 \x01(\t\x12\n\n\x02id\x18\x03 \x01(\t\" \n\x0f\x44\x65\x61\x64LetterReply\x12\r\n\x05\x66ound\x18\x01 \x01(\x08\x32\xaf\x05\n\x06Queues\x12\x39\n\x03Put\x12\x19.kvstore.v1.PutJobRequest\x1a\x17.kvstore.v1.PutJobReply\x12<\n\x04Take\x12\x1a.kvstore.v1.TakeJobRequest\x1a\x18.kvstore.v1.TakeJobReply\x12\x41\n\x06\x45xtend\x12\x1b.kvstore.v1.JobTokenRequest\x1a\x1a.kvstore.v1.ExtendJobReply\x12>\n\x06\x46inish\x12\x1b.kvstore.v1.JobTokenRequest\x1a\x17.kvstore.v1.EndJobReply\x12=\n\x05Retry\x12\x1b.kvstore.v1.RetryJobRequest\x1a\x17.kvstore.v1.EndJobReply\x12?\n\x06Reject\x12\x1c.kvstore.v1.RejectJobRequest\x1a\x17.kvstore.v1.EndJobReply\x12\x42\n\x06\x43ounts\x12\x1c.kvstore.v1.JobCountsRequest\x1a\x1a.kvstore.v1.JobCountsReply\x12W\n\x0fListDeadLetters\x12\".kvstore.v1.ListDeadLettersRequest\x1a .kvstore.v1.ListDeadLettersReply\x12\x45\n\x07Requeue\x12\x1d.kvstore.v1.DeadLetterRequest\x1a\x1b.kvstore.v1.DeadLetterReply\x12\x45\n\x07\x44iscard\x12\x1d.kvstore.v1.DeadLetterRequest\x1a\x1b.kvstore.v1.DeadLetterReplyB\x16Z\x14kvstore/v1;kvstorev1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,40 +32,40 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvstore.v1.queues_pb2', _gl
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z\024kvstore/v1;kvstorev1'
-  _globals['_PUTJOBREQUEST']._serialized_start=39
-  _globals['_PUTJOBREQUEST']._serialized_end=120
-  _globals['_PUTJOBREPLY']._serialized_start=122
-  _globals['_PUTJOBREPLY']._serialized_end=147
-  _globals['_TAKEJOBREQUEST']._serialized_start=150
-  _globals['_TAKEJOBREQUEST']._serialized_end=297
-  _globals['_TAKEJOBREPLY']._serialized_start=299
-  _globals['_TAKEJOBREPLY']._serialized_end=343
-  _globals['_JOB']._serialized_start=345
-  _globals['_JOB']._serialized_end=409
-  _globals['_JOBTOKENREQUEST']._serialized_start=411
-  _globals['_JOBTOKENREQUEST']._serialized_end=476
-  _globals['_EXTENDJOBREPLY']._serialized_start=478
-  _globals['_EXTENDJOBREPLY']._serialized_end=509
-  _globals['_RETRYJOBREQUEST']._serialized_start=511
-  _globals['_RETRYJOBREQUEST']._serialized_end=627
-  _globals['_REJECTJOBREQUEST']._serialized_start=629
-  _globals['_REJECTJOBREQUEST']._serialized_end=710
-  _globals['_ENDJOBREPLY']._serialized_start=712
-  _globals['_ENDJOBREPLY']._serialized_end=743
-  _globals['_JOBCOUNTSREQUEST']._serialized_start=745
-  _globals['_JOBCOUNTSREQUEST']._serialized_end=796
-  _globals['_JOBCOUNTSREPLY']._serialized_start=798
-  _globals['_JOBCOUNTSREPLY']._serialized_end=877
-  _globals['_LISTDEADLETTERSREQUEST']._serialized_start=879
-  _globals['_LISTDEADLETTERSREQUEST']._serialized_end=966
-  _globals['_LISTDEADLETTERSREPLY']._serialized_start=968
-  _globals['_LISTDEADLETTERSREPLY']._serialized_end=1045
-  _globals['_DEADLETTER']._serialized_start=1047
-  _globals['_DEADLETTER']._serialized_end=1171
-  _globals['_DEADLETTERREQUEST']._serialized_start=1173
-  _globals['_DEADLETTERREQUEST']._serialized_end=1237
-  _globals['_DEADLETTERREPLY']._serialized_start=1239
-  _globals['_DEADLETTERREPLY']._serialized_end=1271
-  _globals['_QUEUES']._serialized_start=1274
-  _globals['_QUEUES']._serialized_end=1961
+  _globals['_PUTJOBREQUEST']._serialized_start=40
+  _globals['_PUTJOBREQUEST']._serialized_end=171
+  _globals['_PUTJOBREPLY']._serialized_start=173
+  _globals['_PUTJOBREPLY']._serialized_end=198
+  _globals['_TAKEJOBREQUEST']._serialized_start=201
+  _globals['_TAKEJOBREQUEST']._serialized_end=348
+  _globals['_TAKEJOBREPLY']._serialized_start=350
+  _globals['_TAKEJOBREPLY']._serialized_end=394
+  _globals['_JOB']._serialized_start=396
+  _globals['_JOB']._serialized_end=460
+  _globals['_JOBTOKENREQUEST']._serialized_start=462
+  _globals['_JOBTOKENREQUEST']._serialized_end=527
+  _globals['_EXTENDJOBREPLY']._serialized_start=529
+  _globals['_EXTENDJOBREPLY']._serialized_end=560
+  _globals['_RETRYJOBREQUEST']._serialized_start=562
+  _globals['_RETRYJOBREQUEST']._serialized_end=678
+  _globals['_REJECTJOBREQUEST']._serialized_start=680
+  _globals['_REJECTJOBREQUEST']._serialized_end=761
+  _globals['_ENDJOBREPLY']._serialized_start=763
+  _globals['_ENDJOBREPLY']._serialized_end=794
+  _globals['_JOBCOUNTSREQUEST']._serialized_start=796
+  _globals['_JOBCOUNTSREQUEST']._serialized_end=847
+  _globals['_JOBCOUNTSREPLY']._serialized_start=849
+  _globals['_JOBCOUNTSREPLY']._serialized_end=928
+  _globals['_LISTDEADLETTERSREQUEST']._serialized_start=930
+  _globals['_LISTDEADLETTERSREQUEST']._serialized_end=1017
+  _globals['_LISTDEADLETTERSREPLY']._serialized_start=1019
+  _globals['_LISTDEADLETTERSREPLY']._serialized_end=1096
+  _globals['_DEADLETTER']._serialized_start=1098
+  _globals['_DEADLETTER']._serialized_end=1222
+  _globals['_DEADLETTERREQUEST']._serialized_start=1224
+  _globals['_DEADLETTERREQUEST']._serialized_end=1288
+  _globals['_DEADLETTERREPLY']._serialized_start=1290
+  _globals['_DEADLETTERREPLY']._serialized_end=1322
+  _globals['_QUEUES']._serialized_start=1325
+  _globals['_QUEUES']._serialized_end=2012
 # @@protoc_insertion_point(module_scope)

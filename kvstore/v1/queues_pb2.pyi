@@ -7,16 +7,18 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class PutJobRequest(_message.Message):
-    __slots__ = ("keyspace", "queue", "value", "delay_ms")
+    __slots__ = ("keyspace", "queue", "value", "delay_ms", "idempotency_key")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     queue: str
     value: bytes
     delay_ms: int
-    def __init__(self, keyspace: _Optional[str] = ..., queue: _Optional[str] = ..., value: _Optional[bytes] = ..., delay_ms: _Optional[int] = ...) -> None: ...
+    idempotency_key: str
+    def __init__(self, keyspace: _Optional[str] = ..., queue: _Optional[str] = ..., value: _Optional[bytes] = ..., delay_ms: _Optional[int] = ..., idempotency_key: _Optional[str] = ...) -> None: ...
 
 class PutJobReply(_message.Message):
     __slots__ = ("id",)

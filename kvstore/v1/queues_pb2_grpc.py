@@ -26,8 +26,9 @@ if _version_not_supported:
 
 
 class QueuesStub:
-    """The token of a job is the whole state of its worker, so any node serves any call. Each call but Put may be repeated
-    after any failure. If the reply of a Take is lost, its job has used an attempt, and is due after `visibility_ms`.
+    """The token of a job is the whole state of its worker, so any node serves any call. Each call may be repeated after any
+    failure, but Put only with an `idempotency_key`. If the reply of a Take is lost, its job has used an attempt, and is
+    due after `visibility_ms`.
 
     The calls with a token fail with INVALID_ARGUMENT if it is damaged or belongs to another queue. They fail with
     FAILED_PRECONDITION, LOCK_LOST, if it has expired and the job is gone. Nothing was written then: the job is left to
@@ -93,8 +94,9 @@ class QueuesStub:
 
 
 class QueuesServicer:
-    """The token of a job is the whole state of its worker, so any node serves any call. Each call but Put may be repeated
-    after any failure. If the reply of a Take is lost, its job has used an attempt, and is due after `visibility_ms`.
+    """The token of a job is the whole state of its worker, so any node serves any call. Each call may be repeated after any
+    failure, but Put only with an `idempotency_key`. If the reply of a Take is lost, its job has used an attempt, and is
+    due after `visibility_ms`.
 
     The calls with a token fail with INVALID_ARGUMENT if it is damaged or belongs to another queue. They fail with
     FAILED_PRECONDITION, LOCK_LOST, if it has expired and the job is gone. Nothing was written then: the job is left to
@@ -230,8 +232,9 @@ def add_QueuesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Queues:
-    """The token of a job is the whole state of its worker, so any node serves any call. Each call but Put may be repeated
-    after any failure. If the reply of a Take is lost, its job has used an attempt, and is due after `visibility_ms`.
+    """The token of a job is the whole state of its worker, so any node serves any call. Each call may be repeated after any
+    failure, but Put only with an `idempotency_key`. If the reply of a Take is lost, its job has used an attempt, and is
+    due after `visibility_ms`.
 
     The calls with a token fail with INVALID_ARGUMENT if it is damaged or belongs to another queue. They fail with
     FAILED_PRECONDITION, LOCK_LOST, if it has expired and the job is gone. Nothing was written then: the job is left to

@@ -97,6 +97,32 @@ async def test_python_takes_the_jobs_of_http_and_grpc(api, stubs):
     assert await stubs[2].Counts(pb.JobCountsRequest(queue="in")) == pb.JobCountsReply(**counts)
 
 
+async def test_a_put_with_an_idempotency_key_adds_one_job_at_any_node(apis, stubs):
+    def by_http(api, key="order-7", **changes):
+        return api.post("default/queues/once/jobs", json={"value": "a"} | changes, headers={"Idempotency-Key": key})
+
+    def by_grpc(stub, key="order-7", value=b"a"):
+        return stub.Put(pb.PutJobRequest(queue="once", value=value, idempotency_key=key))
+
+    *answers, reply = await asyncio.gather(*map(by_http, apis), by_grpc(stubs[0]))
+    assert {each.json["id"] for each in answers} == {reply.id}
+    queue = apis[0].db.queue("once")
+    await (await queue.take()).finish()
+    assert (await by_grpc(stubs[1])).id == reply.id
+
+    for change in ({"value": "b"}, {"delay": 1}):
+        assert (await by_http(apis[0], **change)).json["code"] == "OperationReused"
+    async with refused(errors.OperationReused, Status.INVALID_ARGUMENT):
+        await by_grpc(stubs[0], value=b"b")
+    assert (await by_http(apis[0], "")).status == 400
+    async with refused(errors.InvalidRequest, Status.INVALID_ARGUMENT):
+        await by_grpc(stubs[0], "")
+    assert await queue.counts() == JobCounts()
+
+    assert (await by_grpc(stubs[0], "order-8")).id != reply.id
+    assert await queue.counts() == JobCounts(ready=1)
+
+
 @pytest.mark.parametrize("zero", ["0s", "0", "0ms"])
 async def test_a_duration_that_may_be_zero_may_be_so_as_text(api, zero):
     assert (await post(api, f"zero{zero}/jobs", value="a", delay=zero)).status == 201

@@ -13,6 +13,7 @@ from kvstore.gateway.grpc_services.locks import WAIT_SHARE
 from kvstore.gateway.grpc_services.sessions import write_once
 from kvstore.gateway.takers import WAIT_S_MAX, Source, Takers
 from kvstore.layers.queues.dead_letters import page_of_letters
+from kvstore.layers.queues.keyed_put import put_once
 from kvstore.layers.queues.queue import AsyncQueue, store_of
 from kvstore.layers.queues.token_job import TokenJob, token_of
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
@@ -43,7 +44,10 @@ def functions(takers: Takers) -> dict[str, Callable[[Call, Any], Awaitable[Messa
 
 
 async def put(call: Call, request: pb.PutJobRequest) -> pb.PutJobReply:
-    return pb.PutJobReply(id=await write_once(_queue(call, request).put(request.value, delay=request.delay_ms / 1_000)))
+    queue, delay_s = _queue(call, request), request.delay_ms / 1_000
+    if request.HasField("idempotency_key"):
+        return pb.PutJobReply(id=await put_once(queue, request.value, delay_s, request.idempotency_key.encode()))
+    return pb.PutJobReply(id=await write_once(queue.put(request.value, delay=delay_s)))
 
 
 async def take(takers: Takers, call: Call, request: pb.TakeJobRequest) -> pb.TakeJobReply:

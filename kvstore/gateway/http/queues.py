@@ -33,6 +33,7 @@ from kvstore.gateway.http.schema import (
 from kvstore.gateway.takers import WAIT_S_MAX, Source
 from kvstore.layers.queues.dead_letters import page_of_letters
 from kvstore.layers.queues.job_store import TIMESTAMPS_PER_S, delay_of
+from kvstore.layers.queues.keyed_put import put_once
 from kvstore.layers.queues.layout import ATTEMPTS_MAX, JOB_ID
 from kvstore.layers.queues.queue import AsyncQueue, store_of
 from kvstore.layers.queues.token_job import TokenJob, token_of
@@ -42,6 +43,14 @@ QUEUE_PATH: Final = KEYSPACE_PATH + "/queues/{name}"
 
 QueueName = Annotated[str, Meta(min_length=1, description="Percent-encoded, also its slashes.", examples=["mails"])]
 JobId = Annotated[str, Meta(pattern=f"^{JOB_ID.pattern}$", description="The id of a job.")]
+IdempotencyKey = Annotated[
+    str,
+    Meta(
+        pattern="^[!-~]{1,255}$",
+        description="It takes up to 255 characters of ASCII without spaces, such as a UUID. For an hour, a request "
+        "with the same key gets the same id and adds no job. With another value or delay it is refused.",
+    ),
+]
 Delay = Duration | Annotated[float, Meta(ge=0)]
 
 
@@ -167,9 +176,14 @@ def _job(call: Call, keyspace: str, name: str, query: Timed, body: HeldToken) ->
 async def put_job(call: Call, keyspace: KeyspaceName, name: QueueName, query: Timed, body: NewJob) -> AddedJob:
     """Add a job.
 
-    A repeated request adds another job.
+    Send an `Idempotency-Key`, so that you can repeat the request after any failure. Without one, a repeated request
+    adds another job.
     """
-    return AddedJob(id=await _queue(call, keyspace, name, query).put(bytes_of(body.value), delay=body.delay))
+    queue, value = _queue(call, keyspace, name, query), bytes_of(body.value)
+    if (key := call.request.headers.get("idempotency-key")) is None:
+        return AddedJob(id=await queue.put(value, delay=body.delay))
+    with timeout(query.timeout or TIMEOUT_DEFAULT_S):  # that of the space applies to each attempt
+        return AddedJob(id=await put_once(queue, value, body.delay, key.encode()))
 
 
 async def take_job(call: Call, keyspace: KeyspaceName, name: QueueName, body: TakeOptions) -> Taken:
@@ -276,7 +290,7 @@ async def discard_dead_letter(
 
 
 ROUTES: Final = (
-    Route("POST", QUEUE_PATH + "/jobs", put_job, HTTPStatus.CREATED),
+    Route("POST", QUEUE_PATH + "/jobs", put_job, HTTPStatus.CREATED, headers={"Idempotency-Key": IdempotencyKey}),
     Route("POST", QUEUE_PATH + "/take", take_job),
     Route("POST", QUEUE_PATH + "/extend", extend_job),
     Route("POST", QUEUE_PATH + "/finish", finish_job),

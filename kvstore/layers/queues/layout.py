@@ -4,6 +4,7 @@ due/TIME/ID/ATTEMPTS/STATE    JobEntry: a job that a worker may take from TIME o
 dead/ID                       DeadEntry: a job that was rejected, or has used up its attempts
 dead-notes/ID                 the `Note` of that letter
 dead-notes/                   how far the workers have searched for the notes of deleted letters
+receipts/HASH                 the job that an idempotency key has added, for an hour (`keyed_put.py`)
 due/\\xffturn, due/\\xffgate    never written: idle workers wait for their locks (`idle_line.py`)
 """
 
@@ -12,20 +13,22 @@ from typing import Final, NamedTuple, Self
 
 import msgspec
 
+from kvstore.core.claims import JOBS
 from kvstore.core.errors import WrongType
 from kvstore.core.text_format import quoted
 
-DUE: Final = "due/"
+DUE: Final = JOBS.decode()
 DEAD: Final = "dead/"
 NOTES: Final = "dead-notes/"
+RECEIPTS: Final = "receipts/"
 SWEPT_TO: Final = NOTES
 """The key that holds the last id that was examined, as JSON. Without it, a sweep begins at the first note."""
-TURN: Final = DUE.encode() + b"\xffturn"
-GATE: Final = DUE.encode() + b"\xffgate"
+TURN: Final = JOBS + b"\xffturn"
+GATE: Final = JOBS + b"\xffgate"
 
 ATTEMPTS_MAX: Final = 999_999
 JOB_ID: Final = re.compile("[0-9a-f]+")
-_JOB_KEY: Final = re.compile(rb"due/([0-9a-f]{16})/([0-9a-f]+)/(\d{6})/(waiting|running)")
+_JOB_KEY: Final = re.compile(JOBS + rb"([0-9a-f]{16})/([0-9a-f]+)/(\d{6})/(waiting|running)")
 KEY_END: Final = re.compile(rb"(?<=./)(?:%s|(?:dead|dead-notes)/[0-9a-f]+)\Z" % _JOB_KEY.pattern, re.DOTALL)
 """Finds what follows the queue's prefix in the stored key of a job, a dead letter or a note."""
 
