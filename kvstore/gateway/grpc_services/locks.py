@@ -17,7 +17,7 @@ from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.data_model.typed_values import as_lock, to_plain_value
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.layers.coordination.lock import POLL_DELAY_S_FIRST, POLL_DELAY_S_MAX, check_mode, held_error
-from kvstore.layers.coordination.owned_key import lost_error
+from kvstore.layers.coordination.owned_key import for_release, lost_error
 from kvstore.v1 import coordination_pb2 as pb
 
 WAIT_SHARE: Final = 0.9
@@ -65,7 +65,7 @@ async def release(call: Call, request: pb.ReleaseLockRequest) -> pb.ReleaseLockR
     keys = await _keys(call, request)
     while _owner_in(record := await keys.read(request.name)) == request.owner:
         with suppress(PreconditionFailed):
-            await keys.delete(request.name, if_version=record)
+            await for_release(keys, record.value).delete(request.name, if_version=record)
             return pb.ReleaseLockReply(was_held=True)
     return pb.ReleaseLockReply()
 

@@ -48,7 +48,7 @@ from kvstore.core.errors import (
 from kvstore.core.text_format import quoted
 from kvstore.data_model.typed_values import as_lock, is_lock, to_plain_value
 from kvstore.layers.coordination.acquisition import Acquisition
-from kvstore.layers.coordination.owned_key import OwnedKey
+from kvstore.layers.coordination.owned_key import OwnedKey, for_release
 
 TTL_S: Final = 30.0
 """Seconds for which a failed holder keeps a lock without a chosen ttl."""
@@ -427,7 +427,7 @@ class AsyncLock:
 
         while current.exists and current.value == found.value:  # another value is that of a successor
             with suppress(PreconditionFailed):  # the holder has renewed it
-                return await self._keys.delete(
+                return await for_release(self._keys, current.value).delete(
                     self._name, if_version=current, timeout=self._base.seconds_until(deadline)
                 )
             current = await self._read(deadline)

@@ -10,9 +10,11 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Any
 
+from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.basics.deadlines import Duration
 from kvstore.client.basics.omitted import or_omitted
 from kvstore.client.foundation.foundation import Foundation
+from kvstore.client.foundation.transactions import as_layer
 from kvstore.client.values.records import Record
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import (
@@ -23,6 +25,7 @@ from kvstore.core.errors import (
     PreconditionFailed,
     UnknownKeyspace,
 )
+from kvstore.data_model.typed_values import is_lock
 
 Timeout = Duration | None
 
@@ -33,6 +36,11 @@ def lost_error(name: bytes) -> LockLost:
     return LockLost(
         f"{name!r} expired before it was renewed or released; another holder may have had it since", key=name
     )
+
+
+def for_release(keys: AsyncDataSpace[bytes], stored: bytes | None) -> AsyncDataSpace[bytes]:
+    """Return the keys in which a conditional delete removes this value. That of a lock needs the mark of a layer."""
+    return as_layer(keys) if is_lock(stored) else keys
 
 
 class OwnedKey:
@@ -84,8 +92,9 @@ class OwnedKey:
 
     async def delete(self, timeout: Timeout) -> None:
         """Raises LockLost, and the errors of `delete`."""
+        keys = for_release(self._keys, self.value)
         with self._base.renewing():
-            await self._change(lambda seen: self._keys.delete(self._name, if_version=seen, timeout=timeout), timeout)
+            await self._change(lambda seen: keys.delete(self._name, if_version=seen, timeout=timeout), timeout)
         self.version = None
 
     async def clean_up(self) -> None:

@@ -28,10 +28,10 @@ def hold(db, name):
     return lock
 
 
-def put_at_present_version(db):
+def present_record(db):
     with pytest.raises(PreconditionFailed) as refused:
         db.put("report", b"data", if_absent=True)
-    db.put("report", b"data", if_version=refused.value.current)
+    return refused.value.current
 
 
 def put_atomically(db):
@@ -55,7 +55,8 @@ WRITES = {
     "put": lambda db: db.put("report", b"data"),
     "put with ttl": lambda db: db.put("report", b"data", ttl=1),
     "early answer": lambda db: db.put("report", b"data", acks="leader"),
-    "condition": put_at_present_version,
+    "condition": lambda db: db.put("report", b"data", if_version=present_record(db)),
+    "delete with a condition": lambda db: db.delete("report", if_version=present_record(db)),
     "atomic batch": put_atomically,
     "update": lambda db: db.update("report", lambda _: b"data"),
     "delete": lambda db: db.delete("report"),

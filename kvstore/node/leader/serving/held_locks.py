@@ -79,5 +79,6 @@ def _is_plain(command: Command) -> bool:
     """Return whether it is a write of data, and not one of those that acquire, renew or release a lock."""
     if command.condition == Condition.TIMESTAMP:
         is_renewal = command.duration_ms > 0 and is_lock(command.value)
-        return not (is_renewal or command.kind == Kind.DELETE)
+        is_release = command.kind == Kind.DELETE and command.layer_mark > 0
+        return not (is_renewal or is_release)
     return command.condition == Condition.NONE
