@@ -10,7 +10,6 @@ from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.arguments.options import TransactionStrategy
 from kvstore.client.basics.deadlines import timeout
 from kvstore.core.errors import KvError, PermissionDenied, TransactionConflict, TransactionExpired, WrongType
-from kvstore.core.ids import PartitionId
 from kvstore.data_model.commands import StoredValue
 from kvstore.gateway.redis.keys import FetchedKeys, Keys, NoKeys, TransactionKeys
 from kvstore.gateway.redis.replies import RedisError, Reply, wrong_type_reply
@@ -84,16 +83,15 @@ async def run_in_transaction(
     """
     database = await session.open_database()
     await database.require_leader()
-    written: dict[PartitionId, bytes] | None = None
-    """Set while the attempt commits."""
+    is_committing = False
     access: TransactionKeys | None = None
 
     async def attempt(transaction: AsyncTransaction[bytes]) -> Reply:
-        nonlocal written, access
-        written = None
+        nonlocal is_committing, access
+        is_committing = False
         access = TransactionKeys(database, transaction, writes)
         reply = await work(Call(session, access))
-        written = access.written
+        is_committing = True
         return reply
 
     async def run(strategy: TransactionStrategy | None) -> Reply:
@@ -112,10 +110,12 @@ async def run_in_transaction(
                 reply = await run(strategy)
         except KvError as error:
             # Before the commit nothing can have been written, so even a timeout becomes a definite error.
-            if isinstance(error, TransactionExpired) or (written is None and not error.definite):
+            if isinstance(error, TransactionExpired) or not (is_committing or error.definite):
                 raise TransactionConflict(f"the transaction did not reach its commit: {error}") from error
             raise
-    database.written.update(written or {})
+
+    assert access is not None, "an attempt has committed"
+    await access.after_commit()
     return reply
 
 

@@ -29,3 +29,4 @@ def test_flushdb_removes_a_collection_and_its_claim(redis, database):
 
 def test_flushdb_in_a_transaction_deletes_the_whole_collection(redis, database):
     assert (redis("MULTI"), redis("FLUSHDB"), redis("EXEC"), redis("DBSIZE")) == (b"OK", b"QUEUED", [b"OK"], 0)
+    assert database.claims() == [] and redis("SET users/doc/1 free") == b"OK"

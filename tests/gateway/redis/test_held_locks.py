@@ -1,5 +1,7 @@
 """The locks of kvstore are no data for the Redis port, and exclude those of SET NX."""
 
+from contextlib import ExitStack
+
 import pytest
 
 from tests.support.gateway.redis_nodes import Error
@@ -39,4 +41,15 @@ def test_set_nx_and_a_lock_exclude_each_other(nodes, redis, lock):
 def test_flushdb_skips_a_held_lock(redis, lock):
     for flush in (redis, lambda command: in_transaction(redis, command)):
         assert redis("SET data 1") == flush("FLUSHDB") == b"OK"
-        assert redis("KEYS *") == [b"report"]
+        assert (redis("GET data"), redis("TYPE report")) == (None, b"lock")
+
+
+def test_a_lock_is_neither_listed_nor_counted(nodes, redis, lock):
+    database = nodes.client().keyspace("redis-0")
+    with ExitStack() as stack:
+        for number in range(20):  # a replica counts all rows of its page but the last
+            stack.enter_context(database.lock(f"lock:{number}", ttl="1h"))
+        assert redis("SET data 1 EX 3600") == b"OK"
+
+        for send in (redis, lambda command: in_transaction(redis, command)):
+            assert (send("KEYS *"), send("SCAN 0"), send("DBSIZE")) == ([b"data"], [b"0", [b"data"]], 1)

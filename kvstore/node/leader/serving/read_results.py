@@ -19,7 +19,8 @@ from kvstore.core.errors import Corruption, RequestTooLarge
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.ranges import Omit, is_within
-from kvstore.node.leader.rows.mvcc_store import PAGE_EXPIRES, ROW_EFFORT, PartitionRows, Row
+from kvstore.data_model.typed_values import is_lock
+from kvstore.node.leader.rows.mvcc_store import PAGE_EXPIRES, PAGE_VALUE, ROW_EFFORT, PartitionRows, Row
 from kvstore.node.leader.rows.row_format import EXPIRES, VALUE, RowVersion
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.step.output import StepOutput
@@ -117,9 +118,12 @@ def read_page(
     finally:
         out.read_effort += _unused_bytes(states) - unused_before
 
-    counted = len(rows[:-1]) if request.omit == Omit.COUNTED else 0
-    out.read_effort += ROW_EFFORT * counted
-    page = PageFound(encode_rows(out, rows[counted:]), bool(upto), receipt, b"" if rows else upto, counted=counted)
+    omitted = rows[:-1] if request.omit == Omit.COUNTED else []
+    out.read_effort += ROW_EFFORT * len(omitted)
+    counted = sum(not (len(row) > PAGE_EXPIRES and is_lock(row[PAGE_VALUE])) for row in omitted)
+    page = PageFound(
+        encode_rows(out, rows[len(omitted) :]), bool(upto), receipt, b"" if rows else upto, counted=counted
+    )
 
     is_due = any(state.rows.is_expiring and state.rows.next_expiry() <= wall for state in states)
     # Only the row of a value that expires has a fourth field.
