@@ -253,4 +253,4 @@ def for_jobs_in(tx: TransactionSpace[bytes]) -> TransactionSpace[bytes]:
 
 def claim_queue(view: Space[bytes], queue: bytes) -> None:
     """Raises InvalidRequest at a limit. An outage leaves the claim to the queue's next write."""
-    view._thread.run(keep_claimed(view_of(view.space(queue)), "queue", asks_now=True))  # noqa: SLF001
+    view._thread.run(keep_claimed(view_of(view.space(queue)), "queue"))  # noqa: SLF001

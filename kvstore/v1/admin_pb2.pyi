@@ -213,8 +213,10 @@ class ChangeClaimsRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., added: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ..., expires_at: _Optional[int] = ...) -> None: ...
 
 class ChangeClaimsReply(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("is_on_all_nodes",)
+    IS_ON_ALL_NODES_FIELD_NUMBER: _ClassVar[int]
+    is_on_all_nodes: bool
+    def __init__(self, is_on_all_nodes: _Optional[bool] = ...) -> None: ...
 
 class SwitchKeyspacesRequest(_message.Message):
     __slots__ = ("switches",)

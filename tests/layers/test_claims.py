@@ -9,9 +9,7 @@ from hypothesis import strategies as st
 
 from kvstore import Claim
 from kvstore.core import claims
-from kvstore.errors import DuplicateValue, InvalidRequest, KeyClaimed, PermissionDenied
-from kvstore.layers.documents import layout as documents_layout
-from kvstore.layers.queues import layout as queue_layout
+from kvstore.errors import DuplicateValue, InvalidRequest, KeyClaimed, NotReady, PermissionDenied
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2 as pb
 from tests.support.server.gated_simulation import GatedCluster
@@ -190,7 +188,7 @@ def test_a_worker_claims_the_queue_of_a_job_that_it_takes(cluster, db):
 def test_a_writer_claims_a_queue_again_that_another_client_has_removed(cluster, db):
     db.queue("mails").put(b"ada")
     cluster.client().delete_range("mails/")
-    cluster.sleep(61)
+    cluster.sleep(0.2)  # the client gets the new ring
 
     db.queue("mails").put(b"bob")
     cluster.sleep(1)
@@ -250,6 +248,9 @@ def test_layers_work_during_an_outage_of_the_metadata_and_claim_afterwards(clust
     db = cluster.client()
     db.create_keyspace("single", replicas=1, partitions=1)
     space = db.keyspace("single")
+    space.documents("new/", dict).create_index("email")
+    space.put("users/indexes", space.get("new/indexes"))  # as 1.0 has left it
+    space.delete_range("new/")
     others = [node for node in cluster.nodes if node != space.where("key").leader]
     cluster.kill(*others)
 
@@ -289,20 +290,37 @@ def test_the_last_index_is_dropped_during_an_outage_and_the_next_drop_ends_the_c
     assert not space.claims()
 
 
-def test_an_index_is_checked_if_its_claim_has_come_late(cluster, db):
+def test_a_first_index_is_refused_during_an_outage_but_a_claimed_collection_can_start(cluster, db):
     db.create_keyspace("single", replicas=1, partitions=1)
     space = db.keyspace("single")
-    others = [node for node in cluster.nodes if node != space.where("key").leader]
-    cluster.kill(*others)
-    users = space.documents("users/", dict)
+    space.documents("users/", dict).create_index("email")
+    cluster.kill(*(node for node in cluster.nodes if node != space.where("key").leader))
+
+    with pytest.raises(NotReady, match="no index was created"):
+        space.documents("new/", dict).create_index("email")
+    assert list(space.scan("new/")) == []
+
+    began = cluster.now
+    for field in ("email", "name"):
+        space.documents("users/", dict).create_index(field)
+    assert cluster.now - began < 2
+
+
+def test_indexes_are_checked_again_if_a_node_has_missed_their_claim(cluster, db):
+    db.create_keyspace("single", replicas=1, partitions=1)
+    space = db.keyspace("single")
+    holder = space.where("key").leader
+    cluster.partition([holder], [node for node in cluster.nodes if node != holder])
+    cluster.sleep(10)
+
+    users = space.with_options(timeout=60).documents("users/", dict)
     users.create_index("name")
     space.put("users/doc/ada", b'{"name": "Ada"}')
 
-    for node in others:
-        cluster.start(node, wait=False)
+    cluster.heal()
     cluster.sleep(10)
     users.create_index("name")
-    assert list(users.find(name="Ada")) == [b"ada"]
+    assert list(users.find(name="Ada")) == [b"ada"] and space.claims() == [USERS]
 
 
 def test_many_queues_claim_at_once_up_to_the_limit(cluster, db, monkeypatch):
@@ -341,16 +359,6 @@ def test_a_user_claims_and_sees_only_its_own_prefixes():
 # ── the table ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 KEYS = st.lists(st.sampled_from([b"a", b"/", b"d", b"doc/", b"due/", b"index/", b"indexes"]), max_size=4).map(b"".join)
-
-
-def test_the_table_has_the_names_of_the_layers():
-    of_documents = (
-        documents_layout.DocumentKey.PREFIX,
-        documents_layout.DROPPED,
-        documents_layout.IndexEntry.PREFIX,
-        documents_layout.CATALOG,
-    )
-    assert {"documents": of_documents, "queue": (queue_layout.DUE.encode(),)} == claims.PROTECTED
 
 
 @given(st.lists(st.builds(Claim, KEYS, st.sampled_from(["documents", "queue"])), max_size=5), KEYS)

@@ -1,6 +1,6 @@
 """Lists, makes and removes claims (`core/claims.py`). All prefixes here are those of stored keys.
 
-A layer works without its claim, so an outage of the metadata only postpones it.
+A write of a layer works without its claim, so an outage of the metadata only postpones that.
 """
 
 import asyncio
@@ -33,7 +33,9 @@ WAIT_S: Final = 2.0
 """Seconds for which the first writes of a layer wait for its claim, and its last one for the removal."""
 ATTEMPT_S: Final = 10.0
 CONFIRM_S: Final = 60.0
-"""Seconds after which a writer asks for its claim again, because another client may have removed it."""
+"""A writer asks for its claim again after each change of the ring, because another client may have removed it. It also
+does so after these seconds, because the node that answered may not have had that change.
+"""
 CHANGED_MAX: Final = 500
 """The claims in one change of the metadata."""
 
@@ -57,14 +59,28 @@ async def find_claim_of(view: KeyspaceView[Any], key: bytes, deadline: float) ->
 
 async def add_claims(
     view: KeyspaceView[Any], claims: Sequence[Claim], deadline: float, *, overwrites: bool = False
-) -> None:
-    """Return when all running nodes enforce these claims. Raises NotYetAvailable below their format level.
+) -> bool:
+    """Return when all running nodes enforce these claims, and whether no other node has missed them.
 
-    A present claim that `is_checked` stays so, unless the call `overwrites` it.
+    A present claim that `is_checked` stays so, unless the call `overwrites` it. Raises NotYetAvailable below the format
+    level of claims.
     """
+    is_on_all_nodes = True
     for some in map(encode_claims, batched(claims, CHANGED_MAX, strict=False)):
         request = pb.ChangeClaimsRequest(keyspace=view.keyspace, added=some, removed=some if overwrites else ())
-        await call_admin(view.runtime, request, deadline, repeatable=True)
+        reply = await call_admin(view.runtime, request, deadline, repeatable=True)
+        is_on_all_nodes &= reply.is_on_all_nodes
+    return is_on_all_nodes
+
+
+async def try_to_claim(view: KeyspaceView[Any], claim: Claim) -> bool:
+    """Like `add_claims`, but an outage only makes it return False after a short wait."""
+    try:
+        return await add_claims(view, [claim], view.deadline(WAIT_S))
+    except KvError as error:
+        if _is_refusal(error):
+            raise
+        return False
 
 
 async def remove_claims(view: KeyspaceView[Any], claims: Sequence[Claim], timeout_s: float | None = None) -> None:
@@ -79,13 +95,14 @@ async def remove_claims(view: KeyspaceView[Any], claims: Sequence[Claim], timeou
 
 async def release_claim(view: KeyspaceView[Any], layer: Layer) -> bool:
     """Remove the claim of the layer at the prefix of a view, and return whether it had one. An outage leaves it."""
-    own = await _find_own(view, layer, view.deadline(None))
+    own = await find_own_claim(view, layer, view.deadline(None))
     with suppress(Unavailable, DeadlineExceeded, OutcomeUnknown):
         await remove_claims(view, [] if own is None else [own], WAIT_S)
     return own is not None
 
 
-async def _find_own(view: KeyspaceView[Any], layer: Layer, deadline: float) -> Claim | None:
+async def find_own_claim(view: KeyspaceView[Any], layer: Layer, deadline: float) -> Claim | None:
+    """Return the claim of the layer at the prefix of a view. A node answers this by itself, also during an outage."""
     found = await find_claim_of(view, view.prefix + PROTECTED[layer][0], deadline)
     return found if found is not None and (found.prefix, found.layer) == (view.prefix, layer) else None
 
@@ -96,59 +113,58 @@ async def known_claim(view: KeyspaceView[Any], layer: Layer) -> KnownClaim:
     return view.runtime.cluster_map.claims.of(route.info.id, view.prefix, layer)
 
 
-async def keep_claimed(
-    view: KeyspaceView[Any], layer: Layer, *, is_checked: bool = False, asks_now: bool = False, waits: bool = True
-) -> Claim | None:
-    """Claim the prefix of a view, and return the claim; None if it is postponed. Raises InvalidRequest at a limit.
+async def keep_claimed(view: KeyspaceView[Any], layer: Layer, *, waits: bool = True) -> None:
+    """Claim the prefix of a view, unless an outage postpones that. Raises InvalidRequest at a limit.
 
-    It usually sends nothing. Unless it `asks_now`, only the first calls wait, and later requests run in the background.
-    A caller that never `waits` gets no error either.
+    It usually sends nothing. Only the first calls wait, and later requests run in the background. A caller that never
+    `waits` gets no refusal either.
     """
     runtime = view.runtime
     known = await known_claim(view, layer)
-    if not asks_now and known.claim is not None and runtime.clock() < known.asks_at:
-        return known.claim
+    if known.is_claimed and not known.is_due(runtime.clock(), runtime.cluster_map.epoch):
+        return
 
     deadline = view.deadline(None)
     if not await may_have_claims(view, deadline):
-        return None
+        return
     await runtime.direct_calls.move_to_loop()
 
-    now = runtime.clock()
-    if asks_now or now >= known.asks_at or (waits and known.refusal is not None):
-        if asks_now or known.attempt is None or known.refusal is not None:
+    now, epoch = runtime.clock(), runtime.cluster_map.epoch
+    if known.is_due(now, epoch) or (waits and known.refusal is not None):
+        if known.attempt is None or known.refusal is not None:
             known.waits_until = now + WAIT_S
-        known.claim = None if asks_now else known.claim
         known.refusal = None
-        known.asks_at = inf
-        known.attempt = runtime.tasks.start(_claim(view, Claim(view.prefix, layer, is_checked), known))
+        known.asks_at, known.epoch = inf, epoch
+        known.attempt = runtime.tasks.start(_claim(view, layer, known))
 
     if not waits:
-        return known.claim
-    if known.attempt is not None and now < known.waits_until:  # half of the call's time is left for its write
-        await asyncio.wait([known.attempt], timeout=min(known.waits_until - now, (deadline - now) / 2))
+        return
+    if not known.is_claimed and known.attempt is not None and now < known.waits_until:
+        left_s = (deadline - now) / 2  # the other half is left for the write
+        await asyncio.wait([known.attempt], timeout=min(known.waits_until - now, left_s))
     if known.refusal is not None:
         raise copy_error(known.refusal)
-    return known.claim
 
 
-async def _claim(view: KeyspaceView[Any], wanted: Claim, known: KnownClaim) -> None:
+async def _claim(view: KeyspaceView[Any], layer: Layer, known: KnownClaim) -> None:
     clock = view.runtime.clock
     deadline = clock() + ATTEMPT_S
     try:
-        # A node answers this by itself, while the changes of the metadata take turns.
-        found = await _find_own(view, wanted.layer, deadline)
-        if found is None or wanted.is_checked > found.is_checked:
-            await add_claims(view, [wanted], deadline)
-            found = wanted
+        if await find_own_claim(view, layer, deadline) is None:  # the changes of the metadata take turns
+            known.is_claimed = False
+            await add_claims(view, [Claim(view.prefix, layer)], deadline)
     except KvError as error:
-        log.debug("the claim of %r is postponed: %s", wanted.prefix, error)
-        is_refused = isinstance(error, InvalidRequest) and not isinstance(error, UnknownKeyspace | NotYetAvailable)
-        known.refusal = error if is_refused else None
+        log.debug("the claim of %r is postponed: %s", view.prefix, error)
+        known.refusal = error if _is_refusal(error) else None
         known.asks_at = clock() + ATTEMPT_S
     else:
-        known.claim = found
+        known.is_claimed = True
         known.asks_at = clock() + CONFIRM_S
+
+
+def _is_refusal(error: KvError) -> bool:
+    """Return whether a claim is beyond a limit or among the keys of another, so that waiting does not help."""
+    return isinstance(error, InvalidRequest) and not isinstance(error, UnknownKeyspace | NotYetAvailable)
 
 
 async def may_have_claims(view: KeyspaceView[Any], deadline: float) -> bool:

@@ -6,7 +6,15 @@ from math import inf
 from random import Random
 from typing import Any
 
-from kvstore.client.aio.claims import keep_claimed, known_claim, release_claim
+from kvstore.client.aio.claims import (
+    add_claims,
+    find_own_claim,
+    keep_claimed,
+    known_claim,
+    may_have_claims,
+    release_claim,
+    try_to_claim,
+)
 from kvstore.client.aio.data_space import AsyncDataSpace
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.aio.view import KeyspaceView, view_of
@@ -155,17 +163,34 @@ class Foundation[V]:
         """Return the same keys, for writes that may change claimed keys."""
         return Foundation(self._view.of_layer().with_codec(self.codec))
 
-    async def claim(self, layer: Layer, *, is_checked: bool = False, asks_now: bool = False) -> Claim | None:
+    async def claim(self, layer: Layer) -> None:
         """Let the nodes refuse other writes to the layer's keys. Call it before each write; it usually sends nothing.
 
-        Returns None while the metadata is unavailable or a node runs 1.0. Raises InvalidRequest at the limits.
+        It does without the claim while the metadata is unavailable or a node runs 1.0. Raises InvalidRequest at the
+        limits.
         """
-        return await keep_claimed(self._view, layer, is_checked=is_checked, asks_now=asks_now)
+        await keep_claimed(self._view, layer)
 
     async def claim_later(self, layer: Layer) -> None:
         """Claim in the background, for a call that must neither wait nor fail because of that."""
         with suppress(KvError):
             await keep_claimed(self._view, layer, waits=False)
+
+    async def may_claim(self) -> bool:
+        """Return whether the keyspace has a leader, and no node runs 1.0."""
+        return await may_have_claims(self._view, self.deadline(None))
+
+    async def find_claim(self, layer: Layer) -> Claim | None:
+        """Ask a node for the claim of the layer at this prefix."""
+        return await find_own_claim(self._view, layer, self.deadline(None))
+
+    async def add_claim(self, layer: Layer) -> bool:
+        """Claim now, or raise. Return whether all nodes have confirmed it."""
+        return await add_claims(self._view, [Claim(self.prefix, layer)], self.deadline(None))
+
+    async def try_to_claim(self, layer: Layer, *, is_checked: bool = False) -> bool:
+        """Like `add_claim`, but an outage only makes it return False after a short wait."""
+        return await try_to_claim(self._view, Claim(self.prefix, layer, is_checked))
 
     async def release_claim(self, layer: Layer) -> bool:
         """Allow plain writes again, and return whether there was a claim. An outage of the metadata leaves it."""

@@ -15,7 +15,7 @@ from kvstore.client.values import codecs
 from kvstore.core.errors import InvalidRequest, TransactionTooLarge
 from kvstore.indexing.index_format import Index
 from kvstore.layers.documents.batches import run_in_batches
-from kvstore.layers.documents.claiming import mend_indexes, remember
+from kvstore.layers.documents.claiming import claimed_for_index, remember
 from kvstore.layers.documents.entries import IndexCatalog, read_catalog, read_documents, update_entries
 from kvstore.layers.documents.layout import CATALOG, DROPPED, DocumentKey, IndexEntry
 from kvstore.layers.documents.search import Tx
@@ -27,18 +27,8 @@ _IDS_CODEC: Final = codecs.typed_json(set[str])
 
 async def create_index(space: AsyncDataSpace[bytes], new: Index, rebuild: bool) -> None:
     """Add an index unless the catalog has one with its columns, and finish it. The collection is claimed first."""
-    base = Foundation.of(space)
-    claim = await base.claim("documents", asks_now=True)
-    is_new = claim is not None and not claim.is_checked and not await space.run_transaction(read_catalog)
-
-    await _build(space, new, rebuild)
-
-    # A range delete may have removed the claim before it could see the catalog.
-    claim = claim and await base.claim("documents", asks_now=True)
-    if claim is not None and not claim.is_checked:
-        if not is_new:  # until now, plain writes could go around its indexes
-            await mend_indexes(space)
-        await base.claim("documents", is_checked=True, asks_now=True)
+    async with claimed_for_index(space):
+        await _build(space, new, rebuild)
 
 
 async def _build(space: AsyncDataSpace[bytes], new: Index, rebuild: bool) -> None:
@@ -71,7 +61,7 @@ async def drop_index(space: AsyncDataSpace[bytes], field: str) -> None:
 
     catalog = await space.run_transaction(read_catalog)
     if catalog:  # another client has created an index meanwhile
-        await base.claim("documents", asks_now=True)
+        await base.claim("documents")
 
 
 def _begin(new: Index, rebuild: bool, catalog: IndexCatalog) -> Index:
