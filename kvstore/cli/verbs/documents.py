@@ -1,5 +1,6 @@
 """kvstore documents: lists collections and their indexes, and finds, gets, puts and deletes their documents."""
 
+import re
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
 from itertools import chain, islice
@@ -13,7 +14,6 @@ from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult, ValueResult
 from kvstore.cli.verbs.data import KEY, VALUE
 from kvstore.client.basics.omitted import or_omitted
-from kvstore.core.claims import CATALOG
 from kvstore.core.errors import InvalidRequest, NotFound
 lazy from kvstore.client.values import codecs
 lazy from kvstore.layers.documents.json_documents import IndexInfo, JsonDocuments
@@ -21,6 +21,7 @@ lazy from kvstore.layers.documents.json_values import exact_json
 lazy from kvstore.layers.documents.pages import Page
 
 PAGE_DOCUMENTS: Final = 100
+_INDEX_WITHOUT_LEADER: Final = re.compile(rb"indexes/[0-9a-f]+\Z")
 
 
 class _Collection:
@@ -44,8 +45,7 @@ class _Collection:
     def check_slash(self) -> None:
         """Refuse a prefix that is no known collection, but would be one with a slash, which the HTTP routes add."""
         meant = self._prefix + b"/"
-        claim = self._context.db.claim_of(meant + CATALOG)
-        if claim is not None and claim.prefix == meant and not self.indexes():
+        if not self.indexes() and _Collection(self._context, meant).indexes():
             given, other = map(self._context.key_text, (self._prefix, meant))
             raise CommandRefused(f"{given} has no index, but {other} has; nothing was written", "add the / at its end")
 
@@ -64,13 +64,20 @@ class _Collection:
 
 
 def list_collections(context: Context, parsed: Parsed) -> CliResult:
-    prefixes = [claim.prefix for claim in context.db.claims() if claim.layer == "documents"]
-    rows = (
-        (prefix, "; ".join(index.name for index in _Collection(context, prefix).indexes()).encode())
-        for prefix in prefixes
-    )
+    collections = ((prefix, _Collection(context, prefix).indexes()) for prefix in _collection_prefixes(context))
+    rows = ((prefix, "; ".join(index.name for index in indexes).encode()) for prefix, indexes in collections)
     columns = (Column("collection", Shape.KEY), Column("indexes", Shape.VALUE))  # names are escaped like stored data
     return TableResult(columns=columns, rows=rows, empty="no collections", one="collection", many="collections")
+
+
+def _collection_prefixes(context: Context) -> list[bytes]:
+    if not context.db.info().is_leaderless:
+        return [claim.prefix for claim in context.db.claims() if claim.layer == "documents"]
+
+    # Without a leader there are no claims, so only the keys of its indexes show a collection.
+    endings = map(_INDEX_WITHOUT_LEADER.search, context.db.scan(keys_only=True))
+    prefixes = {ending.string[: ending.start()] for ending in endings if ending}
+    return [prefix for prefix in sorted(prefixes) if _Collection(context, prefix).indexes()]
 
 
 def list_indexes(context: Context, parsed: Parsed) -> CliResult:
@@ -193,7 +200,8 @@ COMMANDS = (
         section="data",
         examples=(Example("documents list"),),
         about="It lists the collections that have claimed their prefix. One without an index claims nothing, and one\n"
-        "of kvstore 1.0 claims its prefix at the first write by 2.0. The other commands work for these, too.",
+        "of kvstore 1.0 claims its prefix at the first write by 2.0. The other commands work for these, too.\n"
+        "A keyspace without a leader has no claims, so there it scans all keys for those of indexes.",
     ),
     CliCommand(
         ("documents", "indexes"),

@@ -150,3 +150,18 @@ def test_put_overwrites_siblings_only_with_replace(db):
     refused = command_line_on(db)(*put)
     assert refused.code == 4 and "1 has 2 siblings" in refused.err and "--replace" in refused.err
     assert command_line_on(db)(*put, "--replace").code == 0 and sites.get("photos/doc/1") == photo("c").encode()
+
+
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+def test_without_a_leader_collections_are_listed_and_need_their_slash(db, mode):
+    db.create_keyspace(mode, mode=mode, partitions=1)
+    space = db.keyspace(mode)
+    space.documents("photos/", Photo).create_index("name")
+    space.put("plain/indexes/1", b"no index")
+    line = command_line_on(db)
+
+    listed = line("documents", "list", "-k", mode, "-o", "json")
+    assert json.loads(listed.text) == [{"collection": "photos/", "indexes": "name"}]
+
+    refused = line("documents", "put", "photos", "9", photo("n9"), "-k", mode)
+    assert refused.code != 0 and "add the / at its end" in refused.err and space.get("photosdoc/9") is None
