@@ -29,6 +29,8 @@ class Columns:
     expires: int | None = None
     keyspace: int | None = None
     notes: tuple[Note, ...] = ()
+    may_expiry_be_data: bool = False
+    """As in `Pair`, unless the reader of the format recognizes an export."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +80,8 @@ class Header:
         else:
             assert key is not None
             notes = (Note(f"columns left out: {self._name(*others)}"),) if others and value is not None else ()
-            return Columns(key, value, expires, keyspace, notes)
+            may_be_data = self._is_called(expires, "expires") and options.expiry_column is None
+            return Columns(key, value, expires, keyspace, notes, may_be_data)
 
         if key is None and (key := next((at for at in others if at != unclear), None)) is None:
             raise Undecided(what, {}, str(self))

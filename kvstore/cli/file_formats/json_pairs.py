@@ -477,6 +477,7 @@ def _from_dynamodb(value: dict[str, Any]) -> Any:
 
 NAMES = frozenset({"key", "value", "siblings", "keyspace"})
 _OWN = NAMES | {"expires"}
+_EXPORTED_TIME = re.compile(r"[0-9-]{10}T[0-9:]{8}\.[0-9]{3}Z")
 _NAMES_MAX = 1_000
 """How many different fields `check_fields` remembers."""
 _NAMES_SHOWN = 20
@@ -640,12 +641,18 @@ class _DocumentReader:
         if not isinstance(fields, dict):
             raise ValueError('expected an object such as {"key": "a", "value": "b"}')
         if self._is_export(fields):
-            return self._pair(line, fields, given)
+            pair = self._pair(line, fields, given)
+            if pair.expires is not None and "expires" in fields:
+                pair.may_expiry_be_data = not _EXPORTED_TIME.fullmatch(str(fields["expires"]))
+            return pair
 
         converted = self._converted(fields)
         if converted.source:
             self._sources[converted.source] += 1
-        pair = self._pair(line, self._known(converted), given)
+        known = self._known(converted)
+        pair = self._pair(line, known, given)
+        if (name := known.get("expiry_field")) in converted.users_fields and not self._chosen_expiry:
+            pair.may_expiry_be_data = name.lower() == "expires"
         pair.origin = converted.origin
         return pair
 

@@ -33,6 +33,8 @@ class Pair:
     """Empty: the keyspace in use."""
     expiry_source: str = field(default="", compare=False)
     """Where the file has the expiry, such as "the column ttl"."""
+    may_expiry_be_data: bool = field(default=False, compare=False)
+    """Whether only the name `expires` says that it is an expiry: no store has written it, and no option names it."""
     origin: str = field(default="", compare=False)
     """The part of another store that had the key, if the file may have several, such as "database 2"."""
 
@@ -98,11 +100,12 @@ class ReadOptions:
     """In a JSON object, the path of the list of documents, or "." if each field is a key. In SQLite, the table."""
     expiry_column: str | None = None
     no_expiry: bool = False
+    allow_empty: bool = False
 
     def check_used(self, source: str, used: Collection[str]) -> None:
         """Raise CommandRefused if an option is given that the reader of this kind of file does not use."""
         for option in fields(self):
-            if option.name not in (*used, "no_expiry") and getattr(self, option.name) != option.default:
+            if option.name not in (*used, "no_expiry", "allow_empty") and getattr(self, option.name) != option.default:
                 what = f"--{option.name.replace('_', '-')} has no effect on {source}; nothing was written"
                 raise CommandRefused(what, "leave it out", exit_code=REFUSED)
 

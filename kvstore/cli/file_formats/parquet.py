@@ -13,14 +13,13 @@ from typing import Any, BinaryIO
 import msgspec
 
 from kvstore.cli.context import CommandRefused
-from kvstore.cli.file_formats.columns import Header
+from kvstore.cli.file_formats.columns import Columns, Header
 from kvstore.cli.file_formats.expiry import expiry_from
 from kvstore.cli.file_formats.pairs import (
     RECORD_ERRORS,
     REFUSED,
     BadLine,
     Entries,
-    Note,
     Pair,
     ReadOptions,
     quoted_names,
@@ -78,20 +77,21 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
                 coerce_int96_timestamp_unit="us",
             )
 
-            roles, notes = _roles_of(file.schema_arrow, options)
-            yield from notes
+            roles, columns = _roles_of(file.schema_arrow, options)
+            may_be_data = columns.may_expiry_be_data and "siblings" not in roles  # every export has that column
+            yield from columns.notes
 
             batches = file.iter_batches(BATCH_ROWS, columns=None if options.whole_rows else list({*roles.values()}))
             for number, row in enumerate((row for batch in batches for row in rows_of(batch)), start=1):
                 try:
-                    yield _pair_of(number, row, roles, options)
+                    yield _pair_of(number, row, roles, options, may_be_data)
                 except RECORD_ERRORS as error:
                     yield BadLine.from_error(number, error)
         except (pa.ArrowException, OSError, ValueError, OverflowError, LookupError, TypeError) as error:
             raise CommandRefused(f"the Parquet file cannot be read: {error}", exit_code=REFUSED) from error
 
 
-def _roles_of(schema: Any, options: ReadOptions) -> tuple[dict[str, str], tuple[Note, ...]]:
+def _roles_of(schema: Any, options: ReadOptions) -> tuple[dict[str, str], Columns]:
     """Return the columns with the key, the value, and as far as they exist the expiry, siblings and keyspace."""
     names = schema.names
     if len(set(names)) < len(names):
@@ -103,10 +103,10 @@ def _roles_of(schema: Any, options: ReadOptions) -> tuple[dict[str, str], tuple[
     columns = Header(names, siblings).choose(options)
     places = {"key": columns.key, "value": columns.value, "expires": columns.expires, "keyspace": columns.keyspace}
     roles = {role: names[at] for role, at in places.items() if at is not None}
-    return roles | ({"siblings": "siblings"} if siblings else {}), columns.notes
+    return roles | ({"siblings": "siblings"} if siblings else {}), columns
 
 
-def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: ReadOptions) -> Pair:
+def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: ReadOptions, may_be_data: bool) -> Pair:
     cells = {role: row[name] for role, name in roles.items()}
     if options.whole_rows:
         cells["value"] = {name: json_bytes(cell) if isinstance(cell, bytes) else cell for name, cell in row.items()}
@@ -117,7 +117,8 @@ def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: R
         for each in cells.get("siblings") or [cells]
     )
     source = f"the column {roles.get('expires', 'siblings')}"
-    return Pair(number, key, first.value, first.expires, tuple(others), str(cells.get("keyspace") or ""), source)
+    keyspace = str(cells.get("keyspace") or "")
+    return Pair(number, key, first.value, first.expires, tuple(others), keyspace, source, may_be_data)
 
 
 def _plain_time(cell: Any) -> Any:

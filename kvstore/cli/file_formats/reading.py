@@ -10,7 +10,7 @@ from kvstore.cli.file_formats.csv_pairs import EXPORT_HEADER, read_csv
 from kvstore.cli.file_formats.extensions import format_of
 from kvstore.cli.file_formats.json_pairs import check_fields, read_json
 from kvstore.cli.file_formats.json_scanner import REMARKS
-from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
+from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions, Undecided
 from kvstore.cli.file_formats.redis_commands import read_commands, read_dump
 from kvstore.cli.file_formats.streams import as_utf8, copy_to_temporary, decompressed, with_head
 lazy from kvstore.cli.file_formats.parquet import read_parquet
@@ -39,6 +39,12 @@ def read_pairs(file: BinaryIO, options: ReadOptions, name: str = "") -> Entries:
     declared = options.format or format_of(name)
     start = file.tell() if file.seekable() else None
     head, stream = decompressed(file)
+    if not head:
+        if options.allow_empty:
+            return iter(())
+        what = "the input is empty, so the command that wrote it may have failed"
+        raise Undecided(what, {"if it may have no keys": {"allow_empty": True}})
+
     if head.startswith(sqlite_pairs.MAGIC):
         options.check_used("a SQLite database", _COLUMNS | {"records"})
         return sqlite_pairs.read_sqlite(head, stream, options, name)

@@ -234,3 +234,34 @@ def test_a_temporary_copy_without_room_names_tmpdir(start, options):
         command, input=start + b" " * 5000, capture_output=True, cwd=Path(__file__).parents[3], check=True
     )
     assert b"more room in TMPDIR" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("a.csv", f"key,value,expires\nmilk,1 l,{PAST}\n"),
+        ("a.jsonl", row(key="milk", value="1 l", expires=PAST)),
+        ("a.jsonl", row(Key="milk", Value="1 l", Expires=PAST)),
+        ("a.sql", f"CREATE TABLE t (key, value, expires);\nINSERT INTO t VALUES ('milk', '1 l', '{PAST}');\n"),
+    ],
+)
+def test_a_past_time_in_a_file_that_is_no_export_needs_a_choice(name, text):
+    Path(name).write_text(text)
+    line = CommandLine()
+
+    refused = line("import", name)
+    assert refused.code == 1 and "--expiry-column expires" in refused.err and "--no-expiry" in refused.err
+
+    assert line("import", name, "--expiry-column", "expires").code == 0 and not stored(line)
+    assert line("import", name, "--no-expiry").code == 0 and stored(line) == {"milk": "1 l"}
+
+
+@pytest.mark.parametrize("form", ["jsonl", "csv", "parquet"])
+def test_keys_that_have_expired_since_their_export_are_left_out(form):
+    with SimCluster(1, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("milk", b"1 l", ttl=60)  # the simulated time is in the past
+        exported = command_line_on(db)("export", "--format", form).out
+
+    run = CommandLine()("import", "-", stdin=exported)
+    assert run.code == 0 and "1 key had expired" in run.text

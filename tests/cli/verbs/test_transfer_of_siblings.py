@@ -88,7 +88,8 @@ def test_import_refuses_an_export_that_failed_before_its_first_key(
 @pytest.mark.parametrize("form", ["jsonl", "csv"])
 def test_an_export_without_keys_is_no_failure(line: CommandLine, form: str) -> None:
     exported = line("export", "nothing:", "--format", form)
-    assert (exported.code, line("import", "-", stdin=exported.out).code) == (0, 0)
+    options = ["--allow-empty"] if form == "jsonl" else []  # CSV has its header
+    assert (exported.code, line("import", "-", *options, stdin=exported.out).code) == (0, 0)
 
 
 def test_sigterm_leaves_no_partial_file_and_marks_a_pipe(
