@@ -39,7 +39,7 @@ def rows(pairs: list[tuple[bytes, bytes]]) -> list[Row]:
 @example(pairs=[(b"=key", b"'=1"), (b"'a", b"+49 30"), (b"@b", b'=\\"x\\x00')])
 @example(pairs=[])
 def test_what_was_exported_is_imported(form: str, pairs: list[tuple[bytes, bytes]]) -> None:
-    found = read(b"".join(write_rows(rows(pairs), form)), form)
+    found = read(b"".join(write_rows(rows(pairs), form)), form, allow_empty=True)
     assert [(pair.key, pair.value) for pair in found if isinstance(pair, Pair)] == pairs
     assert len(found) == len(pairs)
 

@@ -477,7 +477,8 @@ def _from_dynamodb(value: dict[str, Any]) -> Any:
 
 NAMES = frozenset({"key", "value", "siblings", "keyspace"})
 _OWN = NAMES | {"expires"}
-_EXPORTED_TIME = re.compile(r"[0-9-]{10}T[0-9:]{8}\.[0-9]{3}Z")
+_EXPORTED_TIME = re.compile(r"[0-9-]{10}T[0-9:]{8}\.[0-9]{3}Z|[0-9]{13}")
+"""An expiry as `export` writes it, or in milliseconds, as in the files of `salvage` and of lost writes."""
 _NAMES_MAX = 1_000
 """How many different fields `check_fields` remembers."""
 _NAMES_SHOWN = 20

@@ -39,7 +39,7 @@ def test_what_was_exported_is_imported(kvstore: CommandLine, form: str, tmp_path
 
 
 def test_expired_keys_are_counted_and_unreadable_times_refused(kvstore: CommandLine) -> None:
-    past = b'{"key":"gone","value":"3","expires":"2001-01-01T00:00:00Z"}\n{"key":"a","value":"","expires":"soon"}\n'
+    past = b'{"key":"gone","value":"3","expires":"2001-01-01T00:00:00.000Z"}\n{"key":"a","value":"","expires":"soon"}\n'
     run = kvstore("import", "-", stdin=b'{"key":"stays","value":"1"}\n' + past)
     assert "imported 1 key" in run.text and "1 key had expired" in run.text and "1 line refused" in run.text
     assert kvstore.client.read(b"stays").expires is None and not kvstore.client.read(b"gone").exists

@@ -12,6 +12,7 @@ import pytest
 from kvstore.cli.entry_point import run_program
 from kvstore.cli.file_formats.extensions import FORMAT_BY_EXTENSION
 from kvstore.cli.verbs import import_keys
+from kvstore.server.storage.lost_write_files import import_line
 from kvstore.testing import SimCluster
 from tests.support.cli.fake_client import CommandLine
 from tests.support.cli.real_client import command_line_on
@@ -264,4 +265,9 @@ def test_keys_that_have_expired_since_their_export_are_left_out(form):
         exported = command_line_on(db)("export", "--format", form).out
 
     run = CommandLine()("import", "-", stdin=exported)
+    assert run.code == 0 and "1 key had expired" in run.text
+
+
+def test_keys_that_have_expired_since_a_node_set_them_aside_are_left_out():
+    run = CommandLine()("import", "-", stdin=import_line("", b"milk", [(b"1 l", 1_600_000_000_000)]))
     assert run.code == 0 and "1 key had expired" in run.text
