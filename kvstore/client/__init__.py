@@ -50,6 +50,7 @@ The packages have an order. Each imports only those above it in this list, and i
     backup/        backups and restores
     api/           `AsyncClient` and `AsyncSpace`, which offer all of that
     sync/          the blocking client, mostly generated
+    snapshots/     reads of whole partitions and keyspaces at one instant, for exports and tables
     arrow/         spaces as tables, for the blocking client only
 
 Modules are imported on first use; grpcio is imported only if `KVSTORE_GRPC` selects it.

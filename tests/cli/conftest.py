@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 from kvstore.cli.verbs import export_keys
-from kvstore.client.arrow.snapshots import open_snapshots
+from kvstore.client.snapshots.whole_keyspaces import open_snapshots
 from tests.support.cli.fake_client import FakeClient
 
 

@@ -1,10 +1,10 @@
-"""Rules of snapshot reads from any replica. tests/client/arrow detects them."""
+"""Rules of snapshot reads from any replica. tests/client/snapshots detects them."""
 
 from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, wrap_with
-from kvstore.client.arrow import partitions
+from kvstore.client.snapshots import partitions
 from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.session_token import LOG
 

@@ -8,9 +8,9 @@ import pyarrow as pa
 
 from kvstore.client.aio.view import view_of
 from kvstore.client.arrow.columns import Column, check_fields, columns_of, infer, type_of_codec
-from kvstore.client.arrow.partitions import ReadPlan, plan_read, read_chunks
 from kvstore.client.arrow.portable import PortableSpace
 from kvstore.client.basics.extras import require
+from kvstore.client.snapshots.partitions import ReadPlan, plan_read, read_chunks
 from kvstore.client.sync.space import Space
 from kvstore.clocks.versions import Version
 from kvstore.core.errors import CodecError, InvalidRequest

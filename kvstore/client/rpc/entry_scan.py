@@ -4,13 +4,15 @@ It asks all partitions, as a scan does, and with the same read level. `indexing/
 """
 
 from asyncio import sleep
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
 
+from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.read_requests import ScanPageCall
-from kvstore.client.rpc.scan import ScanCursor
-from kvstore.core.errors import MalformedFrame, NotReady, WrongPartition
+from kvstore.client.rpc.scan import ScanCursor, on_latest_route
+from kvstore.core.errors import MalformedFrame, NotReady
 from kvstore.core.format_levels import DERIVED_INDEXES
 from kvstore.core.ids import PartitionId
 from kvstore.core.ranges import page_limit
@@ -48,18 +50,15 @@ class EntryScan(ScanCursor):
 
     async def entries(self, wanted: EntryRange, built_by: float) -> Entries:
         """Return the first entries. Raises the errors of a scan, and NotReady if the index is not built in time."""
-        while True:
-            route = self.route = await self._find_route(self._deadline())
-            DERIVED_INDEXES.require(self._runtime.cluster_map.level)
-            self._mode = self._read_mode(route)
-            self._partitions_in_range = route.partition_ids_in(self._range.start, self._range.end)
-            try:
-                return await self._from_partitions(wanted, built_by)
-            except WrongPartition:
-                if route.successor is None:
-                    raise
+        work = partial(self._from_partitions, wanted, built_by)
+        return await on_latest_route(self._find_route, self._deadline, work)
 
-    async def _from_partitions(self, wanted: EntryRange, built_by: float) -> Entries:
+    async def _from_partitions(self, wanted: EntryRange, built_by: float, route: Route) -> Entries:
+        DERIVED_INDEXES.require(self._runtime.cluster_map.level)
+        self.route = route
+        self._mode = self._read_mode(route)
+        self._partitions_in_range = route.partition_ids_in(self._range.start, self._range.end)
+
         found = Entries([], set())
         starts = dict.fromkeys(self._partitions_in_range, wanted.start)
         pages = 0

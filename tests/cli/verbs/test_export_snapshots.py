@@ -18,10 +18,10 @@ import pytest
 import kvstore
 from kvstore import errors
 from kvstore.cli.verbs import export_keys
-from kvstore.client.arrow import snapshots
-from kvstore.client.arrow.changed_keys import ChangedKeys
-from kvstore.client.arrow.copied_rows import CopiedRows
 from kvstore.client.rpc import scan
+from kvstore.client.snapshots import whole_keyspaces
+from kvstore.client.snapshots.changed_keys import ChangedKeys
+from kvstore.client.snapshots.copied_rows import CopiedRows
 from kvstore.faults import FullDisk
 from kvstore.testing import LocalCluster, SimCluster
 from tests.support.cli.real_client import command_line_on
@@ -148,7 +148,7 @@ def test_a_keyspace_without_history_is_exported_in_a_pause_of_its_writes(cluster
 def instants_are_lost(cluster, meanwhile, monkeypatch):
     """Keep writing, and let the history drop so many of the instants that an export fixes."""
     db = cluster.client()
-    fix_instant = snapshots._Copy._fix_instant
+    fix_instant = whole_keyspaces._Copy._fix_instant
 
     def install(lost):
         instants = []
@@ -160,8 +160,8 @@ def instants_are_lost(cluster, meanwhile, monkeypatch):
                 cluster.sleep(120)
             return instants[-1]
 
-        monkeypatch.setattr(snapshots._Copy, "_fix_instant", fix_and_wait)
-        monkeypatch.setattr(snapshots, "INSTANTS_MAX", 2)
+        monkeypatch.setattr(whole_keyspaces._Copy, "_fix_instant", fix_and_wait)
+        monkeypatch.setattr(whole_keyspaces, "INSTANTS_MAX", 2)
         meanwhile(lambda _: move(db))
         return instants
 

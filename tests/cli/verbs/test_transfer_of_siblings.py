@@ -99,7 +99,7 @@ def test_sigterm_leaves_no_partial_file_and_marks_a_pipe(
         assert callable(signal.getsignal(signal.SIGTERM)), "the signal would end the tests"
         yield signal.raise_signal(signal.SIGTERM)
 
-    monkeypatch.setattr("kvstore.client.arrow.snapshots._records_of", stopped)
+    monkeypatch.setattr("kvstore.client.snapshots.whole_keyspaces._records_of", stopped)
     assert line("export", "--to", str(tmp_path / "all.jsonl")).code == 130 and not list(tmp_path.iterdir())
     assert "the export has failed" in line("export").text
 
@@ -115,7 +115,7 @@ def test_an_export_that_ends_early_reports_the_number_of_keys(
         yield from records[:2]
         raise errors.pop(0)
 
-    monkeypatch.setattr("kvstore.client.arrow.snapshots._records_of", broken)
+    monkeypatch.setattr("kvstore.client.snapshots.whole_keyspaces._records_of", broken)
     for code in (kvstore.errors.NoLeader.exit_code, 130):
         run = line("export")
         assert run.code == code and "it ends after 2 keys" in run.err

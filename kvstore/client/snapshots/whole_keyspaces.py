@@ -19,10 +19,10 @@ from operator import attrgetter
 from typing import Final, cast
 
 from kvstore.client.aio.view import view_of
-from kvstore.client.arrow.changed_keys import ChangedKeys
-from kvstore.client.arrow.copied_rows import CopiedRows, KeyAndRow
-from kvstore.client.arrow.partitions import LogPositions, plan_read, read_chunks, read_records
 from kvstore.client.routes.routing import Route
+from kvstore.client.snapshots.changed_keys import ChangedKeys
+from kvstore.client.snapshots.copied_rows import CopiedRows, KeyAndRow
+from kvstore.client.snapshots.partitions import LogPositions, plan_read, read_chunks, read_records
 from kvstore.client.sync.space import Space
 from kvstore.client.values.records import Record
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of

@@ -8,7 +8,7 @@
 """
 
 from asyncio import gather
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -20,13 +20,13 @@ from kvstore.client.routes.request_modes import ReadMode
 from kvstore.client.routes.routing import Route
 from kvstore.client.routes.session_state import SessionTracker
 from kvstore.client.rpc.read_requests import PageRow, ScanPageCall
-from kvstore.client.rpc.scan import Range, ScanCursor
+from kvstore.client.rpc.scan import Range, ScanCursor, on_latest_route
 from kvstore.client.sync.space import Space
 from kvstore.client.values.records import Record
 from kvstore.clocks.encoding import encode_context
 from kvstore.clocks.hybrid_clock import Timestamp
 from kvstore.clocks.versions import Version
-from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace, WrongPartition
+from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace
 from kvstore.core.ids import PartitionId
 from kvstore.v1 import kv_pb2 as pb
 
@@ -84,17 +84,6 @@ def _replaced_error(route: Route) -> UnknownKeyspace:
     return UnknownKeyspace(f"keyspace {route.info.name!r} was dropped and created again: read it anew")
 
 
-async def on_latest_route[T](view: KeyspaceView[Any], work: Callable[[Route], Awaitable[T]]) -> T:
-    """Return the result of the work, which is repeated if the keyspace is split meanwhile."""
-    while True:
-        route = await view.route(view.deadline(None))
-        try:
-            return await work(route)
-        except WrongPartition:
-            if route.successor is None:
-                raise
-
-
 async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int | None) -> LogPositions:
     """Read one key of the range at each leader, and return their positions.
 
@@ -118,12 +107,14 @@ async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int 
 async def present_positions(view: KeyspaceView[Any], prefix: bytes) -> LogPositions:
     """Return positions after all writes to a prefix that a read may have seen, and the rest of their transactions."""
     what = view.range_of(prefix, "", "", None, False)
-    return await on_latest_route(view, lambda route: _probe(view, route, what, None))
+    return await on_latest_route(view.route, lambda: view.deadline(None), lambda route: _probe(view, route, what, None))
 
 
 async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool | None) -> ReadPlan:
     """Fix the partitions and the instant: that of the view, else the present. `snapshot` is as in `to_arrow`."""
-    return await on_latest_route(view, lambda route: _plan_read(view, route, prefix, snapshot))
+    return await on_latest_route(
+        view.route, lambda: view.deadline(None), lambda route: _plan_read(view, route, prefix, snapshot)
+    )
 
 
 async def _plan_read(view: KeyspaceView[Any], route: Route, prefix: str | bytes, snapshot: bool | None) -> ReadPlan:

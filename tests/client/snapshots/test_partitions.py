@@ -8,9 +8,9 @@ import pytest
 
 import kvstore
 from kvstore import errors
-from kvstore.client.arrow.partitions import plan_read, read_chunks, read_records
 from kvstore.client.rpc import scan
 from kvstore.client.rpc.read_requests import ScanPageCall
+from kvstore.client.snapshots.partitions import plan_read, read_chunks, read_records
 from kvstore.faults import ClockJump
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb

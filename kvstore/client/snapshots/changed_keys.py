@@ -8,9 +8,10 @@ from itertools import islice
 from typing import Any, Final, cast
 
 from kvstore.client.aio.view import KeyspaceView
-from kvstore.client.arrow.partitions import LogPositions, on_latest_route, position_in, present_positions
 from kvstore.client.routes.routing import Route
 from kvstore.client.rpc.read_requests import FeedCall, FeedPage
+from kvstore.client.rpc.scan import on_latest_route
+from kvstore.client.snapshots.partitions import LogPositions, position_in, present_positions
 from kvstore.clocks.encoding import decode_context
 from kvstore.clocks.session_token import LOG
 from kvstore.core.errors import FeedCompacted
@@ -62,7 +63,7 @@ class ChangedKeys:
             )
             return await self._fetch(route, dict(islice(behind, PAGES_AT_ONCE)))
 
-        if not (pages := await on_latest_route(self._view, fetch_next)):
+        if not (pages := await on_latest_route(self._view.route, lambda: self._view.deadline(None), fetch_next)):
             return None
 
         self._positions |= {partition_id: page.position for partition_id, page in pages.items()}
