@@ -652,7 +652,7 @@ class _DocumentReader:
             self._sources[converted.source] += 1
         known = self._known(converted)
         pair = self._pair(line, known, given)
-        if (name := known.get("expiry_field")) in converted.users_fields and not self._chosen_expiry:
+        if (name := known.get("expiry_field", "")) in converted.users_fields and not self._chosen_expiry:
             pair.may_expiry_be_data = name.lower() == "expires"
         pair.origin = converted.origin
         return pair
