@@ -99,10 +99,11 @@ def _is_consistent(lists: _Lists, key: Hashable, operations: _List) -> bool:
         return False
     for number, elements in operations.reads:
         if elements != operations.longest_read[: len(elements)]:
-            lines = f"{key!r} was read in two orders", f"{_format_end(elements)} by {lists.records.describe(number)}"
-            anomalies.append(
-                Anomaly("incompatible-order", (*lines, f"{_format_end(operations.longest_read)} by another"))
+            longest = next(read for read in operations.reads if read[1] == operations.longest_read)
+            both = (
+                f"{_format_end(read)} by {lists.records.describe(by)}" for by, read in ((number, elements), longest)
             )
+            anomalies.append(Anomaly("incompatible-order", (f"{key!r} was read in two orders", *both)))
             return False
     return not operations.is_ambiguous
 

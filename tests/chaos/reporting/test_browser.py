@@ -1,5 +1,7 @@
 """The reports of runs with a broken rule, in headless Chromium. `tests/browser.sh` runs these tests."""
 
+import re
+
 import pytest
 
 from chaos.checkers.verdict import Answer
@@ -18,7 +20,8 @@ pytestmark = [pytest.mark.heavy]
     [
         ("leaderless", "register", "writes-merge", "vector clock covers the write"),
         ("multileader", "causal", "causal-commits-check", "both replaced the value"),
-        ("leader", "append", "reads-are-validated", "must come before"),
+        # The report explains a cycle only if the run has a short one.
+        ("leader", "append", "reads-are-validated", "must come before|was read in two orders"),
     ],
 )
 def test_a_failed_run_explains_itself(mode, workload, rule, explanation):
@@ -35,7 +38,7 @@ def test_a_failed_run_explains_itself(mode, workload, rule, explanation):
 def check_page(page, failed, explanation, breaks_invariant):
     violations = page.locator(".violation").all()
     assert len(violations) == len(failed) > 0
-    assert explanation in page.locator("main").inner_text()
+    assert re.search(explanation, page.locator("main").inner_text())
     if breaks_invariant:
         violations.pop()  # it is about a step of a node, so it has no calls of clients
     for violation in violations:
