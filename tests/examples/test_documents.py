@@ -8,6 +8,7 @@ from tests.support.examples.scripts import import_script, run_script
 
 @pytest.mark.heavy
 @pytest.mark.cluster
+@pytest.mark.program("documents")
 def test_on_real_processes():
     assert "none missing or stale" in run_script("documents", "--photos", 300)
 
@@ -23,5 +24,6 @@ def test_work_orders_in_the_simulation(seed, capsys):
 
 @pytest.mark.heavy
 @pytest.mark.cluster
+@pytest.mark.program("work_orders")
 def test_work_orders_on_real_processes():
     assert "done: bring a ladder; new hinge" in run_script("work_orders")

@@ -48,6 +48,7 @@ def test_the_search_finds_a_key_that_is_split(tmp_path):
 
 @pytest.mark.heavy
 @pytest.mark.cluster
+@pytest.mark.program("events")
 def test_the_service_survives_a_killed_leader():
     printed = run_script("events", "--photos", 120)
     assert "killed n" in printed and printed.count("ok: ") == 6
@@ -55,6 +56,7 @@ def test_the_service_survives_a_killed_leader():
 
 @pytest.mark.heavy
 @pytest.mark.cluster
+@pytest.mark.program("erasure")
 def test_an_erasure_leaves_neither_key_nor_text():
     assert run_script("erasure", "--photos", 60).endswith("ok: the person's key and plain text are nowhere\n")
 

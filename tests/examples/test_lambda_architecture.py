@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.errors import PermissionDenied
 from kvstore.testing import LocalCluster
-from tests.support.examples.scripts import import_script, run_script
+from tests.support.examples.scripts import import_script, modes_of, run_script
 
 pytest.importorskip("duckdb")
 pytest.importorskip("pyarrow")
@@ -31,7 +31,7 @@ def add_user(cluster, name, *grants):
     return cluster.async_client(user=name, password="secret")
 
 
-@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+@pytest.mark.parametrize("mode", modes_of("lambda_architecture"))
 def test_counts_are_right_after_the_consumer_the_batch_job_and_the_leader_were_killed(mode):
     printed = run_script("lambda_architecture", "--photos", 400, "--mode", mode)
     assert "and of the leader" in printed and "LockLost" in printed and "served counts equal" in printed

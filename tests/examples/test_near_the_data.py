@@ -10,20 +10,19 @@ from kvstore import codecs, errors
 from kvstore.client.arrow import portable
 from kvstore.client.rpc import scan
 from kvstore.testing import LocalCluster
-from tests.support.examples.scripts import run_script
+from tests.support.examples.scripts import modes_of, run_script
 
 pytestmark = [pytest.mark.heavy, pytest.mark.cluster]
 pa = pytest.importorskip("pyarrow")
-MODES = ["leader", "leaderless", "multileader"]
 
 
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("mode", modes_of("photo_sql"))
 def test_photo_sql(mode):
     pytest.importorskip("duckdb"), pytest.importorskip("polars")
     assert "All agree with plain Python" in run_script("photo_sql", "--photos", 500, "--mode", mode)
 
 
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("mode", modes_of("access_log"))
 def test_access_log(mode):
     pytest.importorskip("duckdb"), pytest.importorskip("distributed")
     kill = [] if mode == "multileader" else ["--kill"]

@@ -10,12 +10,14 @@ pytest.importorskip("sklearn")
 pytestmark = [pytest.mark.heavy, pytest.mark.cluster]
 
 
+@pytest.mark.program("parameter_server")
 def test_training_survives_killed_nodes_and_workers():
     printed = run_script("parameter_server", "--workers", 2, "--iterations", 30)
     assert printed.count("the leader of the first block") == printed.count("killed worker 0") == 3
     assert printed.endswith("all results agree with one process\n")
 
 
+@pytest.mark.program("parameter_curves")
 def test_a_picture_is_drawn(tmp_path):
     pytest.importorskip("matplotlib")
     assert run_script("parameter_curves", "failure", "--out", tmp_path).count("a server killed") == 2

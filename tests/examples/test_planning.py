@@ -23,6 +23,7 @@ from bench.planning.plan_costs import Cost, bottleneck_of
 from bench.planning.plan_measurements import Point
 from bench.planning.plan_model import lone_puts, predict, tuned
 from bench.planning.queueing import CORES, DEVICES, Server, Source, simulate
+from tests.support.examples.scripts import modes_of
 from tests.support.synthetic_plan import SYSTEM, calibration, measurements
 
 FREE = Cost(0, 0)
@@ -133,11 +134,12 @@ def test_a_file_that_cannot_be_written_leaves_the_other_results(tmp_path, unwrit
 @pytest.mark.heavy
 @pytest.mark.cluster
 @pytest.mark.usefixtures("short_simulations")
-@pytest.mark.parametrize(("mode", "quorum"), [("leader", 2), ("leaderless", 2), ("multileader", 1)])
-def test_on_real_nodes(tmp_path, mode, quorum):
+@pytest.mark.parametrize("mode", modes_of("bench plan"))
+def test_on_real_nodes(tmp_path, mode):
     file, common = str(tmp_path / "saved.json"), ["plan", "--picture", str(tmp_path / "plan.png"), "-o", "json"]
     done = CliRunner().invoke(main, [*common, "--mode", mode, "--seconds", "0.5", "--save", file])
     assert done.exit_code == 0, done.output
     system = json.loads(done.stdout)["analysis"]["system"]
-    assert system["quorum"] == quorum and min(*system["leader"], system["fsync"][0]) > 0
+    assert system["quorum"] == (1 if mode == "multileader" else 2)
+    assert min(*system["leader"], system["fsync"][0]) > 0
     assert CliRunner().invoke(main, [*common, "--from", file]).stdout == done.stdout

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from kvstore.local.cluster import environment
 
 FOLDER = Path(__file__).parents[3] / "docs" / "examples"
@@ -16,6 +18,11 @@ def run_script(name, *arguments, seconds=300):
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=seconds)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
+
+
+def modes_of(program):
+    """Return the three modes as parameters of a test. CI runs the program in the first one."""
+    return [pytest.param("leader", marks=pytest.mark.program(program)), "leaderless", "multileader"]
 
 
 def import_script(name):
