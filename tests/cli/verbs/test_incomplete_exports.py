@@ -99,3 +99,9 @@ def test_a_named_pipe_shows_a_failure(line, tmp_path):
         assert line("export", "-k", "missing", "--to", str(pipe)).code != 0
 
     assert "the export has failed" in line("import", "-", stdin=received.result()).err
+
+
+def test_the_lines_of_a_value_that_is_cut_are_not_stored_as_keys(line):
+    run = line("import", "-", "-k", "copy", stdin=b'key,value,expires,escaped\ntable,"name,age\nbob,7\nc')
+
+    assert run.code == 1 and "cut short" in run.err and line("get", "bob", "-k", "copy").code != 0
