@@ -54,7 +54,8 @@ def check_direct_move(settings: Settings, replicas: ReplicaSet, after: int) -> N
         names = format_names(sorted(replicas.dead))
         raise InvalidRequest(
             f"acknowledged writes of {settings.name} may be only on dead replicas ({names}): "
-            "to accept their loss, use `cluster replace` and `cluster commit --force`; nothing was changed"
+            f"to accept their loss, use `cluster replace {min(replicas.dead)} NEW` and `cluster commit --force`; "
+            "nothing was changed"
         )
 
 
