@@ -27,8 +27,8 @@ from kvstore.storage.replica_metadata import ReplicaMetadata, kept_number
 def set_aside(out: StepOutput, parent: PartitionId, state: CausalState, successor: Keyspace) -> None:
     """Save all values of a parent, if it has any."""
     if any(_values_of(state, out.now.wall)):
-        keys = {successor.first_partition: _values_of(state, out.now.wall)}
-        out.lost_suffixes += (LostSuffix(parent, state.applied, keys, "all"),)
+        keys = _values_of(state, out.now.wall)
+        out.lost_suffixes += (LostSuffix(parent, state.applied, {successor.first_partition: keys}, "all"),)
 
 
 def set_aside_kept(
