@@ -44,3 +44,16 @@ async def test_a_reader_uses_the_indexes_that_a_writer_has_created_and_no_others
         page = pb.Page(start=b"orders/doc/", end=b"orders/doc0", index=EntryRange(index, b"", b"").encode())
         assert isinstance(error_of(await reader.call(partitions(cluster, mode)[0], page=page)), errors.NotReady)
     assert built_indexes(cluster, mode) == built
+
+
+async def test_a_reader_uses_an_index_at_a_node_that_has_no_replica_of_the_catalog(cluster, mode):
+    name = f"spread-{mode}"
+    await cluster.root.create_keyspace(name, mode=mode, partitions=4, replicas=1)
+    writing = cluster.root.keyspace(name).documents("orders/", dict)
+    await writing.put_many({str(number): {"status": "open"} for number in range(20)})
+    await writing.create_index("status")
+
+    for node in cluster.runtimes:
+        reader = await add_user(cluster, *may("r", name, b"orders/"), node=node)
+        reading = (await reader.client()).keyspace(name).documents("orders/", dict)
+        assert len(await reading.find(status="open")) == 20
