@@ -149,7 +149,7 @@ class DocumentsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListCollections(self, request, context):
-        """those that have claimed their prefix
+        """those that have indexes
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -21,14 +21,13 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.text_format import quoted
 from kvstore.indexing.index_format import Index
 from kvstore.layers.documents import stored_rows
-from kvstore.layers.documents.causal import index_in
+from kvstore.layers.documents.causal import CATALOG_ROW, index_in
 from kvstore.layers.documents.layout import CATALOG, DocumentKey
 
 READ_KEYS: Final = 32
 """The keys that are read together because they look like a catalog. Their values may be of any size."""
 _DOCUMENT: Final = re.compile(DocumentKey.PREFIX)
 _ROW_WITH_LEADER: Final = re.compile(rb"index/|indexes\Z|dropped\Z")
-_ROW_WITHOUT_LEADER: Final = re.compile(rb"indexes/[0-9a-f]{16}\Z")
 _CATALOG_WITH_LEADER: Final = re.compile(CATALOG + rb"\Z")
 
 
@@ -40,9 +39,9 @@ class CopiedIndexes:
         self._source = source
         self._is_to_leader = source.info().is_leaderless
         self._source_row, self._target_row, self._catalog = (
-            (_ROW_WITHOUT_LEADER, _ROW_WITH_LEADER, _ROW_WITHOUT_LEADER)
+            (CATALOG_ROW, _ROW_WITH_LEADER, CATALOG_ROW)
             if self._is_to_leader
-            else (_ROW_WITH_LEADER, _ROW_WITHOUT_LEADER, _CATALOG_WITH_LEADER)
+            else (_ROW_WITH_LEADER, CATALOG_ROW, _CATALOG_WITH_LEADER)
         )
         self._wanted: dict[bytes, list[Index]] = {}
         """The indexes of each collection, by its prefix."""

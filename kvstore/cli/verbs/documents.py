@@ -1,6 +1,5 @@
 """kvstore documents: lists collections and their indexes, and finds, gets, puts and deletes their documents."""
 
-import re
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import replace
 from itertools import chain, islice
@@ -18,10 +17,10 @@ from kvstore.core.errors import InvalidRequest, NotFound
 lazy from kvstore.client.values import codecs
 lazy from kvstore.layers.documents.json_documents import IndexInfo, JsonDocuments
 lazy from kvstore.layers.documents.json_values import exact_json
+lazy from kvstore.layers.documents.listing import collections_below
 lazy from kvstore.layers.documents.pages import Page
 
 PAGE_DOCUMENTS: Final = 100
-_INDEX_WITHOUT_LEADER: Final = re.compile(rb"indexes/[0-9a-f]+\Z")
 
 
 class _Collection:
@@ -64,20 +63,12 @@ class _Collection:
 
 
 def list_collections(context: Context, parsed: Parsed) -> CliResult:
-    collections = ((prefix, _Collection(context, prefix).indexes()) for prefix in _collection_prefixes(context))
+    space = context.db.space(codec=codecs.raw)
+    prefixes = space._thread.run(collections_below(space._inner, b""))  # noqa: SLF001
+    collections = ((prefix, _Collection(context, prefix).indexes()) for prefix in prefixes)
     rows = ((prefix, "; ".join(index.name for index in indexes).encode()) for prefix, indexes in collections)
     columns = (Column("collection", Shape.KEY), Column("indexes", Shape.VALUE))  # names are escaped like stored data
     return TableResult(columns=columns, rows=rows, empty="no collections", one="collection", many="collections")
-
-
-def _collection_prefixes(context: Context) -> list[bytes]:
-    if not context.db.info().is_leaderless:
-        return [claim.prefix for claim in context.db.claims() if claim.layer == "documents"]
-
-    # Without a leader there are no claims, so only the keys of its indexes show a collection.
-    endings = map(_INDEX_WITHOUT_LEADER.search, context.db.scan(keys_only=True))
-    prefixes = {ending.string[: ending.start()] for ending in endings if ending}
-    return [prefix for prefix in sorted(prefixes) if _Collection(context, prefix).indexes()]
 
 
 def list_indexes(context: Context, parsed: Parsed) -> CliResult:

@@ -11,10 +11,11 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.gateway.grpc_services.call import Call
 from kvstore.gateway.grpc_services.records import encode_record
 from kvstore.gateway.grpc_services.sessions import write_once
-from kvstore.gateway.http.documents import collections_below, siblings_in
+from kvstore.gateway.http.documents import siblings_in
 from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.layers.documents.json_documents import Expected, JsonDocuments, Where
 from kvstore.layers.documents.json_values import exact_json
+from kvstore.layers.documents.listing import collections_below
 from kvstore.layers.documents.pages import Page
 from kvstore.v1 import documents_pb2 as pb
 

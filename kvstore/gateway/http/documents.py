@@ -34,6 +34,7 @@ from kvstore.gateway.http.schema import (
 from kvstore.indexing.index_terms import Reading
 from kvstore.layers.documents.json_documents import Expected, IndexInfo, JsonDocuments, Where
 from kvstore.layers.documents.json_values import exact_json
+from kvstore.layers.documents.listing import collections_below
 from kvstore.layers.documents.pages import Page
 from kvstore.server.http.messages import JSON, Response
 
@@ -293,16 +294,14 @@ async def drop_index(
 
 
 async def list_collections(call: Call, keyspace: KeyspaceName, query: CollectionsQuery) -> Collections:
-    """List the collections that have claimed their prefix.
+    """List the collections that have indexes.
 
-    A collection does so with its first index.
+    In a keyspace without a leader, this scans the keys with the prefix, and so needs the right to read them all.
     """
-    prefixes = await collections_below(space_of(call, keyspace, query), bytes_of(query.prefix))
+    space = space_of(call, keyspace, query)
+    with view_of(space).time_limit():
+        prefixes = await collections_below(space, bytes_of(query.prefix))
     return Collections(prefixes=list(map(data_of, prefixes)))
-
-
-async def collections_below(keyspace: AsyncSpace[bytes], prefix: bytes) -> list[bytes]:
-    return [prefix + claim.prefix for claim in await keyspace.space(prefix).claims() if claim.layer == "documents"]
 
 
 def _space(call: Call, keyspace: str, collection: str, query: CollectionQuery) -> AsyncSpace[bytes]:

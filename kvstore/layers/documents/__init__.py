@@ -10,6 +10,7 @@
 `schema`, `query`      from arguments to a query; the indexes that can answer it
 `pages`                a page and its cursor
 `stored_rows`          the writes of `import` and the console, which know only stored keys
+`listing`              the collections of a keyspace
 `layout`               all kinds of stored keys
 `document_format`                                 the stored form of a document; `kvstore.indexing` has that of an index
 `field_types`, `field_forms`                      how the values of a field compare; their forms in JSON

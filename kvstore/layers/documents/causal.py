@@ -4,6 +4,7 @@ A write is that of one key, so it needs no transaction and no catalog. The catal
 may ask for. Each index has its own key there, so that no rule for conflicts can lose one beside another.
 """
 
+import re
 from asyncio import gather
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
@@ -32,6 +33,8 @@ from kvstore.layers.documents.search import Entries, Stored
 
 BUILD_S_MAX: Final = 600.0
 """How long `create_index` waits for the replicas."""
+CATALOG_ROW: Final = re.compile(INDEXES + rb"[0-9a-f]{%d}\Z" % ID_BYTES)
+"""The end of a key that may hold an index."""
 _INDEX_CODEC: Final = codecs.typed_json(Index)
 
 

@@ -157,7 +157,7 @@ def test_without_a_leader_collections_are_listed_and_need_their_slash(db, mode):
     db.create_keyspace(mode, mode=mode, partitions=1)
     space = db.keyspace(mode)
     space.documents("photos/", Photo).create_index("name")
-    space.put("plain/indexes/1", b"no index")
+    space.put("plain/indexes/" + "0" * 16, b"no index")
     line = command_line_on(db)
 
     listed = line("documents", "list", "-k", mode, "-o", "json")

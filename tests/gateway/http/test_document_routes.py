@@ -145,6 +145,18 @@ async def test_the_collections_with_an_index_are_listed(api, name, path, photos)
     assert (await api.get(f"default/documents?prefix={name}")).json == {"prefixes": [f"{name}/"]}
 
 
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+async def test_collections_are_listed_without_a_leader(api, name, mode):
+    await api.db.create_keyspace(name, mode=mode, partitions=1)
+    space = api.db.keyspace(name).with_options(write="all")
+    for prefix in ("photos/", "albums/"):
+        await space.documents(prefix, Photo).create_index("owner")
+    await space.put("plain/indexes/" + "0" * 16, b"no index")
+
+    assert (await api.get(f"{name}/documents")).json == {"prefixes": ["albums/", "photos/"]}
+    assert (await api.get(f"{name}/documents?prefix=ph")).json == {"prefixes": ["photos/"]}
+
+
 async def test_each_prefix_can_be_named(api, name):
     for collection, prefix in ((f"{name}%2Fa", f"{name}/a/"), (f"{name}%2F", f"{name}/")):
         await api.put(f"default/documents/{collection}/keys/1", json={"in": prefix})
