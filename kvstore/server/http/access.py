@@ -17,8 +17,8 @@ from kvstore.server.http.messages import HttpError, Request, Response
 
 _PREFLIGHT_HEADERS: Final = {
     "Access-Control-Allow-Methods": "GET, HEAD, PUT, POST, DELETE",
-    "Access-Control-Allow-Headers": "Authorization, Content-Type, If-Match, If-None-Match, Last-Event-ID, "
-    "X-Requested-With",
+    "Access-Control-Allow-Headers": "Authorization, Content-Type, Idempotency-Key, If-Match, If-None-Match, "
+    "Last-Event-ID, X-Requested-With",
     "Access-Control-Max-Age": "600",
 }
 _PROXY_ADVICE: Final = "A proxy must pass the header Host on unchanged (nginx: proxy_set_header Host $http_host)"

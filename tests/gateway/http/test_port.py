@@ -9,6 +9,7 @@ from aiohttp import web
 
 from kvstore.client.api.space import AsyncSpace
 from kvstore.core import errors
+from kvstore.gateway.http.api import API_ROUTES
 from kvstore.server.http import bodies
 from kvstore.server.http import connection as http_connection
 from tests.support.gateway.api_client import ALLOWED_ORIGIN, api_of
@@ -238,6 +239,13 @@ async def test_only_allowed_origins_pass_a_preflight(api):
         headers = {"Origin": origin, "Access-Control-Request-Method": "PUT"}
         answer = await api.send("OPTIONS", "default/keys/k", headers=headers)
         assert (answer.status, "Access-Control-Allow-Methods" in answer.headers) == (status, status == 204)
+
+
+async def test_a_preflight_allows_the_headers_of_all_routes(api):
+    headers = {"Origin": ALLOWED_ORIGIN, "Access-Control-Request-Method": "POST"}
+    answer = await api.send("OPTIONS", "default/queues/mails/jobs", headers=headers)
+    allowed = answer.headers["Access-Control-Allow-Headers"].split(", ")
+    assert {name for route in API_ROUTES for name in route.headers} <= set(allowed)
 
 
 @pytest.mark.parametrize("path", ["/metrics", "/api/v1/status"])
