@@ -60,6 +60,7 @@ async def claimed_for_index(space: AsyncDataSpace[bytes]) -> AsyncIterator[None]
     It becomes so only if no node has missed it, because such a node accepts plain writes.
     """
     base = Foundation.of(space)
+    base.check_plain_call()
     if not await base.may_claim():
         yield
         return
