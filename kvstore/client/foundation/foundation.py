@@ -214,6 +214,11 @@ class Foundation[V]:
         """Return the leader's locks, with which waiting clients can form a line."""
         return LockTable(self._runtime, await self._view.route(self.deadline(None)))
 
+    async def prepare_clean_up(self, keys: AsyncDataSpace[bytes], timeout: Duration | None) -> None:
+        """Let a clean-up write these keys while the client closes, when it looks up no route any more."""
+        view = view_of(keys)
+        await view.write_batcher(view.deadline(timeout), view.options)
+
     def renewing(self) -> AbstractContextManager[None]:
         """Let the calls of this block overtake those that wait, because they renew or release what others wait for."""
         return self._runtime.dispatcher.lease_priority()

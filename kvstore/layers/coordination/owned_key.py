@@ -51,6 +51,7 @@ class OwnedKey:
     ) -> None:
         self._base = base
         self._keys = base.keys
+        self._release_keys = for_release(base.keys, value)
         self._name = name
         self._ttl_s = ttl_s
         self._unique_value = value if is_unique else None
@@ -92,7 +93,7 @@ class OwnedKey:
 
     async def delete(self, timeout: Timeout) -> None:
         """Raises LockLost, and the errors of `delete`."""
-        keys = for_release(self._keys, self.value)
+        keys = self._release_keys
         with self._base.renewing():
             await self._change(lambda seen: keys.delete(self._name, if_version=seen, timeout=timeout), timeout)
         self.version = None
@@ -121,6 +122,8 @@ class OwnedKey:
         return await asyncio.shield(write)
 
     async def _write(self, seen: Version | None, timeout: Timeout, if_absent: bool) -> Version:
+        await self._base.prepare_clean_up(self._release_keys, timeout)
+
         requested_at = self._base.clock()
         try:
             version = await self._keys.put(

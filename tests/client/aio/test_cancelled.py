@@ -9,8 +9,9 @@ import pytest
 
 import kvstore
 from kvstore.client.api.client import AsyncClient
-from kvstore.core.errors import DeadlineExceeded
+from kvstore.core.errors import DeadlineExceeded, KvError
 from kvstore.layers.groups.group_watch import AsyncGroupWatch, PartitionAssignment
+from kvstore.testing import SimCluster
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.virtual_client import client_of, play
 
@@ -89,6 +90,21 @@ def test_a_lock_whose_answer_came_too_late_is_released() -> None:
             pass
 
     play(scenario)
+
+
+def test_a_lock_whose_answer_comes_while_the_client_closes_is_released() -> None:
+    async def is_interrupted(db: AsyncClient, name: str, delay_s: float) -> bool:
+        await db.put("a", b"")
+        acquiring = asyncio.create_task(db.lock(name, ttl=300).acquire())
+        await asyncio.sleep(delay_s)
+        await db.close()
+        return isinstance((await asyncio.gather(acquiring, return_exceptions=True))[0], KvError)
+
+    with SimCluster(3, partitions=1) as cluster:
+        delays_s = {f"lock{step}": step / 1_000 for step in range(15)}
+        names = [name for name in delays_s if cluster.run(is_interrupted(cluster.async_client(), name, delays_s[name]))]
+        assert names
+        assert [name for name in names if cluster.client().lock(name).holder() is not None] == []
 
 
 async def test_a_consumer_cancelled_while_joining_keeps_no_partitions(
