@@ -4,8 +4,9 @@ The node cannot tell whether such a jump is right. A clock that was behind is co
 monotonic clock of a virtual machine does not count a pause. So its time goes on with the monotonic clock, and the
 clocks of its callers decide (`node/peers/jump_evidence.py`):
 
-1. A caller that has the earlier time disputes the jump, which is then held without a limit. A read counts only once the
-   hold is too old for a request that has waited during a pause of the node, which has the earlier time, too.
+1. A write of a caller that has the earlier time disputes the jump, which is then held without a limit. So does any call
+   whose time is nearer to the earlier one, once the hold is too old for a request that has waited during a pause of the
+   node.
 2. A read or write of a caller whose time is nearer to the later one ends the hold before it is handled, and so does a
    write or transaction without a clock. Otherwise the read would find expired values, and the write would lose the time
    of the jump later.
@@ -60,7 +61,7 @@ class HeldJump:
         self.is_disputed = True
 
     def is_older_than_waiting_requests(self, now: Instant) -> bool:
-        """Return whether a request that was sent before the jump could no longer agree with the held time."""
+        """Return whether the requests that were sent before or during a pause of the node have had time to arrive."""
         return now.monotonic - self._held_since > 2 * self._ahead_ms_max
 
     def follow(self, held: Instant) -> Instant:

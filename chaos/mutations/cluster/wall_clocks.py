@@ -26,6 +26,12 @@ def _ignore_callers_clock(convert: Callable[..., Any]) -> Callable[..., Any]:
     return lambda out, group, write: convert(out, group, write._replace(caller_wall=0))
 
 
+def _ignore_inexact_callers(disputes: Callable[..., bool]) -> Callable[..., bool]:
+    return lambda reading, held, jump: (
+        abs(reading.wall - held.wall) <= jump.tolerance_ms and disputes(reading, held, jump)
+    )
+
+
 RULES = (
     Rule(
         "time-does-not-stand-still",
@@ -86,6 +92,11 @@ RULES = (
         "fast-callers-confirm-no-long-jump",
         "A caller ends the hold of a jump only if its time is nearer to the later one.",
         replace_with(jump_evidence, "_confirms", lambda reading, wall, jump: reading.wall - wall > jump.tolerance_ms),
+    ),
+    Rule(
+        "inexact-callers-dispute-a-long-jump",
+        "A jump stays held while the time of its callers is nearer to the earlier one.",
+        wrap_with(jump_evidence, "_disputes", _ignore_inexact_callers),
     ),
     Rule(
         "callers-confirm-a-jump",

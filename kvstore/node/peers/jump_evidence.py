@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from kvstore.clocks.held_jump import HeldJump
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.core.ids import Instant
 from kvstore.node.peers.liveness import Liveness
 from kvstore.node.step.effects import (
     NODE_LEVEL,
@@ -32,7 +33,9 @@ class Reading(NamedTuple):
 
     wall: int
     disputes: bool = False
-    """Whether it disputes the jump if it agrees with the held time."""
+    """Whether it disputes the jump at once if it agrees with the held time."""
+    is_of_caller: bool = False
+    """Whether it is the time on a caller's clock."""
     is_of_node: bool = False
     """Whether a peer uses this time. Unlike the clock of a caller, it then moves the timestamps of this node."""
 
@@ -41,14 +44,13 @@ def weigh_jump_evidence(out: StepOutput, events: list[Event], liveness: Liveness
     """Dispute the jump that is held, or follow it and replace the time of the step."""
     jump = liveness.clocks.jump
     on_own_clock = out.now.wall + jump.held_ms
-    do_reads_dispute = jump.is_older_than_waiting_requests(out.now)
-    readings = [reading for event in events for reading in _readings_in(event, on_own_clock, do_reads_dispute)]
+    readings = [reading for event in events for reading in _readings_in(event, on_own_clock)]
 
     if any(_confirms(reading, out.now.wall, jump) for reading in readings):
         out.now = jump.follow(out.now)
         for peer in liveness.peers:  # until they know it, they refuse the timestamps of leaderless writes
             out.send(NODE_LEVEL, peer, liveness.heartbeat_for(peer, out.now, extra=True))
-    elif any(reading.disputes and abs(out.now.wall - reading.wall) <= jump.tolerance_ms for reading in readings):
+    elif any(_disputes(reading, out.now, jump) for reading in readings):
         jump.dispute()
 
 
@@ -57,34 +59,43 @@ def _confirms(reading: Reading, held_wall: int, jump: HeldJump) -> bool:
     return reading.wall - held_wall > (jump.tolerance_ms if reading.is_of_node else jump.held_ms / 2)
 
 
-def _readings_in(event: Event, on_own_clock: int, do_reads_dispute: bool) -> Iterator[Reading]:
+def _disputes(reading: Reading, held: Instant, jump: HeldJump) -> bool:
+    """Return whether a reading keeps the jump held. A caller whose clock is a little wrong is evidence against it."""
+    distance_ms = abs(reading.wall - held.wall)
+    if reading.is_of_caller and jump.is_older_than_waiting_requests(held):
+        return distance_ms <= jump.held_ms / 2
+    return reading.disputes and distance_ms <= jump.tolerance_ms
+
+
+def _readings_in(event: Event, on_own_clock: int) -> Iterator[Reading]:
     match event:
         case ClientRequest(request=WriteRequest(caller_wall=0)) | OfflineLeaderMessages():
             yield Reading(on_own_clock)  # gateways, offline leaders and clients of 1.0 take their time from the node
         case ClientRequest(request=ReadRequest(caller_wall=0) as read) if _begins_transaction(read):
             yield Reading(on_own_clock)  # its write would end the hold, after a queue has taken its dates from the read
         case ClientRequest(request=request):
-            yield from _readings_in_request(request, do_reads_dispute)
+            yield from _readings_in_request(request)
         case FrameArrived(messages=messages):
             for _, message in messages:
-                yield from _readings_in_message(message, do_reads_dispute)
+                yield from _readings_in_message(message)
 
 
-def _readings_in_message(message: PeerMessage, do_reads_dispute: bool) -> Iterator[Reading]:
+def _readings_in_message(message: PeerMessage) -> Iterator[Reading]:
     match message:
         case NodeHeartbeat():
             yield Reading(message.wall - message.correction_ms, message.disputes_jump, is_of_node=True)
         case Forward():
             yield Reading(message.wall, is_of_node=True)  # it may overtake the heartbeat
-            yield from _readings_in_request(message.request, do_reads_dispute)
+            yield from _readings_in_request(message.request)
 
 
-def _readings_in_request(request: Request, do_reads_dispute: bool) -> Iterator[Reading]:
+def _readings_in_request(request: Request) -> Iterator[Reading]:
     match request:
         case WriteRequest():
-            yield Reading(request.caller_wall, disputes=request.caller_wall > 0)
+            has_clock = request.caller_wall > 0
+            yield Reading(request.caller_wall, disputes=has_clock, is_of_caller=has_clock)
         case ReadRequest() | PageRequest():
-            yield Reading(request.caller_wall, disputes=do_reads_dispute)
+            yield Reading(request.caller_wall, is_of_caller=request.caller_wall > 0)
             yield Reading(wall_of(Timestamp(request.as_of)))  # a later snapshot would be refused
 
 

@@ -109,6 +109,20 @@ def test_a_client_whose_clock_is_a_minute_fast_does_not_confirm_a_jump_of_hours(
         assert not cluster.client().lock("job", ttl=5).acquire(blocking=False)
 
 
+@pytest.mark.detects("inexact-callers-dispute-a-long-jump")
+@pytest.mark.parametrize("error_s", [60, -60])
+def test_a_client_whose_clock_is_a_minute_wrong_keeps_a_jump_of_hours_held(error_s, monkeypatch):
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        db.put("session", b"ada", ttl=3_600)
+        shift_all(cluster, JUMP_S)
+        monkeypatch.setattr(SimClock, "epoch", SimClock.epoch + error_s * 10**6)
+
+        for _ in range(3):
+            cluster.sleep(HOLD_S / 2)
+            assert db.get("session") == b"ada"
+
+
 def test_a_transaction_across_nodes_does_not_end_the_hold():
     with SimCluster(3, partitions=8) as cluster:
         db = cluster.client()
