@@ -11,6 +11,7 @@ from kvstore.clocks.running_time import RunningTime
 from kvstore.node.leader.group import partition_group, proposals
 from kvstore.node.multileader.home_clock import HomeClock
 from kvstore.node.peers import jump_evidence, peer_clocks
+from kvstore.node.peers.caller_clocks import CallerClocks
 from kvstore.node.peers.peer_clocks import PeerClocks
 
 
@@ -117,6 +118,12 @@ RULES = (
         "late-heartbeats-keep-the-time",
         "Heartbeats that arrive late do not set a node's time back.",
         replace_with(peer_clocks, "SET_BACK_AFTER_MS", 0),
+    ),
+    Rule(
+        "paused-nodes-wait-for-the-time",
+        "A node accepts a write whose caller has a much later time only after its peers could report theirs.",
+        replace_with(CallerClocks, "check", do_nothing),
+        mode="multileader",
     ),
     Rule(
         "future-stamps-expire-nothing",

@@ -20,6 +20,7 @@ from kvstore.clocks.remote_clock import RemoteClock
 from kvstore.clocks.running_time import RunningTime
 from kvstore.core import format_levels
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
+from kvstore.node.peers.caller_clocks import CallerClocks
 from kvstore.node.peers.failure_detector import PhiAccrualDetector
 from kvstore.node.peers.identity import Identity, next_manifest
 from kvstore.node.peers.peer_clocks import PeerClocks
@@ -152,6 +153,7 @@ class Liveness:
         self.identity = identity
         self.leader_zone = leader_zone
         self.clocks = PeerClocks(clock_ahead_ms_max, holds_jumps=holds_jumps)
+        self._caller_clocks = CallerClocks(clock_ahead_ms_max, wait_ms=timeout_ms)
         self.running_time = RunningTime(clock_ahead_ms_max, heartbeat_ms)
         self.disk_history = disk_history
         """History of this node's disk; None if none is kept."""
@@ -603,6 +605,11 @@ class Liveness:
     def is_clock_confirmed(self) -> bool:
         """Whether the clock was compared with that of a peer. Nothing else can confirm that it is right."""
         return bool(self.peers) and self.clocks.is_checked
+
+    def check_caller_clock(self, caller_wall: int, now: Instant) -> None:
+        """Raise NotReady if a caller doubts this node's time, and the next heartbeats may correct it."""
+        if self.is_clock_confirmed:
+            self._caller_clocks.check(caller_wall, now)
 
     def clock_ahead_ms(self) -> int:
         """Return the milliseconds by which this node's clock is ahead of most peers; 0 if it is not.

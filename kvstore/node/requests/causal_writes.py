@@ -1,6 +1,7 @@
 """Takes a write from `WriteRouter` to this node's replica of a leaderless or multileader partition."""
 
 from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.peers.liveness import Liveness
 from kvstore.node.replicas.kinds import CausalReplica
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.intent_writes import IntentWrites
@@ -23,12 +24,14 @@ class CausalWrites:
         self,
         *,
         replicas: Replicas,
+        liveness: Liveness,
         open_requests: OpenRequests,
         redirects: Redirects,
         intake: WriteIntake,
         intents: IntentWrites,
     ) -> None:
         self._replicas = replicas
+        self._liveness = liveness
         self._open_requests = open_requests
         self._redirects = redirects
         self._intake = intake
@@ -51,6 +54,7 @@ class CausalWrites:
             return
         assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
 
+        self._liveness.check_caller_clock(request.caller_wall, out.now)
         self._intake.check_clock(out, place, batch)
         if not forwarded and self._redirects.forward_if_recovering(out, request_id, request, partition):
             return
