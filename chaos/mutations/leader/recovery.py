@@ -44,6 +44,12 @@ def _skip_terms(replica: RaftReplica, state: recovery.Recovery) -> list[str]:
     return []
 
 
+def _have_all_recovered(self: ReplicaLifecycle) -> bool:
+    if self._replicas.ring is None or not self.is_metadata_current():
+        return False
+    return not any(each.replica_metadata.is_recovering for each in self._replicas.all())
+
+
 def _always_voter(self: ReplicaLifecycle, notified_up_to: Index | None) -> VoterStatus:
     return VoterStatus.VOTER
 
@@ -86,9 +92,14 @@ RULES = (
         replace_with(Liveness, "_mark_replaced_disks", do_nothing),
     ),
     Rule(
-        "only-whole-disks-replace",
-        "A disk replaces an earlier one only when all its replicas have recovered.",
-        replace_with(ReplicaLifecycle, "have_all_recovered", return_true),
+        "only-used-disks-replace",
+        "A disk replaces an earlier one only when a replica has recovered on it.",
+        replace_with(ReplicaLifecycle, "has_any_recovered", return_true),
+    ),
+    Rule(
+        "partly-recovered-disks-replace",
+        "A disk replaces an earlier one even if some of its replicas cannot recover.",
+        replace_with(ReplicaLifecycle, "has_any_recovered", _have_all_recovered),
     ),
     Rule(
         "second-founding-is-refused",

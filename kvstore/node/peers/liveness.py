@@ -230,9 +230,9 @@ class Liveness:
     def announce_timeline(self, timeline: TimelineId) -> None:
         self.timeline = timeline
 
-    def announce_recovery(self, have_all_recovered: Callable[[], bool]) -> None:
-        """Announce for good that the replicas have recovered, as soon as they have."""
-        self.has_recovered = self.has_recovered or have_all_recovered()
+    def announce_recovery(self, has_any_recovered: Callable[[], bool]) -> None:
+        """Announce for good that a replica has recovered, as soon as one has."""
+        self.has_recovered = self.has_recovered or has_any_recovered()
 
     def announce_disk_condition(self, condition: DiskCondition, *, is_full: bool) -> None:
         self.disk_condition = condition

@@ -101,7 +101,7 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     member_list: MemberList | None = None
     """That list, if the receiver may lack it (`members/member_tracker.py`)."""
     has_recovered: bool = False
-    """Whether all replicas on the sender's disk have recovered, or never had to."""
+    """Whether a replica on the sender's disk has recovered, or never had to."""
     timeline: TimelineId = TimelineId(0)
     """The id of the history of the sender's cluster, which a disaster recovery changes; 0 if it is not known."""
     disk_condition: DiskCondition = DiskCondition.GOOD

@@ -14,9 +14,9 @@ and votes that it had given, and does not show it. Only peers can detect it. The
   starts again. All its replicas then keep what they have but start as RECOVERING, as after the loss of a disk: they do
   not vote, acknowledge or count until they have caught up (`replication/raft/recovery.py`,
   `replication/leaderless/rebuild.py`, `replication/multileader/state_transfer.py`).
-* A disk is also behind if all replicas of the node have recovered on another one since, as when it started once
-  without its volume. The peers then record the write sequence REPLACED for all its earlier disks. If a replica could
-  not recover, the earlier disk may be needed for its majority, and is not replaced.
+* A disk is also behind if a replica of the node has recovered on another one since, as when it started once without
+  its volume. The peers then record the write sequence REPLACED for all its earlier disks. If another replica needs the
+  earlier disk for its majority, it waits for `kvstore node accept-older`.
 
 Why this is correct: a write sequence is sent only when it is on disk, and batches are written in order. So a disk that
 was not rolled back has every write sequence that was ever sent, written by the boot that sent it, and its node is never
@@ -50,8 +50,7 @@ Limits:
 * A machine that is resumed from a snapshot while the process runs keeps its boot number. Peers see its write sequence
   go back and ignore it. But if it writes more than was lost before its next heartbeat arrives, it looks as if nothing
   had happened.
-* An earlier disk is not detected if only some replicas recovered on the later one, although those have acknowledged
-  writes; nor by peers that have lost their own disks since they last saw it.
+* An earlier disk is not detected by peers that have lost their own disks since they last saw it.
 * A leaderless replica that has become the only one since the copy was made recovers as an empty one.
 * More than `STARTS_KEPT` starts after the copy, older write sequences can no longer be compared.
 """

@@ -26,6 +26,7 @@ from kvstore.node.step.requests import (
     Written,
 )
 from kvstore.node.storage.peer_disks import SAVE_INTERVAL_MS, PeerDisks
+from kvstore.node.upkeep.older_disk import accept
 from kvstore.partitioning.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.storage.disk_history import DiskHistory
@@ -207,11 +208,33 @@ def test_a_disk_that_returns_after_an_empty_one_has_acknowledged_writes_is_older
     assert has_value(cluster, b"new")
 
 
-@pytest.mark.parametrize("nodes", [3, 5])
-@pytest.mark.detects("only-whole-disks-replace")
-def test_disks_return_unchanged_if_a_replica_could_not_recover_without_them(nodes: int) -> None:
-    """Of five nodes, the other three are a majority of the metadata group."""
-    cluster = SteppedCluster(nodes)
+@pytest.mark.detects("partly-recovered-disks-replace")
+def test_a_disk_that_returns_after_a_partial_recovery_loses_no_acknowledged_write() -> None:
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    unrecoverable = Settings("single", replicas=1, partitions=4)
+    assert cluster.answer(N1, CreateKeyspaceRequest(unrecoverable)) == AdminResult()
+    cluster.run(1_000)
+    mount = unmount(cluster, N2)
+    cluster.start(N2)
+    cluster.run(5_000)
+    cluster.crash(N3)
+    cluster.run(3_000)
+    assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"new")), Written)
+
+    mount()
+    cluster.run(200)
+    assert set(cluster.behind) == {N2}
+    cluster.crash(N1)
+    cluster.start(N3)
+    cluster.run(3_000)
+    cluster.start(N1)
+    cluster.run(5_000)
+    assert has_value(cluster, b"new")
+
+
+def return_two_disks(cluster: SteppedCluster) -> tuple[NodeId, ...]:
+    """Write a key, and start two of its replicas without their volumes and then with them. Return these nodes."""
     cluster.run(3_000)
     assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"old")), Written)
     names = cluster.nodes[N1].ring.partition_of("default", b"k").replicas[:2]
@@ -222,7 +245,28 @@ def test_disks_return_unchanged_if_a_replica_could_not_recover_without_them(node
     for mount in mounts:
         mount()
     cluster.run(5_000)
+    return names
+
+
+@pytest.mark.detects("only-used-disks-replace")
+def test_disks_return_unchanged_if_no_replica_could_recover_without_them() -> None:
+    cluster = SteppedCluster()
+    return_two_disks(cluster)
     assert not cluster.behind and has_value(cluster, b"old")
+
+
+def test_a_majority_that_returns_after_a_partial_recovery_waits_until_one_disk_is_accepted() -> None:
+    """Of five nodes, the other three are a majority of the metadata group."""
+    cluster = SteppedCluster(5)
+    names = return_two_disks(cluster)
+    assert set(cluster.behind) == set(names)
+
+    cluster.crash(names[0])
+    assert accept(cluster.engines[names[0]])
+    cluster.start(names[0])
+    cluster.run(8_000)
+    assert not any(recovers_from_older_disk(node.replicas) for node in cluster.nodes.values())
+    assert has_value(cluster, b"old")
 
 
 @pytest.mark.detects("second-founding-is-refused")

@@ -135,4 +135,6 @@ class SplittingCluster(SimCluster):
         left = [key for table in (SPLIT, DELETING) for key, _ in engine.scan(table, table + b"\xff")]
         is_open = groups.keys() == {replica.id for replica in node.replicas.all()}
         has_parent = any(self.metadata.keyspaces.successor_of(partition) for partition, _ in load_partitions(engine))
-        return is_open and not has_parent and stored <= used and not left and node.lifecycle.have_all_recovered()
+        is_recovering = any(replica.replica_metadata.is_recovering for replica in node.replicas.all())
+        has_recovered = node.ring is not None and node.lifecycle.is_metadata_current() and not is_recovering
+        return is_open and not has_parent and stored <= used and not left and has_recovered
