@@ -126,6 +126,12 @@ RULES = (
         mode="multileader",
     ),
     Rule(
+        "outdated-time-sets-no-expiry",
+        "A node that keeps the later time after most clocks were set back gives no value an expiry by it.",
+        replace_with(PeerClocks, "is_time_outdated", return_false),
+        mode="multileader",
+    ),
+    Rule(
         "future-stamps-expire-nothing",
         "A timestamp that is far ahead does not advance the time by which leaderless and multi-leader values expire.",
         replace_with(HybridClock, "expiry_time", lambda self, wall: max(wall, wall_of(self.latest))),

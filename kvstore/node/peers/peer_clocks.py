@@ -14,7 +14,7 @@ jump that remains after these corrections is that of a single node or of a major
 from bisect import bisect_right
 from collections.abc import Collection
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.clocks.held_jump import HeldJump
 from kvstore.core.ids import Instant, Millis, NodeId
@@ -28,6 +28,13 @@ JUMP_MS_MIN: Final = 100
 """A smaller change of a peer's offset can wait for this node's next heartbeat."""
 CUT_OFF_AHEAD_MS_MAX: Final = 24 * 3_600_000
 """Without any peer, a smaller jump may be right: a virtual machine's monotonic clock does not count a pause."""
+
+
+class _LateClock(NamedTuple):
+    """Since when the heartbeats of a peer have been late, and the offset in the last one."""
+
+    since: Millis
+    offset: int
 
 
 class PeerClocks:
@@ -46,7 +53,8 @@ class PeerClocks:
         self._was_ahead = False
         """Whether the clock was replaced when the last heartbeat arrived."""
         self._offsets: dict[NodeId, int] = {}
-        self._late_since: dict[NodeId, Millis] = {}
+        self._late: dict[NodeId, _LateClock] = {}
+        self._majority = 1
         self._reference = inf
         """The smallest offset that most known ones do not exceed."""
         self._majority_offset = -inf
@@ -70,11 +78,14 @@ class PeerClocks:
 
         if offset >= known - DELAY_MS_MAX:
             offset = max(offset, known)  # a heartbeat can only be delayed, so the largest offset is the most accurate
-        elif now - self._late_since.setdefault(peer, now) < SET_BACK_AFTER_MS:
-            return not self._can_check
+        else:
+            since = self._late[peer].since if peer in self._late else now
+            self._late[peer] = _LateClock(since, offset)
+            if now - since < SET_BACK_AFTER_MS:
+                return not self._can_check
 
         self._offsets[peer] = offset
-        self._late_since.pop(peer, None)
+        self._late.pop(peer, None)
         has_jumped = abs(offset - known) > JUMP_MS_MIN
         return is_first or has_jumped or not self._can_check
 
@@ -92,13 +103,26 @@ class PeerClocks:
         medians = [offsets[len(offsets) // 2] for offsets in (known, recent) if offsets]
         reference = max(medians, default=inf)
 
-        needed = majority(len(peers) + 1)
+        self._majority = needed = majority(len(peers) + 1)
         confirming = bisect_right(known, reference)
         self._has_majority = confirming >= needed
         self._reference = reference if recent or self._has_majority else inf
         self._majority_offset = known[-needed] if len(known) >= needed else -inf
 
         self._limit_ms = self._ahead_ms_max if recent or self._was_ahead else CUT_OFF_AHEAD_MS_MAX
+
+    def is_time_outdated(self, now: Instant, caller_wall: int) -> bool:
+        """Return whether most clocks seem to have been set far back, while this step still has the later time.
+
+        A caller that has the later time, too, shows that the clocks are the wrong ones.
+        """
+        earliest_right = now.wall - self._ahead_ms_max
+        if not self._late or caller_wall >= earliest_right:
+            return False
+
+        waiting = (each for each in self._late.values() if now.monotonic - each.since <= SET_BACK_AFTER_MS)
+        walls = [now.wall + self.total_correction_ms, *(now.monotonic + each.offset for each in waiting)]
+        return sum(wall < earliest_right for wall in walls) >= self._majority
 
     def corrected(self, now: Instant) -> Instant:
         """Return the time with the wall clock of the peers, if this node's is far ahead or behind."""
