@@ -89,6 +89,8 @@ class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The timestamp of the last change of `expires`; 0: it is that of the write."""
     parts: tuple[Span, ...] = ()
     """The writes whose values a fold contains; empty if it was made below format level 9 or by an offline leader."""
+    earlier: bytes = b""
+    """Earlier updates in this state of a CRDT, with their operation ids (`leaderless/earlier_updates.py`)."""
 
     @property
     def dot(self) -> Dot:

@@ -33,7 +33,9 @@ def encode(versions: Versions) -> bytes:
     """
     context = sorted(versions.context.items())
     siblings = versions.siblings
-    if len(siblings) == 1 and not ((one := siblings[0]).expires or one.fingerprint or one.renewed or one.parts):
+    if len(siblings) == 1 and not (
+        (one := siblings[0]).expires or one.fingerprint or one.renewed or one.parts or one.earlier
+    ):
         return _ENCODER.encode(
             (context, ((one.actor, one.counter, one.timestamp, one.value, one.client, one.sequence),))
         )
@@ -67,9 +69,11 @@ def encode_merged(
 def _row_of(sibling: Sibling, fields_min: int) -> tuple[object, ...]:
     """Leave out unused fields, so that a record keeps the bytes and digests with which it was stored."""
     row = msgspec.structs.astuple(sibling)
-    if sibling.parts:
+    if sibling.earlier:
         return row
-    # The eighth field is `fingerprint`, and the ninth `renewed`.
+    # The eighth field is `fingerprint`, the ninth `renewed`, and the tenth `parts`.
+    if sibling.parts:
+        return row[:10]
     if sibling.renewed:
         return row[:9]
     return row[:8] if sibling.fingerprint else row[:fields_min]
@@ -84,7 +88,7 @@ def encode_single(one: Sibling) -> bytes:
     """
     actor = one.actor
     counter = one.counter
-    if one.fingerprint or one.renewed or one.parts:
+    if one.fingerprint or one.renewed or one.parts or one.earlier:
         return encode(Versions({actor: counter}, (one,)))
     row = (actor, counter, one.timestamp, one.value, one.client, one.sequence)
     return _ENCODER.encode((((actor, counter),), (row,)))

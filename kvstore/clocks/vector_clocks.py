@@ -32,6 +32,11 @@ def draw_node_actor(rng: Random, node: str) -> int:
     return _tagged(rng.getrandbits(_ACTOR_BITS), node)
 
 
+def is_actor_of(actor: int, node: str) -> bool:
+    """Return whether a node has drawn this actor. That is true by chance for one in 65,536 actors of other nodes."""
+    return _tagged(actor, node) == actor
+
+
 def _tagged(actor: int, node: str) -> int:
     drawn = actor >> _LOW_BITS
     tag = int.from_bytes(blake2s(f"{drawn} {node}".encode(), digest_size=2).digest())
@@ -65,7 +70,7 @@ class ActorNames(NamedTuple):
     def _node_of(self, actor: int) -> str:
         if actor == TRANSACTION_ACTOR:
             return "txn"
-        fitting = [node for node in self.nodes if _tagged(actor, node) == actor]
+        fitting = [node for node in self.nodes if is_actor_of(actor, node)]
         return fitting[0] if len(fitting) == 1 else ""
 
 

@@ -9,6 +9,7 @@ from kvstore.errors import StorageFull
 from kvstore.node.causal import causal_partition, operations
 from kvstore.node.storage import client_table
 from kvstore.replication.leaderless.anti_entropy import horizon
+from kvstore.replication.leaderless.earlier_updates import EarlierUpdates
 from kvstore.testing import SimCluster
 
 BOTH_MODES = pytest.mark.parametrize("mode", ["multileader", "leaderless"])
@@ -133,6 +134,64 @@ def test_so_does_a_removed_element(mode):
         cluster.settle()
 
         assert not db.set("admins").value()
+
+
+@pytest.mark.detects("states-name-earlier-updates")
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_a_removed_element_stays_away_if_the_returning_node_updates_its_set(is_cut_off):
+    with cluster_of("leaderless", conflicts="crdt") as cluster:
+        retry_beside_n1(cluster, lambda db, name: db.set("admins" if name in ("ada", "carl") else name).add(name))
+        db = cluster.client(near="n2")
+        db.set("admins").remove("carl")
+
+        if is_cut_off:
+            cluster.partition(["n1"])
+            cluster.start("n1", wait=False)
+            cluster.sleep(3)
+        else:
+            cluster.start("n1")
+        for name in ("eve", "fay"):
+            cluster.client(near="n1").set("admins").add(name, write=1 if is_cut_off else 2)
+        cluster.heal()
+        cluster.settle()
+
+        assert db.set("admins").value() == {"ada", "eve", "fay"}
+
+
+@pytest.mark.detects("states-name-earlier-updates")
+def test_removed_elements_stay_away_if_the_failed_node_had_stored_several_updates_of_their_set():
+    async def write(db, name):
+        elements = ["bob", "carl", "dan"] if name == "carl" else [name]
+        await asyncio.gather(*map(db.set("admins" if name in ("ada", "carl") else name).add, elements))
+
+    with cluster_of("leaderless", conflicts="crdt") as cluster:
+        retry_beside_n1(cluster, write)
+        db = cluster.client(near="n2")
+        for name in ("bob", "carl"):
+            db.set("admins").remove(name)
+
+        cluster.start("n1")
+        cluster.settle()
+
+        assert db.set("admins").value() == {"ada", "dan"}
+
+
+@pytest.mark.detects("spread-updates-are-not-named")
+def test_a_set_does_not_grow_by_the_ids_of_acknowledged_updates(monkeypatch):
+    def note(self, *arguments):
+        named.append(named_by_next(self, *arguments))
+        return named[-1]
+
+    named, named_by_next = [], EarlierUpdates.named_by_next
+    monkeypatch.setattr(EarlierUpdates, "named_by_next", note)
+    with cluster_of("leaderless", conflicts="crdt") as cluster:
+        for restarted in cluster.nodes:
+            cluster.kill(restarted)
+            cluster.start(restarted)
+            for nth in range(3):
+                cluster.client(near="n1").set("admins").add(nth)
+
+            assert named[-1] == b""
 
 
 @pytest.mark.detects("held-ids-have-a-bound")

@@ -17,6 +17,7 @@ from kvstore.replication.leaderless import record_store
 from kvstore.replication.leaderless import state as leaderless_state
 from kvstore.replication.leaderless.anti_entropy import horizon as leaderless_horizon
 from kvstore.replication.leaderless.anti_entropy.horizon import Horizon as LeaderlessHorizon
+from kvstore.replication.leaderless.earlier_updates import EarlierUpdates
 from kvstore.replication.multileader import corrections, writes
 from kvstore.replication.multileader import horizon as multileader_horizon
 from kvstore.replication.multileader.change_sets import Change
@@ -190,6 +191,18 @@ RULES = (
         "merges-drop-both-twins",
         "A leaderless merge that drops one attempt of a write drops the second one, too.",
         replace_with(record_store, "replaced_twins", _find_none),
+        mode="leaderless",
+    ),
+    Rule(
+        "states-name-earlier-updates",
+        "A leaderless replica recognises the second attempt of an update within the state of a later one.",
+        replace_with(record_store, "named_updates", _find_none),
+        mode="leaderless",
+    ),
+    Rule(
+        "spread-updates-are-not-named",
+        "A leaderless set does not grow by the ids of updates that a majority has stored.",
+        replace_with(EarlierUpdates, "on_majority", do_nothing),
         mode="leaderless",
     ),
     Rule(

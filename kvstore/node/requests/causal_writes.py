@@ -1,6 +1,7 @@
 """Takes a write from `WriteRouter` to this node's replica of a leaderless or multileader partition."""
 
 from kvstore.core.errors import NotReady
+from kvstore.core.format_levels import EARLIER_UPDATES
 from kvstore.data_model import edits
 from kvstore.data_model.commands import Command, CommandBatch, Kind, PutBatch
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -70,6 +71,8 @@ class CausalWrites:
         if not forwarded and self._redirects.forward_if_recovering(out, request_id, request, partition):
             return
 
+        if isinstance(partition, LeaderlessPartition):
+            partition.replica.state.earlier_updates.is_enabled = EARLIER_UPDATES.is_at(self._replicas.metadata.level)
         partition.write(out, request_id, request, batch, self._open_requests.deadline_of(request_id))
         self._replicas.touch(partition.id)
         self._intake.count(request, place, batch)

@@ -58,6 +58,7 @@ Reads and writes:
     crdt_updates.py    updates of CRDTs                           early_writes.py    writes that wait for a value
     handoff.py         hints in memory; sloppy quorums            hint_store.py      hints on a fallback node's disk
     deferred_stores.py writes for replicas that no answer needs
+    earlier_updates.py the operation ids that a set or map carries for updates which it contains
 
 Work in the background, and the whole:
 

@@ -5,7 +5,8 @@ readers join them in the same way. For storage, comparison and repair a CRDT is 
 
 The state after an update contains not only this update but everything that its coordinator had. So neither of two
 attempts of one operation may replace the other, as is done for plain values (`record_store.py`). If a second
-attempt brings back what was removed since the first, the replica adds a state without it (`without_returned`).
+attempt brings back what was removed since the first, the replica adds a state without it (`without_returned`). That
+attempt may arrive within the state of a later update, which then names it (`earlier_updates.py`).
 
 A put carries a whole CRDT, which is merged into the present one.
 """
@@ -26,6 +27,7 @@ from kvstore.crdt.state import (
     emptied,
     merge_states,
 )
+from kvstore.crdt.updates import Type
 from kvstore.data_model.commands import Command, Kind
 from kvstore.replication.crdt import causal_records
 from kvstore.replication.crdt.causal_writes import CrdtWrite, Origin
@@ -60,6 +62,8 @@ class ReplacementValue(NamedTuple):
     value: bytes
     context: Context
     expires: int
+    has_elements: bool
+    """Whether it is a set or a map. Only there does an update leave the content of earlier ones as it is."""
 
 
 def replacement_for(
@@ -95,7 +99,7 @@ def replacement_for(
     if isinstance(value, Refusal):
         return value
     expires = EMPTY_EXPIRES if value.is_empty else causal_records.stored_expiry(whole)
-    return ReplacementValue(value.data, everything, expires)
+    return ReplacementValue(value.data, everything, expires, has_elements=Type.SET in fields or Type.MAP in fields)
 
 
 def without_returned(known: Versions, both: Versions, twins: Collection[Dot], dot: Dot) -> State | None:

@@ -41,6 +41,7 @@ from kvstore.replication.leaderless.configuration import (
 )
 from kvstore.replication.leaderless.crdt_updates import without_returned
 from kvstore.replication.leaderless.damaged_rows import RowRepair
+from kvstore.replication.leaderless.earlier_updates import EarlierUpdates
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.gc_epochs import GcEpochs
 from kvstore.replication.leaderless.hedging import Hedging
@@ -109,6 +110,7 @@ class ReplicaState:
         self._rng = rng
         self._number = rng.getrandbits(60)
         self.step_log = StepLog()
+        self.earlier_updates = EarlierUpdates(me)
         self.row_repair = RowRepair()
         self.sibling_counter = SiblingCounter()
         self.gc_epochs = GcEpochs(*table.gc_rounds, needs_floor=self.is_recovering)
