@@ -854,18 +854,20 @@ class Truncated(_message.Message):
     def __init__(self, vector: _Optional[bytes] = ...) -> None: ...
 
 class FetchState(_message.Message):
-    __slots__ = ("id", "start", "limit", "bytes_max", "leaves")
+    __slots__ = ("id", "start", "limit", "bytes_max", "leaves", "wants_operations")
     ID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     LEAVES_FIELD_NUMBER: _ClassVar[int]
+    WANTS_OPERATIONS_FIELD_NUMBER: _ClassVar[int]
     id: int
     start: bytes
     limit: int
     bytes_max: int
     leaves: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, id: _Optional[int] = ..., start: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., leaves: _Optional[_Iterable[int]] = ...) -> None: ...
+    wants_operations: bool
+    def __init__(self, id: _Optional[int] = ..., start: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., leaves: _Optional[_Iterable[int]] = ..., wants_operations: _Optional[bool] = ...) -> None: ...
 
 class FetchTree(_message.Message):
     __slots__ = ("id",)
@@ -886,7 +888,7 @@ class TreeFetched(_message.Message):
     def __init__(self, id: _Optional[int] = ..., hashes: _Optional[_Iterable[int]] = ..., vector: _Optional[bytes] = ..., catching_up: _Optional[bool] = ...) -> None: ...
 
 class StateFetched(_message.Message):
-    __slots__ = ("id", "keys", "versions", "upto", "vector", "catching_up", "damaged", "goal", "collected_stamp")
+    __slots__ = ("id", "keys", "versions", "upto", "vector", "catching_up", "damaged", "goal", "collected_stamp", "operations")
     ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -896,6 +898,7 @@ class StateFetched(_message.Message):
     DAMAGED_FIELD_NUMBER: _ClassVar[int]
     GOAL_FIELD_NUMBER: _ClassVar[int]
     COLLECTED_STAMP_FIELD_NUMBER: _ClassVar[int]
+    OPERATIONS_FIELD_NUMBER: _ClassVar[int]
     id: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     versions: _containers.RepeatedScalarFieldContainer[bytes]
@@ -905,4 +908,5 @@ class StateFetched(_message.Message):
     damaged: _containers.RepeatedScalarFieldContainer[bytes]
     goal: bytes
     collected_stamp: int
-    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., versions: _Optional[_Iterable[bytes]] = ..., upto: _Optional[bytes] = ..., vector: _Optional[bytes] = ..., catching_up: _Optional[bool] = ..., damaged: _Optional[_Iterable[bytes]] = ..., goal: _Optional[bytes] = ..., collected_stamp: _Optional[int] = ...) -> None: ...
+    operations: bytes
+    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., versions: _Optional[_Iterable[bytes]] = ..., upto: _Optional[bytes] = ..., vector: _Optional[bytes] = ..., catching_up: _Optional[bool] = ..., damaged: _Optional[_Iterable[bytes]] = ..., goal: _Optional[bytes] = ..., collected_stamp: _Optional[int] = ..., operations: _Optional[bytes] = ...) -> None: ...

@@ -2,10 +2,10 @@
 
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import NodeId
+from kvstore.replication.copied_operations import OperationRun
 from kvstore.replication.leaderless.messages import (
     Collect,
     LeavesListed,
-    OperationRun,
     OperationsFetched,
     Propose,
     Pull,

@@ -97,24 +97,50 @@ def test_it_also_stays_away_if_that_replica_was_rebuilt_elsewhere_meanwhile(mode
         assert db.get("carl") is None
 
 
-@pytest.mark.detects("new-replicas-keep-ids-for-absent-replicas")
-def test_it_also_stays_away_if_the_other_leaderless_replicas_were_rebuilt_elsewhere_too():
-    with SimCluster(mode="leaderless", partitions=1, settings=SETTINGS | {"replacement": {"after_s": 1}}) as cluster:
+@pytest.mark.detects("new-replicas-keep-ids-for-absent-replicas", "copied-ids-are-copied-again", "transfers-copy-ids")
+@pytest.mark.parametrize(("mode", "losses"), [("multileader", 3), ("leaderless", 5)])
+def test_it_also_stays_away_if_the_other_replicas_were_rebuilt_elsewhere_too(mode, losses):
+    """After five losses, each replica has its ids from a copy of a copy, with no write in between."""
+    with SimCluster(mode=mode, partitions=1, settings=SETTINGS | {"replacement": {"after_s": 1}}) as cluster:
         retry_beside_n1(cluster, lambda db, name: db.put(name, b"admin"))
         db = cluster.client()
         db.delete("carl")
         keep_writing(cluster, db, 2 * WINDOW_S, keys=5)
-        for lost in ("n1", "n2", "n3"):
+        for lost in (f"n{nth + 1}" for nth in range(losses)):
             cluster.add_node(zone=cluster.zone_of(lost))
             if cluster.state(lost) == "up":
                 cluster.sleep(3)
                 cluster.kill(lost)
-            cluster.sleep(10)
-            keep_writing(cluster, db, 2, keys=5)
-        assert {node.id for node in db.where("carl").replicas} == {"n4", "n5", "n6"}
+            cluster.sleep(12)
+        assert {node.id for node in db.where("carl").replicas} == {f"n{losses + nth}" for nth in (1, 2, 3)}
 
         cluster.start("n1")
         cluster.sleep(12)
+
+        assert db.get("carl") is None
+
+
+@pytest.mark.detects("transfers-copy-ids", "copied-ids-are-logged")
+def test_it_also_stays_away_if_the_other_leaders_have_lost_their_disks_in_turn():
+    # Without a flush, only its log has what a leader has copied.
+    settings = {"storage": {"flush_interval_ms": 60_000}, "replacement": {"after_s": 1}}
+    with SimCluster(mode="multileader", partitions=1, settings=settings) as cluster:
+        retry_beside_n1(cluster, lambda db, name: db.put(name, b"admin"))
+        db = cluster.client(near="n2")
+        db.delete("carl")
+        cluster.add_node(zone=cluster.zone_of("n1"))  # an empty voter of the metadata needs all other voters
+        keep_writing(cluster, db, 3 * WINDOW_S, keys=5)
+        for node in ("n2", "n3", "n4"):
+            cluster.kill(node)
+            cluster.wipe(node)
+            cluster.start(node)
+            cluster.sleep(2)
+            cluster.kill(node)
+            cluster.start(node)
+
+        cluster.start("n1")
+        cluster.sleep(12)
+        cluster.settle()
 
         assert db.get("carl") is None
 
@@ -151,7 +177,7 @@ def test_a_removed_element_stays_away_if_the_returning_node_updates_its_set(is_c
         else:
             cluster.start("n1")
         for name in ("eve", "fay"):
-            cluster.client(near="n1").set("admins").add(name, write=1 if is_cut_off else 2)
+            cluster.client(near="n1", write=1 if is_cut_off else 2).set("admins").add(name)
         cluster.heal()
         cluster.settle()
 

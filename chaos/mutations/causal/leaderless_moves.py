@@ -14,6 +14,7 @@ from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata import replica_changes
 from kvstore.node.metadata.commands import replicas as replica_state
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
+from kvstore.replication.copied_operations import OPERATIONS_PER_PAGE
 from kvstore.replication.leaderless import catch_up, reads, recovery, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp
@@ -21,7 +22,6 @@ from kvstore.replication.leaderless.configuration import Configuration, ReplicaC
 from kvstore.replication.leaderless.gc_epochs import GcEpochs
 from kvstore.replication.leaderless.hint_store import HintStore
 from kvstore.replication.leaderless.messages import OperationsFetched
-from kvstore.replication.leaderless.operation_copy import OPERATIONS_PER_PAGE
 from kvstore.replication.leaderless.reads import QuorumReads
 from kvstore.replication.leaderless.state import ReplicaState
 from kvstore.replication.leaderless.tombstone_gc import TombstoneCollector

@@ -24,8 +24,10 @@ from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.corrections import Corrections
 from kvstore.replication.multileader.effects import WriteRequested
 from kvstore.replication.multileader.horizon import Horizon as MultileaderHorizon
+from kvstore.replication.multileader.operation_copy import OperationCopy
 from kvstore.replication.multileader.record_changes import apply_own_write
 from kvstore.replication.multileader.state import ReplicaState
+from kvstore.replication.multileader.step_log import StepLog
 from kvstore.replication.write_rules import Proposal, Ruling
 from kvstore.storage.engine import DiskBatch
 
@@ -57,6 +59,10 @@ def _keep_actor(state: ReplicaState) -> Dot:
 def _advance_unheard(self: LeaderlessHorizon, state: leaderless_state.ReplicaState, now: Millis) -> list[NodeId]:
     self.timestamp = state.table.timestamp
     return []
+
+
+def _largest_timestamp(self: RecentOperations) -> int:
+    return self.timestamp
 
 
 def _sweep_by_age(original: Callable[..., None]) -> Callable[..., None]:
@@ -171,6 +177,22 @@ RULES = (
         "A new leaderless replica takes over the operation ids that its source keeps for a replica which is away.",
         replace_with(RecentOperations, "keep_copied", do_nothing),
         mode="leaderless",
+    ),
+    Rule(
+        "copied-ids-are-copied-again",
+        "A leaderless replica passes on the operation ids that it has recorded since its latest write.",
+        replace_with(RecentOperations, "draw_bound", _largest_timestamp),
+        mode="leaderless",
+    ),
+    _multileader_rule(
+        "transfers-copy-ids",
+        "A leader that fetches the state while a replica is away copies the operation ids, too.",
+        replace_with(OperationCopy, "advance", return_true),
+    ),
+    _multileader_rule(
+        "copied-ids-are-logged",
+        "A leader keeps the operation ids that it has copied when it crashes before a flush.",
+        replace_with(StepLog, "add_operations", do_nothing),
     ),
     _multileader_rule(
         "sweeps-stop-at-the-horizon",

@@ -22,7 +22,7 @@ from kvstore.core.write_status import Status
 from kvstore.data_model.commands import StoredResult, WriteBatch, encode
 from kvstore.node.storage.answers import TIMESTAMP, CommandAnswer
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS, ClientTable, expired
-from kvstore.replication.leaderless.messages import OperationRun
+from kvstore.replication.copied_operations import OperationRun
 
 _WRITTEN = int(Status.WRITTEN)
 
@@ -66,6 +66,15 @@ class RecentOperations:
         """Move the horizon back to an operation that the source of this replica still keeps for one that is away."""
         self.oldest_copied = min(self.oldest_copied, timestamp)
         self.horizon = min(self.horizon, timestamp)
+
+    def draw_bound(self) -> int:
+        """Return a timestamp below which all operations so far are recorded, and no later ones; 0 if there are none.
+
+        Operations that have arrived out of order, or were copied, are recorded with the largest timestamp itself.
+        """
+        if self.timestamp:
+            self.timestamp += 1
+        return self.timestamp
 
     def remember_all(self, client: int, sequence: int, count: int, timestamp: int) -> None:
         """Record `count` operations that are new (`is_new`), at consecutive timestamps."""

@@ -92,6 +92,7 @@ class CausalState:
         self.remember = self.operations.remember
         self.remember_once = self.operations.remember_once
         self.keep_copied = self.operations.keep_copied
+        self.draw_bound = self.operations.draw_bound
         self.remember_all = self.operations.remember_all
         self.remember_fingerprint = self.operations.remember_fingerprint
         self.fingerprint = self.operations.fingerprint

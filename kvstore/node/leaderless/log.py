@@ -19,7 +19,8 @@ from collections.abc import Iterable
 import msgspec
 
 from kvstore.core.errors import Corruption
-from kvstore.replication.leaderless.messages import Operation, Record
+from kvstore.replication.copied_operations import Operation
+from kvstore.replication.leaderless.messages import Record
 
 _ENCODER = msgspec.msgpack.Encoder()
 _TWO_FIELDS = b"\x92"

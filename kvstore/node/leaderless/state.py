@@ -18,7 +18,8 @@ from kvstore.core.errors import Corruption
 from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.causal.state import CausalState
 from kvstore.node.leaderless.log import LoggedStep, log_payload, read_step
-from kvstore.replication.leaderless.messages import Operation, OperationRun, Record
+from kvstore.replication.copied_operations import Operation, OperationRun
+from kvstore.replication.leaderless.messages import Record
 from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import rounds_key

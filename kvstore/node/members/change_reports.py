@@ -7,7 +7,7 @@ A node reports a step only when the metadata on its disk has that step, and othe
 So it never restarts in an earlier step than one that it has confirmed.
 """
 
-from kvstore.core.ids import METADATA_GROUP, NodeId, PartitionId
+from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.feeds.feed_recovery import FeedRecovery
 from kvstore.node.members.report_sender import ReportSender
 from kvstore.node.replicas.registry import Replicas
@@ -43,17 +43,10 @@ class ReplicaChangeReporter:
         steps_on_disk = {(change.number, change.step) for change in group.state.on_disk.changes}
         for change in group.metadata.changes:
             if (change.number, change.step) in steps_on_disk:
-                self._flush_source(change)
                 self._report(out, change)
             else:
                 self._replicas.touch(METADATA_GROUP)
                 self._flush_scheduler.flush_now(group)
-
-    def _flush_source(self, change: ReplicaChange) -> None:
-        """Write the rows of a leaderless replica to disk now, if the change waits for them."""
-        source = self._replicas.leaderless_partition(PartitionId(change.replica_set_id))
-        if source is not None and source.state.flushed.index < source.replica.state.awaited_flush:
-            self._flush_scheduler.flush_now(source)
 
     def _report(self, out: StepOutput, change: ReplicaChange) -> None:
         if self._me not in change.confirmers:

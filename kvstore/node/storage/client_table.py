@@ -317,7 +317,7 @@ class ClientTable:
         """Return the writes in table `o` that were decided from `oldest` to before `bound`.
 
         Each run is (client, first sequence, count, first timestamp). Also return the next `start` (b"": the end). About
-        `limit` operations are examined.
+        `limit` operations are examined, of which a run that is left out counts as one.
         """
         runs: list[tuple[int, int, int, int]] = []
         first_key, end = table_range(OUTCOME, self._storage_id)
@@ -329,10 +329,11 @@ class ClientTable:
             if not _is_undamaged(record):
                 continue
             for first, more, status, timestamp, decided in _parts_in(key, record):
-                limit -= more + 1
+                limit -= 1
                 count = min(more + 1, bound - decided + more)
                 if status == _WRITTEN and decided >= oldest and count > 0:
                     runs.append((client, first, count, timestamp - more))
+                    limit -= count - 1
         return runs, b""
 
     def _range_of(self, table: bytes, client: int, start: int = 0) -> tuple[bytes, bytes]:

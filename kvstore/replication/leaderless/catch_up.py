@@ -169,6 +169,8 @@ class CatchUp:
         if self.phase is Phase.BOUND:
             self._bound = reply.timestamp
             self._actor = reply.actor
+            if self._bound:  # later operations are not copied, so a long copy must not forget them
+                state.table.keep_copied(self._bound)
             self._enter(state, Phase.RECORDS)
         elif reply.actor != self._actor:  # the source may have lost records since it sent the bound
             self._begin_again(state)

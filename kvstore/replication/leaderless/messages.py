@@ -10,14 +10,9 @@ removed tombstone (`tombstone_gc.py`).
 import msgspec
 
 from kvstore.core.ids import NodeId
+from kvstore.replication.copied_operations import OperationRun
 
 Record = tuple[bytes, bytes]
-Operation = tuple[int, int, int]
-"""(client, sequence, timestamp)."""
-
-
-OperationRun = tuple[int, int, int, int]
-"""Writes of one client: (client, first sequence, count, first timestamp); sequences and timestamps are consecutive."""
 
 
 class Superseded(msgspec.Struct, frozen=True, gc=False):

@@ -7,8 +7,8 @@ that is away (`anti_entropy/horizon.py`), whose attempt of a write could otherwi
 A remembered operation that is no sibling counts as replaced (`record_store.py`), so a replica must not remember one
 before it has merged its record. Hence the order:
 
-1. The new replica gets a *bound* from the source: its largest timestamp. Operations are recorded with that timestamp,
-   so those recorded below the bound had been merged by then.
+1. The new replica gets a *bound* from the source, which raises its largest timestamp for this. Operations are recorded
+   with that timestamp, so those recorded below the bound are the ones that had been merged by then.
 2. It compares its records with the source (`catch_up.py`).
 3. It copies the operations below the bound. Later ones were written in the joint step, and sent to it.
 
@@ -17,13 +17,12 @@ If the source restarts in between, it may have lost records, and all three are r
 
 from typing import Final
 
-from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId
+from kvstore.replication.copied_operations import OPERATIONS_PER_PAGE, OperationRun, remember_new
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import FetchOperations, OperationRun, OperationsFetched
+from kvstore.replication.leaderless.messages import FetchOperations, OperationsFetched
 from kvstore.replication.leaderless.state import ReplicaState
 
-OPERATIONS_PER_PAGE: Final = 2_000
 RUN_BYTES: Final = 8
 """Approximate size of a run on the wire."""
 
@@ -33,6 +32,8 @@ def on_fetch_operations(state: ReplicaState, sender: NodeId, request: FetchOpera
     table = state.table
     page: tuple[list[OperationRun], bytes] | None = [], b""
     if not request.bound:
+        if not state.is_recovering and table.draw_bound():
+            state.step_log.log_bound()
         state.awaited_flush = state.log_index
     elif request.bound <= table.timestamp:  # otherwise the bound is from a lost disk, and the actor shows that
         page = table.operation_runs(request.start, request.bound, OPERATIONS_PER_PAGE)
@@ -42,14 +43,5 @@ def on_fetch_operations(state: ReplicaState, sender: NodeId, request: FetchOpera
 
 def remember_runs(state: ReplicaState, runs: list[OperationRun]) -> None:
     """Remember and log those of these operations that are new to this replica."""
-    table = state.table
-    for client, first, count, timestamp in runs:
-        table.keep_copied(timestamp)
-        for offset in range(count):
-            try:
-                is_known = table.outcome(client, first + offset) is not None
-            except Corruption:
-                is_known = False
-            if not is_known:
-                table.remember(client, first + offset, timestamp + offset)
-                state.step_log.log_copied((client, first + offset, timestamp + offset))
+    for operation in remember_new(state.table, runs):
+        state.step_log.log_copied(operation)

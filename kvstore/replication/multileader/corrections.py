@@ -46,7 +46,7 @@ class Corrections:
     def __init__(self) -> None:
         self.waiting: deque[tuple[bytes, Dot | Fields]] = deque(maxlen=WAITING_MAX)
         """Keys with the dot of a twin, or with the part of a CRDT that a twin has added."""
-        self._undone_until = 0
+        self.undone_until = 0
         """A state transfer has undone writes up to this timestamp. Those are gone, but no client has replaced them."""
 
     def on_applied(self, state: "ReplicaState", change: Change, known: Versions, after: Versions) -> None:
@@ -70,7 +70,7 @@ class Corrections:
     ) -> None:
         """Check a record of a state transfer. `is_undoing`: it replaces that of an earlier transfer."""
         if is_undoing:
-            self._undone_until = state.clock.latest
+            self.undone_until = state.clock.latest
         elif state.settings.policy is SIBLINGS:
             self._find_twins(state, key, known, after)
 
@@ -85,7 +85,7 @@ class Corrections:
         """Return whether this leader has applied the operation of a write before, under another dot."""
         timestamp = remembered_timestamp(state.table, write)
         # With the same timestamp it is the same attempt, which a state transfer has brought early.
-        return timestamp is not None and timestamp != write.timestamp and timestamp > self._undone_until
+        return timestamp is not None and timestamp != write.timestamp and timestamp > self.undone_until
 
     def write_waiting(self, state: "ReplicaState") -> None:
         """Remove the twins that were found, if this leader may write."""

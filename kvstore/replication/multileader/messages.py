@@ -89,7 +89,8 @@ class TreeFetched(msgspec.Struct, frozen=True, gc=False):
 class FetchState(msgspec.Struct, frozen=True, gc=False):
     """Request for the records from `start` on: at most `limit`, and not much more than `bytes_max` bytes.
 
-    `leaves`: only keys in these leaves of the tree; empty: all keys.
+    `leaves`: only keys in these leaves of the tree; empty: all keys. `wants_operations`: it asks for the ids of
+    operations instead (`operation_copy.py`).
     """
 
     id: int
@@ -97,6 +98,7 @@ class FetchState(msgspec.Struct, frozen=True, gc=False):
     limit: int
     bytes_max: int
     leaves: list[int] = []
+    wants_operations: bool = False
 
 
 class StateFetched(msgspec.Struct, frozen=True, gc=False):
@@ -116,6 +118,8 @@ class StateFetched(msgspec.Struct, frozen=True, gc=False):
     goal: bytes = b""
     collected_timestamp: int = msgspec.field(default=0, name="collected_stamp")
     """The largest timestamp of a tombstone or expired value that these records lack because it was collected."""
+    operations: bytes = b""
+    """The encoded runs of operations, if these were requested. `upto` is then a position among them."""
 
 
 Message = Commits | Applied | Truncated | FetchTree | TreeFetched | FetchState | StateFetched

@@ -55,7 +55,9 @@ class Recovery:
     ) -> None:
         """Pass a page to the repair of a row or to the transfer, whichever has requested it."""
         is_repair = state.row_repair.on_fetched(state, sender, page, is_transferring=self.transfer is not None)
-        if not is_repair and self.transfer is not None:
+        if is_repair or self.transfer is None:
+            return
+        if not self.transfer.operation_copy.on_fetched(state, sender, page):
             self.transfer.on_fetched(state, now, sender, page, out)
 
     def tick(self, state: ReplicaState, now: Instant, out: Effects) -> None:
@@ -66,9 +68,10 @@ class Recovery:
             self.transfer.tick(state, now, out)
             self.transfer = self.transfer.successor or self.transfer
 
-    def end_if_complete(self, state: ReplicaState) -> None:
-        """Serve clients again if the goal is applied."""
-        if self.transfer is not None and self.transfer.is_complete(state.vector):
+    def end_if_complete(self, state: ReplicaState, now: Instant, out: Effects) -> None:
+        """Serve clients again if the goal is applied, and the operations are copied."""
+        transfer = self.transfer
+        if transfer is not None and transfer.is_complete(state.vector) and transfer.copy_operations(state, now, out):
             self.transfer = None
             state.is_recovering = False
             state.merged_vector = {}

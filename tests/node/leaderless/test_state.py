@@ -19,7 +19,7 @@ from kvstore.node.raft.group import StateMachine
 from kvstore.node.storage import client_table
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS
 from kvstore.partitioning.hashing import key_hash, record_digest
-from kvstore.replication.leaderless.messages import Operation
+from kvstore.replication.copied_operations import Operation
 from kvstore.replication.leaderless.record_store import RecordTable
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, VALUE, outcome_key, table_range, value_prefix

@@ -17,6 +17,7 @@ from kvstore.data_model.commands import Command, Kind, PutBatch, Result, Timesta
 from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.causal.deleted_runs import DeletedRuns
 from kvstore.partitioning.hashing import digests_of_change, key_hash, record_digest
+from kvstore.replication.copied_operations import Operation, OperationRun
 from kvstore.replication.dropped_values import DroppedValue
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
 from kvstore.replication.leaderless.configuration import Configuration
@@ -31,7 +32,7 @@ from kvstore.replication.leaderless.effects import (
     WriteRequested,
 )
 from kvstore.replication.leaderless.hint_store import HintBudget, HintStore
-from kvstore.replication.leaderless.messages import Message, Operation, OperationRun, Record, Store
+from kvstore.replication.leaderless.messages import Message, Record, Store
 from kvstore.replication.leaderless.record_store import LOG_TERM
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
@@ -121,6 +122,10 @@ class DictTable:
     def keep_copied(self, timestamp: int) -> None:
         """This table forgets no operation."""
 
+    def draw_bound(self) -> int:
+        self.timestamp += bool(self.timestamp)
+        return self.timestamp
+
     def remember_all(self, client: int, sequence: int, count: int, timestamp: int) -> None:
         assert self.is_new(client, sequence)
         for offset in range(count):
@@ -136,6 +141,9 @@ class DictTable:
         return [
             (*operation, 1, timestamp) for operation, (_, timestamp) in self.operations.items() if timestamp < bound
         ], b""
+
+    def flushed_operations(self, entry: int, start: bytes, limit: int) -> tuple[list[OperationRun], bytes]:
+        return [(*operation, 1, timestamp) for operation, (_, timestamp) in self.operations.items()], b""
 
     def log_payload(
         self, records: list[Record], operations: list[Operation], removed: Sequence[bytes] = (),
