@@ -24,6 +24,8 @@ SHORT_SCAN_KEYS: Final = 8
 """For a worker that takes jobs so seldom that it uses only the first of each scan."""
 SCAN_VALID_S: Final = 1.0
 """After this time a worker returns to the first job, which it may have left to a worker that has stopped."""
+SCAN_WAIT_S: Final = 0.05
+"""A worker waits this long for the scan of another one before it begins its own."""
 JUMPS_MAX: Final = 3
 JUMP_KEYS_MIN: Final = 16
 """With fewer candidates, a jump would probably find another job that is gone."""
@@ -70,6 +72,10 @@ class JobSearch:
         self._due_watch = DueWatch(store)
         self._candidates: deque[JobEntry] = deque()
         """The due jobs of the last scan that were not tried yet."""
+        self._taking: set[JobEntry] = set()
+        """The jobs that the workers of this object are taking. They do not compete with each other."""
+        self._scans: dict[asyncio.Event, set[JobEntry]] = {}
+        """The end of each running scan, and the jobs that were being taken during it."""
         self._scanned_at = -inf
         self._taken_at = -inf
         self._searches: set[asyncio.Timeout] = set()
@@ -96,6 +102,8 @@ class JobSearch:
         if self._due_watch.generation is not self._base.generation:
             # The waiting workers belong to the parent of this forked process, or to an earlier simulation.
             self._candidates = deque()
+            self._taking = set()
+            self._scans = {}
             self._due_watch = DueWatch(self._store)
             self._searches = set()
 
@@ -149,6 +157,8 @@ class JobSearch:
     async def _take_due(self, delivery: Delivery) -> TakenJob | None:
         """Take a job; None if none is due. Each is tried once, because a dead worker's transaction may lock it."""
         tried: set[JobEntry] = set()
+        if self._scans and not self._candidates:
+            await self._await_running_scan()
         if not self._candidates or self._clock() > self._scanned_at + SCAN_VALID_S:
             is_slow = self._clock() > self._taken_at + SCAN_VALID_S
             await self._scan(tried, SHORT_SCAN_KEYS if is_slow else SCAN_KEYS, is_contended=False)
@@ -158,8 +168,7 @@ class JobSearch:
         has_met_lock = False
         while self._candidates:
             entry = self._candidates.popleft()
-            with suppress(TransactionConflict):
-                taken = await delivery.take(entry)
+            taken = await self._try(delivery, entry)
             if taken is not None:
                 self._taken_at = self._clock()
                 break
@@ -180,11 +189,33 @@ class JobSearch:
         self._retries.on_success()
         return taken
 
+    async def _try(self, delivery: Delivery, entry: JobEntry) -> TakenJob | None:
+        for entries in (self._taking, *self._scans.values()):
+            entries.add(entry)
+        try:
+            return await delivery.take(entry)
+        except TransactionConflict:
+            return None
+        finally:
+            self._taking.discard(entry)
+
+    async def _await_running_scan(self) -> None:
+        """The scan of another worker usually finds enough candidates for all."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SCAN_WAIT_S):
+                await next(iter(self._scans)).wait()
+
     async def _scan(self, tried: set[JobEntry], limit: int, is_contended: bool) -> bool:
         """Find the candidates. Return whether a job that was tried is still there, as it is if it is locked."""
-        first_entries = await self._store.first_entries(limit + len(tried))
-        entries = [entry for entry in first_entries if entry not in tried]
-        due = await self._store.due_among(entries)
+        ended = asyncio.Event()
+        in_hand = self._scans[ended] = set(self._taking)
+        try:
+            first_entries = await self._store.first_entries(limit + len(tried) + len(in_hand))
+            entries = [entry for entry in first_entries if entry not in tried]
+            due = [entry for entry in await self._store.due_among(entries) if entry not in in_hand]
+        finally:
+            self._scans.pop(ended, None)  # a client that has begun anew has another table
+            ended.set()
         self._due_watch.on_scan(len(due))
 
         self._candidates = deque(due)

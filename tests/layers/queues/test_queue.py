@@ -206,6 +206,24 @@ def test_eight_workers_seldom_compete_for_a_job(cluster, monkeypatch, is_shared)
     assert len(tries) < 350
 
 
+def test_the_workers_of_one_object_share_their_scans_and_never_race(cluster, db, monkeypatch):
+    db.queue("q").put_many(range(300))
+    scans, tries = count_calls(monkeypatch, "first_entries"), count_calls(monkeypatch, "take")
+    taken = []
+
+    async def work(queue):
+        while job := await queue.take(timeout=0):
+            taken.append(job.value)
+
+    async def scenario():
+        queue = cluster.async_client().space("app/", codec=codecs.json).queue("q")
+        await asyncio.gather(*(work(queue) for _ in range(8)))
+
+    cluster.run(scenario())
+    assert len(tries) == len(taken) == 300 and len(scans) < 20
+    assert all(abs(value - place) < 16 for place, value in enumerate(taken))
+
+
 def test_a_worker_outlasts_an_outage_unless_it_tries_only_once(cluster, db, caplog):
     db.queue("q").put(1)
     cluster.kill(1, 2, 3)
