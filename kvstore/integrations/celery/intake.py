@@ -26,6 +26,8 @@ from kvstore.layers.queues.queue import AsyncQueue, close_search
 
 TAKERS: Final = 8
 """This many takes overlap if the prefetch count has room for them, so that their commits share a request and a sync."""
+GATHER_S: Final = 0.02
+"""An acknowledgement waits at most this long for others."""
 ROOM_WAIT_S: Final = 0.25
 """A job that was taken while another queue filled the prefetch count returns to its queue after this time."""
 BROADCASTS_MAX: Final = 1_000
@@ -108,6 +110,9 @@ class Intake:
 
         self._unsettled: dict[str, _Hold | None] = {}
         """The messages that Celery has got or will get, by their tags. A broadcast has no job to hold."""
+        self._verdicts: dict[str, Verdict] = {}
+        """Those of the unsettled messages that Celery has already ended."""
+        self._settling: asyncio.TimerHandle | None = None
         self._holds: set[asyncio.Task[None]] = set()
         self._readers: dict[str, asyncio.Task[None]] = {}
         self._watches: dict[str, AsyncWatch[bytes]] = {}
@@ -135,12 +140,27 @@ class Intake:
         self._start_reader(name, self._read_broadcasts(name, exchange, is_wanted))
 
     def settle(self, tag: str, verdict: Verdict) -> None:
-        if (hold := self._unsettled.pop(tag, None)) and not hold.verdict.done():
-            hold.verdict.set_result(verdict)
+        """Each commit costs a round of the majority, so verdicts wait until they are half of the prefetch count."""
+        if not self._verdicts:
+            self._settling = asyncio.get_running_loop().call_later(GATHER_S, self._apply_verdicts)
+        self._verdicts[tag] = verdict
+        if len(self._verdicts) >= min(self._prefetch / 2, TAKERS):
+            self._apply_verdicts()
+
+    def _apply_verdicts(self) -> None:
+        """End these jobs together. The takes that replace them then begin together, too."""
+        if self._settling is not None:
+            self._settling.cancel()
+
+        verdicts, self._verdicts = self._verdicts, {}
+        for tag, verdict in verdicts.items():
+            if (hold := self._unsettled.pop(tag, None)) and not hold.verdict.done():
+                hold.verdict.set_result(verdict)
         self._changed.set()
 
     def give_back(self, tag: str | None = None) -> None:
         """Return a message to its queue, or all of them."""
+        self._apply_verdicts()
         for each in list(self._unsettled) if tag is None else [tag]:
             if hold := self._unsettled.pop(each, None):
                 hold.task.cancel()
@@ -174,13 +194,21 @@ class Intake:
         reader.add_done_callback(lambda _: reading.close())  # it may be cancelled before it has begun
 
     async def _read_queue(self, name: str, queue: AsyncQueue[bytes]) -> None:
-        async def take_jobs(others: int) -> None:
+        taking = 0
+
+        def may_take() -> bool:
+            return len(self._unsettled) + taking < self._prefetch
+
+        async def take_jobs() -> None:
+            nonlocal taking
             while True:
-                await self._wait_until(lambda: len(self._unsettled) + others < self._prefetch)
+                await self._wait_until(may_take)
+                taking += 1
                 if job := await queue.take():
                     await self._offer(name, job)
+                taking -= 1
 
-        takers = [asyncio.create_task(take_jobs(others)) for others in range(TAKERS)]
+        takers = [asyncio.create_task(take_jobs()) for _ in range(TAKERS)]
         try:
             await asyncio.gather(*takers)
         finally:
