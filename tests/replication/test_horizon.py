@@ -6,10 +6,12 @@ import pytest
 
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.errors import StorageFull
+from kvstore.faults import FullDisk
 from kvstore.node.causal import causal_partition, operations
 from kvstore.node.storage import client_table
 from kvstore.replication.leaderless.anti_entropy import horizon
 from kvstore.replication.leaderless.earlier_updates import EarlierUpdates
+from kvstore.replication.multileader import operation_copy
 from kvstore.testing import SimCluster
 
 BOTH_MODES = pytest.mark.parametrize("mode", ["multileader", "leaderless"])
@@ -160,6 +162,27 @@ def test_so_does_a_removed_element(mode):
         cluster.settle()
 
         assert not db.set("admins").value()
+
+
+@pytest.mark.parametrize(("conflicts", "wait_ms"), [("siblings", 3_000), ("lww", 60_000)])
+def test_a_leader_serves_after_a_transfer_although_its_source_cannot_flush_the_ids(conflicts, wait_ms, monkeypatch):
+    """With `lww` it needs no ids, and does not wait for them."""
+    monkeypatch.setattr(operation_copy, "ANSWER_MS_MAX", wait_ms)
+    settings = SETTINGS | {"multileader": {"log_bytes_max": 1_024}}
+    with SimCluster(mode="multileader", conflicts=conflicts, partitions=1, settings=settings) as cluster:
+        db = cluster.client(near="n2")
+        cluster.kill("n3")
+        keep_writing(cluster, db, 3)
+        cluster.kill("n1")
+        db.put_many({f"large-{nth}": bytes(10_000) for nth in range(50)})
+        cluster.inject(FullDisk("n2"))
+
+        cluster.start("n3", wait=False)
+        cluster.sleep(8)
+
+        db = cluster.client(near="n3")
+        db.put("name", b"ada", timeout=1)
+        assert db.get("large-0") == bytes(10_000)
 
 
 @pytest.mark.detects("states-name-earlier-updates")

@@ -20,6 +20,8 @@ from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.messages import FetchState, StateFetched
 from kvstore.replication.multileader.state import ReplicaState
 
+ANSWER_MS_MAX: Final = 30_000
+"""A source that sends no page for this long is left out. With a full or stalled disk it is up, but cannot flush."""
 _RUNS: Final = msgspec.msgpack.Decoder(list[OperationRun])
 
 
@@ -52,12 +54,17 @@ class OperationCopy:
         self._start = b""
         self._number = 0
         """The id of the open request; 0: none."""
-        self._sent_at = Millis(0)
+        self._sent_at = self._first_sent_at = Millis(0)
+        self._silent: set[NodeId] = set()
+        """The sources that have not answered in time."""
         self._page: StateFetched | None = None
         """The page that waits until its vector is applied."""
 
     def advance(self, state: ReplicaState, now: Instant, preferred: NodeId | None, out: Effects) -> bool:
         """Continue the copy, from the `preferred` leader if possible. Return whether nothing is left to wait for."""
+        if self._source is not None and self._number and now.monotonic - self._first_sent_at >= ANSWER_MS_MAX:
+            self._silent.add(self._source[0])
+
         peer = None if self._has_all else self._choose_source(state, preferred)
         if peer is None or not _is_replica_away(state, peer):
             return True
@@ -92,6 +99,7 @@ class OperationCopy:
         """Return a complete replica that is up. Without one, clients are served before the ids are known."""
         links = map(state.links.__getitem__, state.sources)
         complete = [link.peer for link in links if link.is_replica and not link.catching_up]
+        complete = [peer for peer in complete if peer not in self._silent]
         present = self._source[0] if self._source is not None else None
         return next((peer for peer in (present, preferred, *complete) if peer in complete), None)
 
@@ -105,7 +113,8 @@ class OperationCopy:
         is_recent = now.monotonic - self._sent_at < settings.retry_ms
         if self._number and (is_recent or settings.transit.is_under_way(peer, self._sent_at, now.monotonic)):
             return
-        self._number = self._number or state.next_number()
+        if not self._number:
+            self._number, self._first_sent_at = state.next_number(), now.monotonic
         self._sent_at = now.monotonic
         out.send.append((peer, FetchState(self._number, self._start, limit=1, bytes_max=1, wants_operations=True)))
 
