@@ -241,9 +241,12 @@ def _survivor(sibling: Sibling, other: Versions) -> Sibling | None:
 
 
 def later_copy(one: Sibling, other: Sibling) -> Sibling:
-    """Merge two copies of one write. The newer renewal stays, and of equal ones the tombstone of its expiry."""
-    is_later = (other.renewed, other.expires, other.value is None) > (one.renewed, one.expires, one.value is None)
-    return other if is_later else one
+    """Merge two copies of one write. The newer renewal stays, and of equal ones the tombstone of its expiry.
+
+    A restored copy lacks `earlier`, and loses against one that has it.
+    """
+    ours = (one.renewed, one.expires, one.value is None, one.earlier)
+    return other if (other.renewed, other.expires, other.value is None, other.earlier) > ours else one
 
 
 def _sorted_by_dot(siblings: list[Sibling]) -> tuple[Sibling, ...]:

@@ -345,6 +345,13 @@ def test_of_two_copies_of_a_write_the_later_renewal_stays_and_then_its_tombstone
         assert merged(earlier, later) == merged(later, earlier) == later
 
 
+def test_a_restored_copy_of_a_write_does_not_replace_the_one_that_names_earlier_updates():
+    named = Versions({1: 2}, (Sibling(1, 2, 0, b"set", earlier=bytes(48)),))
+    restored = Versions({1: 2}, (Sibling(1, 2, 0, b"set"),))
+
+    assert merged(named, restored) == merged(restored, named) == named
+
+
 def test_a_merge_drops_a_replaced_sibling_beside_one_that_the_other_side_lacks():
     unseen, replaced = Sibling(1, 1, 0, b"unseen"), Sibling(2, 1, 0, b"replaced")
     assert merged(Versions({1: 1, 2: 1}, (unseen, replaced)), Versions({2: 1})).siblings == (unseen,)

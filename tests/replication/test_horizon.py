@@ -225,6 +225,30 @@ def test_removed_elements_stay_away_if_the_failed_node_had_stored_several_update
         assert db.set("admins").value() == {"ada", "dan"}
 
 
+def test_a_restore_leaves_out_the_names_of_updates_because_the_format_level_may_be_lower(tmp_path):
+    def named_by_replicas():
+        nodes = [machine.node for machine in cluster._cluster.machines.values()]
+        replicas = [each for node in nodes for each in node.replicas.leaderless_partitions()]
+        return [len(each.earlier) for replica in replicas for each in replica.state.known(b"admins").siblings]
+
+    with cluster_of("leaderless", conflicts="crdt") as cluster:
+        cluster.partition(["n1"])
+        cluster.sleep(2)
+        for name in ("ada", "bob"):
+            cluster.client(near="n1", write=1).set("admins").add(name)
+        cluster.heal()
+        cluster.settle()
+        assert all(named_by_replicas())
+
+        db = cluster.client()
+        db.backup(tmp_path)
+        db.restore(tmp_path, replace=True)
+        cluster.settle()
+
+        assert named_by_replicas() == [0, 0, 0]
+        assert db.set("admins").value() == {"ada", "bob"}
+
+
 @pytest.mark.detects("spread-updates-are-not-named")
 def test_a_set_does_not_grow_by_the_ids_of_acknowledged_updates(monkeypatch):
     def note(self, *arguments):
