@@ -17,6 +17,7 @@ from kvstore.clocks import causality, encoding
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling
 from kvstore.data_model.commands import Kind
 from kvstore.replication.leaderless import writes as leaderless_writes
+from kvstore.replication.leaderless.earlier_updates import EarlierUpdates
 from kvstore.replication.leaderless.effects import WriteRequested
 from kvstore.replication.leaderless.settings import LeaderlessSettings
 from kvstore.replication.multileader import writes as multileader_writes
@@ -81,7 +82,7 @@ class Leaderless:
 
     def execute(self, known, operation, command, final_until=0):
         request = WriteRequested(0, 0, [command], 1, 0, final_until={command.key: final_until})
-        replica = SimpleNamespace(settings=self.settings, written_peers=["peer"])
+        replica = SimpleNamespace(settings=self.settings, written_peers=["peer"], earlier_updates=EarlierUpdates("n1"))
         return leaderless_writes._resolve(replica, request, *_arguments(known, operation, command)).after
 
     def deliver(self, known, message):
