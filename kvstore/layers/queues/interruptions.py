@@ -29,7 +29,7 @@ def is_timeout(error: BaseException | None) -> bool:
 
 
 def _has_expiring_timeout(graph: FutureCallGraph) -> bool:
-    # asyncio does not say who has cancelled a task, but a coroutine refers to the context managers of its open blocks.
+    # A CancelledError does not name its cause, but a coroutine refers to the context managers of its open blocks.
     held = gc.get_referents(*(entry.frame.f_generator for entry in graph.call_stack))
     # `expired()` is true also for a timeout whose block has ended, and which a variable still has.
     states = (each._state.name for each in held if type(each) is Timeout)  # type: ignore[attr-defined]  # noqa: SLF001
