@@ -97,6 +97,7 @@ Exit codes
   8    no node could be reached
   9    node run: the node was removed from its cluster
   10   the login failed, or the user lacks a right
+  11   node run: the node cannot start on its damaged files
   130  interrupted with Ctrl-C
 """,
     "shell": r"""
