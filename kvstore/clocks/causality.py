@@ -47,11 +47,14 @@ Context = dict[int, int]
 """A version vector: for each actor, all writes up to this counter. Treat as immutable once it is shared.
 
 The context of a client may be *dotted*: the entry under an actor's negative number is one further write of that actor,
-seen without all the writes before it. The context of a replica never is.
+seen without all the writes before it. It may also have *gaps*: writes below the counter of their actor that the client
+has not seen (`with_gaps`). The context of a replica has neither.
 """
 
 ACTOR_MAX = 2**63 - 1
 """No replica has a larger actor, so that its negative number can be encoded."""
+_GAP = ACTOR_MAX + 1
+"""The bit that tells the entry of a gap from that of an actor."""
 OVERWRITE_MARK = 2**32 - 1
 """Takes the place of the fingerprint in a value that hides the earlier ones of its client (`overwrites.py`)."""
 
@@ -330,7 +333,10 @@ def covers(context: Context, dot: Dot) -> bool:
     >>> [counter for counter in range(1, 9) if covers({1: 3, -1: 7}, Dot(1, counter))]
     [1, 2, 3, 7]
     """
-    return context.get(dot.actor, 0) >= dot.counter or context.get(-dot.actor) == dot.counter
+    actor, counter = dot
+    if context.get(actor, 0) < counter:
+        return context.get(-actor) == counter
+    return context.get(_GAP | (actor ^ counter)) != counter
 
 
 def covers_parts(context: Context, fold: Sibling) -> bool:
@@ -353,6 +359,47 @@ def with_single_write(context: Context, dot: Dot) -> Context:
 def single_writes(context: Context) -> list[Dot]:
     """Return the writes that a dotted context names singly."""
     return [Dot(-actor, counter) for actor, counter in context.items() if actor < 0]
+
+
+def with_gaps(context: Context, dots: Iterable[Dot]) -> Context:
+    """Return the context without these writes, which its vector covers.
+
+    Each gap is an entry with its counter, under a number that no actor has. So tokens keep their format.
+
+    >>> [counter for counter in range(1, 9) if covers(with_gaps({1: 5}, [Dot(1, 2), Dot(1, 3)]), Dot(1, counter))]
+    [1, 4, 5]
+    """
+    return context | {_GAP | (actor ^ counter): counter for actor, counter in dots}
+
+
+def gaps(context: Context) -> list[Dot]:
+    """Return the writes that `with_gaps` has left out."""
+    dots = [Dot(number ^ _GAP ^ counter, counter) for number, counter in context.items() if number >= _GAP]
+    return [dot for dot in dots if 0 < dot.counter < context.get(dot.actor, 0)]
+
+
+def without_gaps(context: Context) -> Context:
+    """Return a context that also covers the writes in its gaps."""
+    entries = with_gaps({}, gaps(context))
+    return {actor: counter for actor, counter in context.items() if actor not in entries} if entries else context
+
+
+def before_gaps(context: Context) -> Context:
+    """Return a context without gaps that covers no further write.
+
+    It names the last write of such an actor singly. A replica that has this write also has the earlier ones.
+
+    >>> before_gaps(with_gaps({1: 7, 2: 4}, [Dot(1, 3)]))
+    {1: 2, 2: 4, -1: 7}
+    """
+    if max(context, default=0) < _GAP:
+        return context  # the usual case
+
+    seen = dict(without_gaps(context))
+    for actor, counter in gaps(context):
+        seen.setdefault(-actor, context[actor])
+        seen[actor] = min(seen[actor], counter - 1)
+    return {actor: counter for actor, counter in seen.items() if counter}
 
 
 def vector_part(context: Context) -> Context:
@@ -378,7 +425,7 @@ def descends(later: Context, earlier: Context) -> bool:
 
 
 def includes(later: Context, earlier: Context) -> bool:
-    """Return whether `later` covers everything that `earlier` does. Both may be dotted contexts of clients.
+    """Return whether `later` covers everything that `earlier` does. Both may be dotted, but have no gaps.
 
     >>> includes({1: 3, -1: 7}, {1: 3}), includes({1: 7}, {1: 3, -1: 7}), includes({1: 3, -1: 7}, {1: 7})
     (True, True, False)
@@ -502,11 +549,12 @@ def context_for_reader(versions: Versions) -> Context:
 
     shown = [each.dot for each in versions.siblings if each.dot not in hidden]
     seen = dict(versions.context)
-    for actor, counter in sorted(hidden, reverse=True):
-        later = [dot for dot in shown if dot.actor == actor and dot.counter > counter]
-        if len(later) > 1:
-            continue  # a context names only one write of an actor singly, and must cover all that the reader has got
-        seen[actor] = counter - 1
+    for dot in sorted(hidden, reverse=True):
+        later = [each for each in shown if each.actor == dot.actor and each.counter > dot.counter]
+        if len(later) > 1:  # a context names only one write of an actor singly
+            seen = with_gaps(seen, [dot])
+            continue
+        seen[dot.actor] = dot.counter - 1
         if later:
             seen = with_single_write(seen, later[0])
     return {actor: counter for actor, counter in seen.items() if counter > 0}

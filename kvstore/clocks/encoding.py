@@ -10,7 +10,7 @@ from math import inf
 
 import msgspec
 
-from kvstore.clocks.causality import Context, PartlyExpiring, Sibling, Versions
+from kvstore.clocks.causality import Context, Dot, PartlyExpiring, Sibling, Versions, gaps, with_gaps, without_gaps
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis
 
@@ -56,12 +56,15 @@ def encode_merged(
     The sibling has one of these times. The other is the third element of the record.
 
     `shown` is the context without hidden parts. Its pairs precede those of `context`, which replace them in older
-    clients. So that each is replaced, a single write has a negative counter in place of a negative actor.
+    clients. So that each is replaced, a single write has a negative counter in place of a negative actor. A gap is a
+    further pair of its actor, before the one with the larger counter.
     """
     if first_expiry == last_expiry and not shown:
         return encode(Versions(context, (one,)))
 
-    extra = [(abs(actor), counter if actor > 0 else -counter) for actor, counter in (shown or {}).items()]
+    shown = shown or {}
+    extra = [(abs(actor), counter if actor > 0 else -counter) for actor, counter in without_gaps(shown).items()]
+    extra += gaps(shown)
     other = last_expiry if one.expires == first_expiry else first_expiry
     return _ENCODER.encode((sorted(extra) + sorted(context.items()), [_row_of(one, 7)], other))
 
@@ -103,6 +106,7 @@ def decode(data: bytes) -> Versions:
             if len(siblings) == 1 and (extra or siblings[0].expires != expiry):
                 first, last = sorted((siblings[0].expires, expiry), key=lambda time: time or inf)
                 shown = {actor if counter > 0 else -actor: abs(counter) for actor, counter in extra}
+                shown = with_gaps(shown, (Dot(*pair) for pair in extra if 0 < pair[1] < shown[pair[0]]))
                 return PartlyExpiring(dict(context), siblings, first, last, shown or None)
         else:
             context, siblings = _VERSIONS.decode(data)

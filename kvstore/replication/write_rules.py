@@ -27,17 +27,19 @@ from kvstore.clocks.causality import (
     Dot,
     Sibling,
     Versions,
+    before_gaps,
     context_for_writer,
     covers,
     covers_any_part,
     covers_parts,
+    gaps,
     replaced_twins,
     with_single_write,
     without_expired,
 )
 from kvstore.clocks.encoding import encode_context, has_context, may_expire
 from kvstore.clocks.hybrid_clock import HybridClock, Timestamp, wall_of
-from kvstore.clocks.overwrites import OWN, PREFIXES, STRANDED, context_of_write
+from kvstore.clocks.overwrites import OWN, PREFIXES, STRANDED, context_of_write, reappearing_values
 from kvstore.core.errors import Corruption, InvalidRequest, OperationReused
 from kvstore.core.ids import Instant, Millis
 from kvstore.core.write_status import Status
@@ -148,7 +150,10 @@ class Ruling(NamedTuple):
 
 
 def client_context(writer: Writer, key: bytes, encoded: bytes) -> Context:
-    """Decode the context of a command. Raise InvalidRequest if it contains writes that cannot exist."""
+    """Decode the context of a command. Raise InvalidRequest if it contains writes that cannot exist.
+
+    Replicas exchange no gaps, so the result stops before them. `_resolve_copies` removes the values beyond.
+    """
     if not encoded:
         return {}
     try:
@@ -159,7 +164,7 @@ def client_context(writer: Writer, key: bytes, encoded: bytes) -> Context:
     ours = max(context.get(writer.actor, 0), context.get(-writer.actor, 0))
     if ours > writer.counter or not all(0 < counter <= INTEGER_MAX for counter in context.values()):
         raise InvalidRequest("the context contains writes that never happened; read the key again", key=key)
-    return context
+    return before_gaps(context)
 
 
 def exceeds_limits(settings: Settings, known: Versions, after: Versions, wall: Millis) -> bool:
@@ -280,15 +285,20 @@ def _resolve_overwrite(
 
 
 def _resolve_copies(resolve: ConflictRule, proposal: Proposal, sibling: Sibling, wall: Millis) -> Resolution | Refusal:
-    """Resolve a write that also replaces the twins and folds which hold what its client has read under other dots."""
+    """Resolve a write that also replaces what its client has read beyond a gap, or as a twin or in a fold."""
     command, context, known = proposal
-    left = [each for each in known.siblings if not covers(context, each.dot)]
-    folds = [each for each in left if covers_any_part(context, each) and not each.has_expired(wall)]
+    stated = context_of_write(command.context)
+    seen = stated if gaps(stated) else context
+    left = [each for each in known.siblings if not covers(seen, each.dot)]
+    folds = [each for each in left if covers_any_part(seen, each) and not each.has_expired(wall)]
     is_overwrite = command.context.startswith(PREFIXES)
-    if not (is_overwrite or all(covers_parts(context, each) for each in folds)):
+    if not (is_overwrite or all(covers_parts(seen, each) for each in folds)):
         return PARTLY_FOLDED
 
     copies = [each.dot for each in (*folds, *replaced_twins(known.siblings, left))]
+    if seen is stated:
+        copies += [each.dot for each in known.siblings if covers(seen, each.dot) and not covers(context, each.dot)]
+        copies += reappearing_values(known, context, copies)
     return _resolve_without(copies, resolve, proposal, sibling, wall)
 
 

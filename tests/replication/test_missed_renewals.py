@@ -3,9 +3,17 @@
 import pytest
 
 from kvstore.client.aio.view import view_of
+from kvstore.clocks.encoding import encode_context
+from kvstore.core import format_levels
+from kvstore.core.errors import PreconditionFailed
 from kvstore.testing import SimCluster
 
 MODES = ["leaderless", "multileader"]
+
+
+def small_quorums(mode, conflicts="siblings"):
+    quorums = {"read_quorum": 1, "write_quorum": 1} if mode == "leaderless" else {}
+    return SimCluster(mode=mode, conflicts=conflicts, partitions=1, **quorums)
 
 
 def put_often(db, key):
@@ -80,7 +88,6 @@ def overwrite_with_short_lives(db, key):
     db.put(key, b"jam", replace=True)
 
 
-@pytest.mark.detects("writes-leave-hidden-values")
 @pytest.mark.parametrize("conflicts", ["siblings", "merge:lines@1"])
 @pytest.mark.parametrize("mode", MODES)
 def test_writes_at_a_replica_that_is_cut_off_leave_a_renewed_value(mode, conflicts):
@@ -91,8 +98,7 @@ def test_writes_at_a_replica_that_is_cut_off_leave_a_renewed_value(mode, conflic
     cases = {f"{write.__name__} {node}": (write, node) for write in writes for node in (1, 3)}
     cases["short lives"] = (overwrite_with_short_lives, 3)
 
-    quorums = {"read_quorum": 1, "write_quorum": 1} if mode == "leaderless" else {}
-    with SimCluster(mode=mode, conflicts=conflicts, partitions=1, **quorums) as cluster:
+    with small_quorums(mode, conflicts) as cluster:
         clients = {node: cluster.client(near=node) for node in (1, 3)}
         for key, (_, node) in cases.items():
             clients[node].put(key, b"tea", ttl=8, write="all")
@@ -112,8 +118,7 @@ def test_writes_at_a_replica_that_is_cut_off_leave_a_renewed_value(mode, conflic
 
 @pytest.mark.parametrize("mode", MODES)
 def test_a_write_removes_what_its_writer_has_seen_whatever_its_replica_hides(mode):
-    quorums = {"read_quorum": 1, "write_quorum": 1} if mode == "leaderless" else {}
-    with SimCluster(mode=mode, partitions=1, **quorums) as cluster:
+    with small_quorums(mode) as cluster:
         here, there = cluster.client(near=1), cluster.client(near=3)
         there.put_many({"seen": b"tea", "unseen": b"tea"}, ttl=3, write="all")
         cluster.partition(["n3"])
@@ -129,6 +134,124 @@ def test_a_write_removes_what_its_writer_has_seen_whatever_its_replica_hides(mod
 
         assert here.get("seen") == b"jam"
         assert [each.value for each in here.read("unseen").siblings] == [b"tea", b"jam"]
+
+
+def miss_renewals(cluster, keys, renewed, later):
+    """Put values at n3, which misses a `persist` before the later ones. Return its client, which is still cut off."""
+    db = cluster.client(near=3)
+    for key in keys:
+        for value in renewed:
+            db.put(key, value, ttl=3, write="all")
+    cluster.partition(["n3"])
+    assert all(cluster.client(near=1).persist(key) for key in keys)
+    cluster.sleep(5)
+
+    for key in keys:
+        for value in later:
+            db.put(key, value)
+    return db
+
+
+def lines_of(db, key):
+    return {line for each in db.read(key).siblings for line in each.value.split()}
+
+
+@pytest.mark.detects("contexts-have-gaps")
+@pytest.mark.parametrize("writer", [1, 3])
+@pytest.mark.parametrize("conflicts", ["siblings", "merge:lines@1"])
+@pytest.mark.parametrize("mode", MODES)
+def test_a_renewal_between_a_read_of_siblings_and_its_write_is_kept(mode, conflicts, writer):
+    with small_quorums(mode, conflicts) as cluster:
+        keys = ["put", "delete", "session"]
+        there = miss_renewals(cluster, keys, [b"tea", b"rum"], [b"oil", b"salt", b"milk"])
+        tokens = {key: str(there.read(key).version) for key in keys}
+        session = there.session()
+        session.read("session")
+        cluster.heal()
+        cluster.settle()
+
+        db = cluster.client(near=writer)
+        db.put("put", b"jam", context=tokens["put"])
+        db.delete("delete", context=tokens["delete"])
+        session = db.session(session.token)
+        session.put("session", b"ham")
+        session.put("session", b"jam")
+        cluster.settle()
+
+        assert lines_of(db, "delete") == {b"tea", b"rum"}
+        assert lines_of(db, "put") == lines_of(db, "session") == {b"tea", b"rum", b"jam"}
+
+        session.read("session")
+        session.put("session", b"last")
+        cluster.settle()
+        assert lines_of(db, "session") == {b"last"}
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_write_replaces_the_siblings_on_both_sides_of_hidden_values(mode):
+    with small_quorums(mode) as cluster:
+        db = cluster.client(near=3)
+        for value, ttl in [(b"oil", None), (b"tea", 3), (b"salt", None), (b"rum", 3), (b"milk", None)]:
+            db.put("cart", value, ttl=ttl, write="all")
+        cluster.partition(["n3"])
+        assert cluster.client(near=1).persist("cart")
+        cluster.sleep(5)
+        record = db.read("cart")
+        cluster.heal()
+        cluster.settle()
+
+        db.resolve(record, b"jam")
+        cluster.settle()
+        assert lines_of(db, "cart") == {b"tea", b"rum", b"jam"}
+
+
+@pytest.mark.parametrize("conflicts", ["siblings", "merge:lines@1"])
+def test_a_condition_notices_a_renewal_beside_siblings(conflicts):
+    with small_quorums("multileader", conflicts) as cluster:
+        db = miss_renewals(cluster, ["met", "unmet"], [b"tea"], [b"oil", b"salt"])
+        versions = {key: db.read(key).version for key in ("met", "unmet")}
+        db.put("met", b"jam", if_version=versions["met"], level="causal")
+        cluster.heal()
+        cluster.settle()
+
+        with pytest.raises(PreconditionFailed):
+            db.put("unmet", b"jam", if_version=versions["unmet"], level="causal")
+        assert lines_of(db, "met") == {b"tea", b"jam"}
+
+
+@pytest.mark.detects("writes-leave-hidden-values")
+@pytest.mark.parametrize("conflicts", ["siblings", "merge:lines@1"])
+@pytest.mark.parametrize("mode", MODES)
+def test_during_an_upgrade_a_context_has_no_gap_and_the_replica_keeps_the_hidden_value(mode, conflicts, monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", format_levels.CONTEXT_GAPS.level - 1)
+    with small_quorums(mode, conflicts) as cluster:
+        db = miss_renewals(cluster, ["cart"], [b"tea"], [b"oil", b"salt"])
+        version = db.read("cart").version
+        assert version.context == encode_context(version.seen)
+
+        db.put("cart", b"jam", context=version)
+        cluster.heal()
+        cluster.settle()
+        assert lines_of(db, "cart") == {b"tea", b"jam"}
+
+
+@pytest.mark.detects("hidden-values-stay-together")
+@pytest.mark.parametrize("mode", MODES)
+def test_values_from_before_an_outage_stay_however_many_expire_during_it(mode):
+    values = {b"%d" % number for number in range(40)}
+    with small_quorums(mode) as cluster:
+        db = cluster.client(near=3)
+        for value in sorted(values):
+            db.put("cart", value, ttl=20, write="all")
+        cluster.partition(["n3"])
+        assert cluster.client(near=1).persist("cart")
+
+        for _ in range(80):
+            db.put("cart", b"oil", ttl=0.05)
+            cluster.sleep(0.5)
+        cluster.heal()
+        cluster.settle()
+        assert lines_of(db, "cart") == values
 
 
 @pytest.mark.parametrize("writer", [1, 3])
@@ -205,8 +328,7 @@ def test_a_read_covers_an_expired_value_if_it_cannot_have_missed_a_renewal(slopp
 
 @pytest.mark.parametrize("mode", MODES)
 def test_a_mirror_and_a_session_see_a_part_of_a_merged_value_expire(mode):
-    quorums = {"read_quorum": 1, "write_quorum": 1} if mode == "leaderless" else {}
-    with SimCluster(mode=mode, conflicts="merge:lines@1", partitions=1, **quorums) as cluster:
+    with small_quorums(mode, "merge:lines@1") as cluster:
         db = cluster.client(near=1)
         db.put_many({"one": b"jam", "two": b"jam"})
         db.put("two", b"oil")

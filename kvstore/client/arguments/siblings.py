@@ -63,7 +63,7 @@ def record_of[V](
     only_value = (values[0].dot, values[0].renewed) if is_one_write else None
 
     def version(context: Context, timestamp: int, value_count: int = 1, dot: Dot | None = None) -> CausalVersion:
-        seen = encode_context(context)
+        seen = encode_context(route.for_nodes(context))
         partition_id = route.partition_id_of(stored)
         return CausalVersion(
             route.timeline,

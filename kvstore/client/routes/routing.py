@@ -22,6 +22,7 @@ import msgspec
 from kvstore.client.routes.discovery import RunningCluster
 from kvstore.client.routes.known_claims import KnownClaims
 from kvstore.client.values.records import WRITE_ACKS, KeyspaceInfo, Partition
+from kvstore.clocks.causality import Context, without_gaps
 from kvstore.clocks.vector_clocks import NO_NAMES, ActorNames
 from kvstore.core.errors import (
     NotConnected,
@@ -31,7 +32,7 @@ from kvstore.core.errors import (
     WrongCluster,
     WrongTimeline,
 )
-from kvstore.core.format_levels import SERVED_LEVEL
+from kvstore.core.format_levels import CONTEXT_GAPS, SERVED_LEVEL
 from kvstore.core.ids import NodeId, PartitionId, TimelineId
 from kvstore.core.ranges import range_after
 from kvstore.core.staged_names import is_hidden, is_staged
@@ -80,6 +81,7 @@ class Route:
         "_together",
         "actor_names",
         "ancestors",
+        "has_context_gaps",
         "info",
         "is_causal",
         "is_multileader",
@@ -122,6 +124,8 @@ class Route:
         self.timeline = TimelineId(timeline)
         self.actor_names = NO_NAMES
         """The nodes of the cluster, for the clocks of versions."""
+        self.has_context_gaps = False
+        """Whether all nodes understand the gaps of contexts (`clocks/causality.py`)."""
         self.is_valid = True
         self.version = RouteVersion()
         self.value_bytes = min(VALUE_BYTES_DEFAULT, self.info.value_bytes_max)
@@ -151,6 +155,10 @@ class Route:
     def has_had_id(self, number: int) -> bool:
         """Return whether this is the id of its keyspace, or was before a split."""
         return number == self.info.id or any(number == ancestor.id for ancestor in self.ancestors)
+
+    def for_nodes(self, context: Context) -> Context:
+        """Return the context of a read in a form that all nodes accept in a write."""
+        return context if self.has_context_gaps else without_gaps(context)
 
     def former_partition_ids(self, partition_id: PartitionId) -> list[PartitionId]:
         """Return the partitions that had the keys of this one before each split, the oldest first."""
@@ -412,8 +420,8 @@ class ClusterMap:
         self.nodes = {node.id: decode_node(node) for node in ring.nodes}
         if tuple(self.nodes) != self._actor_names.nodes:
             self._actor_names = ActorNames(tuple(self.nodes))
-            for route in self.used_routes.values():
-                route.actor_names = self._actor_names
+        for route in self.used_routes.values():
+            self._describe_cluster(route)
 
         mirrors_ring = self.restriction is None and (self._mirrors_ring or not ring.base_epoch)
         for keyspace in ring.keyspaces:
@@ -429,6 +437,10 @@ class ClusterMap:
         gone += map(self._put_keyspace, keyspaces)
         change.dropped += filter(None, gone)
         self._mirrors_ring = mirrors_ring
+
+    def _describe_cluster(self, route: Route) -> None:
+        route.actor_names = self._actor_names
+        route.has_context_gaps = CONTEXT_GAPS.is_at(self.level)
 
     def _follow_split(self, keyspace: ring_pb2.RingKeyspace) -> None:
         """Replace the route of one of the keyspace's ancestors, if there is one."""
@@ -463,7 +475,7 @@ class ClusterMap:
         self.used_routes[keyspace.name] = route
         route.timeline = self.timeline
         route.update_settings(keyspace)
-        route.actor_names = self._actor_names
+        self._describe_cluster(route)
 
         for index, partition_id in enumerate(route.partition_ids):
             if keyspace.raft_groups:

@@ -185,7 +185,7 @@ class SessionTracker:
             if row.context:
                 info = batch.route.info
                 copies = receipt.acknowledged if info.mode == "leaderless" else info.replicas
-                self._record(batch, key, row.context, copies, context_for_reader(row))
+                self._record(batch, key, row.context, copies, batch.route.for_nodes(context_for_reader(row)))
                 if row.is_deleted and batch.partition_id in self._minority_keys:  # a page may rightly lack it
                     self._minority_keys[batch.partition_id].discard(key)
 

@@ -14,6 +14,7 @@ from kvstore.clocks.causality import (
     after_write,
     context_for_writer,
     covers,
+    gaps,
     lacks_named_write,
     replaced_twins,
 )
@@ -166,7 +167,7 @@ def _put_beside_siblings(
     siblings; None if the put must take the slow path. Raise InvalidRequest or Corruption.
     """
     known = decode(record) if record else EMPTY_VERSIONS
-    if covers(known.context, write.dot):
+    if covers(known.context, write.dot) or gaps(context_of_write(context)):
         return None
     after = after_write(known, write, checked_context(state, now, key, context, known))
     if exceeds_limits(state.settings, known, after, now.wall):

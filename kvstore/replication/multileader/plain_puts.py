@@ -122,7 +122,8 @@ def _put_beside_siblings(
     """
     policy = state.settings.policy
     seen = change.context
-    # The slow path refuses an invalid context, and waits for the writes of one that is ahead of this leader.
+    # The slow path refuses an invalid context, and waits for the writes of one that is ahead of this leader. It also
+    # gets those with gaps, whose entries no vector includes.
     if min(seen.values(), default=1) <= 0 or not includes(state.vector, seen):
         return None
 
