@@ -33,6 +33,7 @@ from kvstore.replication.multileader import (
     record_changes,
     row_repair,
     state_source,
+    state_transfer,
     tombstone_gc,
     writes,
 )
@@ -283,6 +284,11 @@ RULES = (
         "unfinished-copies-roll-back",
         "A leader whose copy depends on lost writes returns to the state of a complete leader, if there is one.",
         replace_with(StateTransfer, "_rollback_source", do_nothing),
+    ),
+    _multileader_rule(
+        "given-up-writes-are-marked",
+        "An offline leader that has writes which the cluster has given up keeps its values, and reports that.",
+        replace_with(state_transfer, "marks_of", lambda lost, applied: {}),
     ),
     _multileader_rule(
         "copied-rows-take-no-older-sums",

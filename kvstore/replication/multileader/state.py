@@ -87,7 +87,7 @@ class ReplicaState:
         self.is_recovering = False
         """Whether the state is not causally consistent, so that no client is served."""
         self.is_refused = False
-        """Whether this is an offline leader that its cluster has refused. It can never complete a state transfer."""
+        """Whether this is an offline leader that was refused or has diverged, and so can complete no transfer."""
         self.is_splitting = False
         """Whether the partition is being split, so that this leader makes no writes of its own accord."""
         self.is_actor_unconfirmed = False

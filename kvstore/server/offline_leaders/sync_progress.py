@@ -175,8 +175,8 @@ def too_early(early_s: float) -> ClockTooFarAhead:
 
 def diverged(home: HomeCluster, lost: int) -> DivergedLeader:
     return DivergedLeader(
-        f"{home.name} has {format_count(lost, 'write')} that the cluster has lost with a disk, and cannot send these "
-        "or its own later writes; its data is kept. Join from an empty folder, put there what only this one has, and "
+        f"{home.name} has {format_count(lost, 'write')} that the cluster has lost with a disk, and can no longer "
+        "synchronize; its data is kept. Join from an empty folder, put there what only this one has, and "
         f"run `kvstore cluster forget {home.name}`",
         node=home.name,
     )

@@ -8,6 +8,7 @@ from kvstore.crdt.updates import Type, Update, Verb
 from kvstore.replication.multileader.change_sets import decode_change_set
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS
 from kvstore.replication.multileader.messages import Commits, FetchState, Message
+from kvstore.replication.multileader.offline_leaders import count_unsendable_writes
 from tests.support.multileader.cluster import MultileaderCluster
 from tests.support.multileader.steps import join, run_until, same_rows
 
@@ -162,7 +163,47 @@ def test_nodes_wait_for_an_offline_leader_only_for_a_while_if_none_of_them_serve
     assert all_serve(cluster)
     cluster.heal()
     cluster.run(5_000)
-    assert same_rows(cluster)
+    assert same_rows(cluster) and not unsendable_writes(cluster)
+
+
+def unsendable_writes(cluster: MultileaderCluster) -> int:
+    state = cluster.replicas[LAPTOP].state
+    return count_unsendable_writes(state, state.vector)
+
+
+@pytest.mark.detects("given-up-writes-are-marked")
+@pytest.mark.parametrize("writer", [N1, LAPTOP])
+@pytest.mark.parametrize("policy", [SIBLINGS, LAST_WRITER_WINS, CRDT])
+def test_an_offline_leader_keeps_and_reports_writes_that_the_nodes_have_given_up(policy, writer: NodeId) -> None:
+    cluster = cluster_with_keys(2, offline_leaders={LAPTOP: b""}, policy=policy)
+    cluster.wipe(N2)
+    cluster.start(N2)
+    join(cluster, N2, N1)
+    run_until(cluster, lambda: b"a" in cluster.tables[N2].rows)
+    cluster.cut_off(N2)
+
+    join(cluster, LAPTOP, N1)
+    for key in (b"a", b"c"):  # the copy has passed "a"
+        write(cluster, writer, key, b"lost")
+        cluster.settle()
+    cluster.cut_off(LAPTOP)
+    join(cluster, N2, N1)
+    transfer = cluster.replicas[N2].recovery.transfer
+    run_until(cluster, lambda: transfer.goal, lambda message: not isinstance(message, Commits))
+    cluster.in_flight.clear()
+    lose_disk(cluster, N1)
+    cluster.cut_off(LAPTOP)
+    cluster.in_flight.clear()
+    cluster.run(45_000)
+    rows = dict(cluster.tables[LAPTOP].rows)
+    assert all_serve(cluster) and cluster.tables[N1].rows[b"a"] != rows[b"a"]
+
+    cluster.heal()
+    cluster.run(5_000)
+    cluster.crash(LAPTOP)
+    cluster.start(LAPTOP)
+    cluster.run(5_000)
+    assert unsendable_writes(cluster) == 2 and dict(cluster.tables[LAPTOP].rows) == rows
 
 
 def test_a_node_that_cannot_roll_back_serves_when_the_offline_leader_with_the_writes_is_forgotten() -> None:
