@@ -8,20 +8,22 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Frame(_message.Message):
-    __slots__ = ("greeting", "messages", "refusal", "is_inquiry", "node_state", "permits_bootstrap")
+    __slots__ = ("greeting", "messages", "refusal", "is_inquiry", "node_state", "permits_bootstrap", "is_contested")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     IS_INQUIRY_FIELD_NUMBER: _ClassVar[int]
     NODE_STATE_FIELD_NUMBER: _ClassVar[int]
     PERMITS_BOOTSTRAP_FIELD_NUMBER: _ClassVar[int]
+    IS_CONTESTED_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     messages: _containers.RepeatedCompositeFieldContainer[Addressed]
     refusal: str
     is_inquiry: bool
     node_state: bytes
     permits_bootstrap: bool
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Addressed, _Mapping]]] = ..., refusal: _Optional[str] = ..., is_inquiry: _Optional[bool] = ..., node_state: _Optional[bytes] = ..., permits_bootstrap: _Optional[bool] = ...) -> None: ...
+    is_contested: bool
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Addressed, _Mapping]]] = ..., refusal: _Optional[str] = ..., is_inquiry: _Optional[bool] = ..., node_state: _Optional[bytes] = ..., permits_bootstrap: _Optional[bool] = ..., is_contested: _Optional[bool] = ...) -> None: ...
 
 class Greeting(_message.Message):
     __slots__ = ("protocol", "cluster", "node", "incarnation", "members", "boot", "newest_level", "has_member_list", "receiver", "address")

@@ -98,9 +98,9 @@ def encode_greeting(
     return _encode(pb.Frame(greeting=greeting))
 
 
-def encode_refusal(reason: str) -> bytes:
-    """Encode the answer to the greeting of a process that must end."""
-    return _encode(pb.Frame(refusal=reason))
+def encode_refusal(reason: str, *, is_final: bool) -> bytes:
+    """Encode the answer to the greeting of a process that may be a copy. If the answer is final, that process ends."""
+    return _encode(pb.Frame(refusal=reason) if is_final else pb.Frame(is_contested=True))
 
 
 def encode_inquiry(*, permits: bool = False) -> bytes:

@@ -5,6 +5,7 @@ from kvstore.embedded.database import EmbeddedTransportFactory
 from kvstore.node.members.address_book import AddressBook
 from kvstore.node.multileader import offline_leaders, partition
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.peers.liveness import Liveness
 from kvstore.replication.multileader.garbage import Garbage
 from kvstore.server.offline_leaders import sync_service
 from kvstore.server.peers.duplicate_nodes import DuplicateDetector
@@ -24,6 +25,11 @@ RULES = (
         "unchanged-copies-are-refused",
         "A second process of a running member is refused, although it names the member's address.",
         replace_with(DuplicateDetector, "_displaces", lambda self, name, address, stored: address == stored),
+    ),
+    Rule(
+        "contested-nodes-wait",
+        "A copy of a running member serves no call before its peers have refused it for good.",
+        replace_with(Liveness, "on_name_contested", do_nothing),
     ),
     Rule(
         "copies-give-way",

@@ -49,6 +49,8 @@ SLOW_PHI: Final = 3.0
 
 MISSED_HEARTBEATS = 4
 """If this node is this many heartbeats late itself, the time between two heartbeats is no sample for their sender."""
+CONTESTED_MS: Final = 5_000
+"""How long a contest of this node's name counts. The node greets again, and gets a new answer, within three seconds."""
 
 
 @dataclass(slots=True)
@@ -189,6 +191,7 @@ class Liveness:
         """The peers that were not up at the last `check_timeouts`."""
         self._removed: frozenset[NodeId] = frozenset()
         self._started_at: Millis | None = None
+        self._contested_until = Millis(0)
         self.next_heartbeat_at = Millis(0)
         if not peers and not identity.founded and not must_wait:
             identity.set_members({identity.me: identity.incarnation})
@@ -223,6 +226,14 @@ class Liveness:
         """Ignore the frames of an incarnation that belongs to another cluster."""
         self.peers[peer].foreign_incarnation = incarnation
         self.refuse(peer, reason)
+
+    def on_name_contested(self, now: Millis) -> None:
+        """Handle that this node may be a copy of a running member (`server/peers/duplicate_nodes.py`).
+
+        After a start, calls that need no other replica wait until the peers are up or down. A copy gets no heartbeats,
+        so its silent peers must not count as down until they have refused it for good.
+        """
+        self._contested_until = Millis(now + CONTESTED_MS)
 
     def forget_refusal(self, node: NodeId) -> None:
         self.refused.pop(node, None)
@@ -590,7 +601,8 @@ class Liveness:
             return []
         self._started_at = now if self._started_at is None else self._started_at
         self._not_seen_yet = {name for name in self._not_seen_yet if not self.is_up(name)}
-        if now - self._started_at <= self._timeout_ms:
+        may_be_copy = now < self._contested_until and not self._peers_up()
+        if now - self._started_at <= self._timeout_ms or may_be_copy:
             return []
         never = sorted(self._not_seen_yet)
         self._not_seen_yet = set()

@@ -124,6 +124,8 @@ class ReadRouter:
                 self._operations["outcome"] += 1
 
         if isinstance(partition, LeaderPartition):
+            if partition.raft_group.is_single_replica and partition.raft_group.awaits_peers:
+                raise NotReady(f"{self._me} has just started and waits for a message of a peer; nothing was done")
             self._replicas.touch(partition.raft_group.id)
             partition.read(out, request_id, request, forwarded=forwarded)
         else:

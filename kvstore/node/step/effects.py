@@ -264,6 +264,10 @@ class PeerRefused(msgspec.Struct, frozen=True, gc=False):
     """At an offline leader: the keyspace that the peer's cluster no longer synchronizes."""
 
 
+class NameContested(msgspec.Struct, frozen=True, gc=False):
+    """A peer has refused this node's connection for now, because another process with this node's name is up."""
+
+
 class MemberListArrived(msgspec.Struct, frozen=True, gc=False):
     """A node answered with its member list. `sender` is None for the answer to a `JoinRequest`."""
 
@@ -329,6 +333,7 @@ ConnectionEvent = (
     | OfflineLeaderDisconnected
     | HomeTimeReceived
     | PeerRefused
+    | NameContested
     | MemberListArrived
 )
 Event = (

@@ -2,7 +2,8 @@
 
 A second process that greets under the name of a peer that is up is refused. It may be that peer, which has restarted or
 moved before its end was noticed: then a later attempt succeeds. But if the peer goes on sending, the process is a
-duplicate. A final refusal ends it, so that it does not take over at the member's next restart.
+duplicate. A final refusal ends it, so that it does not take over at the member's next restart. Until then, the
+refusals tell it that its name is contested, and it keeps its clients waiting (`Liveness.on_name_contested`).
 
 A copy that starts while its member is down gets in. It must not lock the member out, so it gives way when that returns.
 """

@@ -114,6 +114,47 @@ async def test_a_copy_of_a_running_member_is_refused_and_ends(original, copy):
     assert not original.runtimes["n1"].ended.done()
 
 
+KEYSPACES = {
+    "multileader": {"mode": "multileader"},
+    "leaderless": {"mode": "leaderless", "read_quorum": 1, "write_quorum": 1},
+    **{f"only-{mode}": {"mode": mode, "replicas": 1} for mode in ("leader", "leaderless", "multileader")},
+}
+
+
+@pytest.mark.detects("contested-nodes-wait")
+async def test_a_copy_of_a_running_member_serves_no_call_before_it_ends(original, tmp_path):
+    keys = [f"key:{number}" for number in range(12)]  # some are in partitions of n1
+    async with client_of(original) as db:
+        for name, settings in KEYSPACES.items():
+            await db.create_keyspace(name, partitions=4, **settings)
+            await db.keyspace(name).put_many(dict.fromkeys(keys, b"old"))
+    await original.stop("n1")
+    shutil.copytree(original.folder / "n1", tmp_path / "copy" / "n1")
+    member = await original.start("n1")
+    peers = [original.runtimes[name].node.liveness.peers["n1"] for name in ("n2", "n3")]
+    await until(lambda: all(each.up and each.boot == member.identity.boot for each in peers), "n1 is not connected")
+
+    copy = InProcessCluster(tmp_path / "copy", 3)
+    copy.members = (copy.members[0], *original.members[1:])
+    try:
+        duplicate = await copy.start("n1")
+        async with client_of(copy) as db:
+            calls = [
+                asyncio.create_task(call, name=f"{call.__name__} in {name}")
+                for name in KEYSPACES
+                for key in keys
+                for call in (db.keyspace(name).put(key, b"lost"), db.keyspace(name).get(key))
+            ]
+            await asyncio.wait_for(duplicate.ended, TIMEOUT_S)
+            served = {call.get_name() for call in calls if call.done() and not call.exception()}
+            for call in calls:
+                call.cancel()
+            await asyncio.gather(*calls, return_exceptions=True)
+    finally:
+        await copy.close()
+    assert not served
+
+
 async def start_unchanged(original, copy):
     """Start the copy of n1 with the member's lines. Other ports stand for its other machine."""
     config = original.config("n1")
