@@ -8,7 +8,13 @@ from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.peers.liveness import Liveness
 from kvstore.replication.multileader.garbage import Garbage
 from kvstore.server.offline_leaders import sync_service
+from kvstore.server.offline_leaders.home_cluster import HomeClusterClient
 from kvstore.server.peers.duplicate_nodes import DuplicateDetector
+
+
+async def _do_not_wait(self: HomeClusterClient, name: str, address: str) -> None:
+    pass
+
 
 RULES = (
     Rule(
@@ -52,6 +58,12 @@ RULES = (
         "older-copies-are-refused",
         "Where the last writer wins, a copy of an offline leader is refused if it lacks confirmed writes.",
         replace_with(sync_service, "_check_not_behind", do_nothing),
+        mode="multileader",
+    ),
+    Rule(
+        "copies-ask-all-replicas",
+        "A folder that may be a copy sends no write before each replica that it can reach has checked it.",
+        replace_with(HomeClusterClient, "_wait_for_other_replicas", _do_not_wait),
         mode="multileader",
     ),
     Rule(

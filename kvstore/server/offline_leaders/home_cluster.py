@@ -284,8 +284,29 @@ class HomeClusterClient(SyncProgress):
                 offset_ms = welcome.wall_ms - now
                 tolerance_ms = CLOCK_TOLERANCE_MS + now - began
                 self._runtime.submit(HomeTimeReceived(name, offset_ms, tolerance_ms))
+            await self._wait_for_other_replicas(name, address)
             await self._change_home(name, partial(_as_accepted, wall=Millis(welcome.wall_ms)))
             yield stream
+
+    async def _wait_for_other_replicas(self, name: str, address: str) -> None:
+        """After a welcome for a folder that may be a copy, wait until all other replicas have sent one, or have failed.
+
+        Only the nodes that the original has reached know that the copy lacks deletes, and refuse it. Any other node
+        would pass its writes on to them. A failure counts only from now on, because the device may have been offline.
+        """
+        obstacles = self._obstacles[name]
+        obstacles.welcomed.add(address)
+        outdated = list(obstacles.by_address.values())
+        while self._may_lack_deletes(name):
+            failed = {each for each, error in obstacles.by_address.items() if error not in outdated}
+            if self._keyspace(name)[1].replica_addresses <= obstacles.welcomed | failed:
+                return
+            await asyncio.sleep(SYNC_POLL_S)
+
+    def _may_lack_deletes(self, name: str) -> bool:
+        """Return whether the folder may be an older copy, whose writes could undo deletes."""
+        keyspace, home = self._keyspace(name)
+        return bool(home.maybe_copied_at) and keyspace.settings.conflicts == "lww"
 
     async def _greet(self, name: str, stream: Any, address: str, certificates: Certificates | None) -> Any:
         """Send the hello and return the welcome. Raises KvError."""
@@ -386,7 +407,7 @@ class HomeClusterClient(SyncProgress):
         )
 
         # If this folder may be a copy, the cluster checks by version vectors that it lacks no confirmed deletes.
-        if home.maybe_copied_at and keyspace.settings.conflicts == "lww":
+        if self._may_lack_deletes(name):
             hello.maybe_copied_at = home.maybe_copied_at
             hello.vectors.extend(encode_context(each.replica.state.vector) for each in partitions)
         return hello

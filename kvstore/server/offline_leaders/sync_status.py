@@ -46,6 +46,8 @@ class Obstacles:
         self.divergence: KvError | None = None
         self.by_address: dict[str, KvError] = {}
         """Why the last connection has failed."""
+        self.welcomed: set[str] = set()
+        """The addresses at which a node has accepted the session."""
 
     def on_failed(self, address: str, error: KvError) -> None:
         if _is_lasting(error) and type(error) is not type(self.by_address.get(address)):
