@@ -14,5 +14,5 @@ expiry of siblings, and `dropped_values.py` describes the values that lost a con
 whether an unanswered message is lost or still under way, and `spare_replicas.py` which peers may get their writes
 later. `crdt/` applies the updates of CRDTs, and `write_rules.py` decides the writes of clients. `replaced_nodes.py`
 refuses quorums that a rebuild has made unsafe. `summaries.py` finds a few differing keys in one message.
-`copied_operations.py` lets a new replica remember the operation ids of another.
+`copied_operations.py` lets a new or rebuilt replica remember the operation ids of another.
 """

@@ -16,9 +16,28 @@ OPERATIONS_PER_PAGE: Final = 2_000
 class CopyingTable(Protocol):
     """What the copy needs of a table."""
 
-    def keep_copied(self, timestamp: int) -> None: ...
-    def outcome(self, client: int, sequence: int) -> Sequence[int] | None: ...
-    def remember(self, client: int, sequence: int, timestamp: int) -> None: ...
+    @property
+    def timestamp(self) -> int:
+        """The largest timestamp that was ever remembered."""
+        ...
+
+    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes]:
+        """Return about `limit` operations that were recorded below the timestamp `bound`, and the next `start` (b"":
+        the end).
+        """
+        ...
+
+    def keep_copied(self, timestamp: int) -> None:
+        """Forget no operation from this timestamp on, until all replicas have been heard."""
+        ...
+
+    def outcome(self, client: int, sequence: int) -> Sequence[int] | None:
+        """Return (status, timestamp) of a remembered operation. Raise Corruption."""
+        ...
+
+    def remember(self, client: int, sequence: int, timestamp: int) -> None:
+        """Remember that the operation was written with this timestamp."""
+        ...
 
 
 def remember_new(table: CopyingTable, runs: list[OperationRun]) -> list[Operation]:

@@ -11,7 +11,6 @@ from kvstore.node.causal import causal_partition, operations
 from kvstore.node.storage import client_table
 from kvstore.replication.leaderless.anti_entropy import horizon
 from kvstore.replication.leaderless.earlier_updates import EarlierUpdates
-from kvstore.replication.multileader import operation_copy
 from kvstore.testing import SimCluster
 
 BOTH_MODES = pytest.mark.parametrize("mode", ["multileader", "leaderless"])
@@ -37,22 +36,22 @@ def keep_writing(cluster, db, seconds, keys=100):
         cluster.sleep(1)
 
 
-def retry_beside_n1(cluster, write):
-    """Let n1 store a write and fail before it has sent anything. Return the client, which has retried elsewhere."""
+def retry_beside_n1(cluster, write, reached=(), fillers=300):
+    """Let n1 store a write, send it only to the `reached` nodes, and fail with them. The client retries elsewhere."""
 
     async def main():
         db = cluster.async_client(near="n1")
         await write(db, "ada")
         await asyncio.sleep(2)
-        cluster.partition(["n1"])
+        cluster.partition(["n1", *reached])
         attempt = asyncio.ensure_future(write(db, "carl"))
         await asyncio.sleep(0.02)
-        cluster.kill("n1")
+        cluster.kill("n1", *reached)
         cluster.heal()
         await attempt
 
         # The last row of a client's ids stays for a week, so this one needs further rows.
-        await asyncio.gather(*(write(db, f"filler-{nth}") for nth in range(300)))
+        await asyncio.gather(*(write(db, f"filler-{nth}") for nth in range(fillers)))
 
     cluster.run(main())
     cluster.sleep(1)
@@ -122,11 +121,12 @@ def test_it_also_stays_away_if_the_other_replicas_were_rebuilt_elsewhere_too(mod
         assert db.get("carl") is None
 
 
-@pytest.mark.detects("transfers-copy-ids", "copied-ids-are-logged")
-def test_it_also_stays_away_if_the_other_leaders_have_lost_their_disks_in_turn():
-    # Without a flush, only its log has what a leader has copied.
+@pytest.mark.detects("transfers-copy-ids", "copied-ids-are-logged", "rebuilds-copy-ids", "unflushed-ids-are-copied")
+@BOTH_MODES
+def test_it_also_stays_away_if_the_other_replicas_have_lost_their_disks_in_turn(mode):
+    # Without a flush, only its log and its memory have what a replica has copied.
     settings = {"storage": {"flush_interval_ms": 60_000}, "replacement": {"after_s": 1}}
-    with SimCluster(mode="multileader", partitions=1, settings=settings) as cluster:
+    with SimCluster(mode=mode, partitions=1, settings=settings) as cluster:
         retry_beside_n1(cluster, lambda db, name: db.put(name, b"admin"))
         db = cluster.client(near="n2")
         db.delete("carl")
@@ -164,10 +164,8 @@ def test_so_does_a_removed_element(mode):
         assert not db.set("admins").value()
 
 
-@pytest.mark.parametrize(("conflicts", "wait_ms"), [("siblings", 3_000), ("lww", 60_000)])
-def test_a_leader_serves_after_a_transfer_although_its_source_cannot_flush_the_ids(conflicts, wait_ms, monkeypatch):
-    """With `lww` it needs no ids, and does not wait for them."""
-    monkeypatch.setattr(operation_copy, "ANSWER_MS_MAX", wait_ms)
+@pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+def test_a_leader_serves_after_a_transfer_although_its_source_cannot_flush_the_ids(conflicts):
     settings = SETTINGS | {"multileader": {"log_bytes_max": 1_024}}
     with SimCluster(mode="multileader", conflicts=conflicts, partitions=1, settings=settings) as cluster:
         db = cluster.client(near="n2")
@@ -205,6 +203,22 @@ def test_a_removed_element_stays_away_if_the_returning_node_updates_its_set(is_c
         cluster.settle()
 
         assert db.set("admins").value() == {"ada", "eve", "fay"}
+
+
+@pytest.mark.detects("updates-of-others-are-named")
+def test_a_removed_element_stays_away_if_another_replica_of_the_minority_updates_its_set():
+    with cluster_of("leaderless", nodes=5, replicas=5, conflicts="crdt") as cluster:
+        retry_beside_n1(cluster, lambda db, name: db.set("admins").add(name), reached=["n2"], fillers=0)
+        cluster.client(near="n3").set("admins").remove("carl")
+
+        cluster.partition(["n2"])
+        cluster.start("n2", wait=False)
+        cluster.sleep(3)
+        cluster.client(near="n2", write=1).set("admins").add("eve")
+        cluster.heal()
+        cluster.sleep(5)
+
+        assert cluster.client(near="n3").set("admins").value() == {"ada", "eve"}
 
 
 @pytest.mark.detects("states-name-earlier-updates")
@@ -265,6 +279,17 @@ def test_a_set_does_not_grow_by_the_ids_of_acknowledged_updates(monkeypatch):
                 cluster.client(near="n1").set("admins").add(nth)
 
             assert named[-1] == b""
+
+        async def add_at(node):
+            admins = cluster.async_client(near=node).set("admins")
+            for nth in range(20):
+                await admins.add(nth)
+
+        async def add_everywhere():
+            await asyncio.gather(*map(add_at, cluster.nodes))
+
+        cluster.run(add_everywhere())
+        assert max(map(len, named)) <= 9 * 48, "each node has at most a few names"
 
 
 @pytest.mark.detects("held-ids-have-a-bound")

@@ -50,9 +50,8 @@ def _without_bound(on_fetch: Function) -> Function:
     def broken(source: ReplicaState, sender: NodeId, request: Any, out: Any) -> None:
         if request.bound:
             page = source.table.operation_runs(request.start, source.table.timestamp + 1, OPERATIONS_PER_PAGE)
-            if page is not None:
-                out.send.append((sender, OperationsFetched(request.id, *page, source.table.timestamp, source.actor)))
-                return
+            out.send.append((sender, OperationsFetched(request.id, *page, source.table.timestamp, source.actor)))
+            return
         on_fetch(source, sender, request, out)
 
     return broken

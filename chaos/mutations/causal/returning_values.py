@@ -13,12 +13,15 @@ from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.causal.operations import RecentOperations
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.replication import write_rules
+from kvstore.replication.leaderless import operation_copy as leaderless_copy
 from kvstore.replication.leaderless import record_store
+from kvstore.replication.leaderless import replica as leaderless_replica
 from kvstore.replication.leaderless import state as leaderless_state
 from kvstore.replication.leaderless.anti_entropy import horizon as leaderless_horizon
 from kvstore.replication.leaderless.anti_entropy.horizon import Horizon as LeaderlessHorizon
+from kvstore.replication.leaderless.damaged_rows import RowRepair
 from kvstore.replication.leaderless.earlier_updates import EarlierUpdates
-from kvstore.replication.multileader import corrections, writes
+from kvstore.replication.multileader import corrections, record_changes, writes
 from kvstore.replication.multileader import horizon as multileader_horizon
 from kvstore.replication.multileader.change_sets import Change
 from kvstore.replication.multileader.corrections import Corrections
@@ -26,6 +29,7 @@ from kvstore.replication.multileader.effects import WriteRequested
 from kvstore.replication.multileader.horizon import Horizon as MultileaderHorizon
 from kvstore.replication.multileader.operation_copy import OperationCopy
 from kvstore.replication.multileader.record_changes import apply_own_write
+from kvstore.replication.multileader.recovery import Recovery
 from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.replication.write_rules import Proposal, Ruling
@@ -38,6 +42,32 @@ def _find_none(*args: Any) -> list[Any]:
 
 def _find_no_nodes(*args: Any) -> set[NodeId]:
     return set()
+
+
+def _end_with_bound(original: Callable[..., bool]) -> Callable[..., bool]:
+    def broken(self: leaderless_copy.OperationCopy, *others: Any) -> bool:
+        is_valid = original(self, *others)
+        self.is_complete = True
+        return is_valid
+
+    return broken
+
+
+def _ignore_damage(original: Callable[..., None]) -> Callable[..., None]:
+    def broken(state: leaderless_state.ReplicaState, *others: Any) -> None:
+        row_repair, state.row_repair = state.row_repair, RowRepair()
+        original(state, *others)
+        state.row_repair = row_repair
+
+    return broken
+
+
+def _name_own_updates(original: Callable[..., bytes]) -> Callable[..., bytes]:
+    def broken(self: EarlierUpdates, known: Versions, actor: int) -> bytes:
+        own = tuple(each for each in known.siblings if each.actor == actor)
+        return original(self, Versions(known.context, own), actor)
+
+    return broken
 
 
 def _hide_other_folds(original: Callable[..., None]) -> Callable[..., None]:
@@ -188,6 +218,39 @@ RULES = (
         "transfers-copy-ids",
         "A leader that fetches the state while a replica is away copies the operation ids, too.",
         replace_with(OperationCopy, "advance", return_true),
+    ),
+    _multileader_rule(
+        "ids-are-copied-when-a-source-returns",
+        "A leader whose transfer has ended without a source for the operation ids copies them later.",
+        replace_with(Recovery, "continue_late_copy", do_nothing),
+    ),
+    _multileader_rule(
+        "undone-writes-are-forgotten",
+        "A leader does not take a write that a state transfer has undone for a replaced one.",
+        replace_with(record_changes, "_forget_undone", do_nothing),
+    ),
+    _multileader_rule(
+        "unflushed-ids-are-copied",
+        "A replica passes on the operation ids that are not in its rows yet.",
+        replace_with(ClientTable, "_unflushed_parts", _find_none),
+    ),
+    Rule(
+        "rebuilds-copy-ids",
+        "A leaderless replica that fills a lost disk again copies the operation ids, too.",
+        wrap_with(leaderless_copy.OperationCopy, "on_fetched", _end_with_bound),
+        mode="leaderless",
+    ),
+    Rule(
+        "rebuilds-take-no-ids-of-damaged-rows",
+        "A rebuild takes no operation ids from a replica that cannot send all of its records.",
+        wrap_with(leaderless_replica, "on_fetch_operations", _ignore_damage),
+        mode="leaderless",
+    ),
+    Rule(
+        "updates-of-others-are-named",
+        "A leaderless set names the updates of other coordinators that it replaces, too.",
+        wrap_with(EarlierUpdates, "named_by_next", _name_own_updates),
+        mode="leaderless",
     ),
     _multileader_rule(
         "copied-ids-are-logged",

@@ -20,11 +20,12 @@ from kvstore.clocks.hybrid_clock import TIMESTAMP_MAX
 from kvstore.core.errors import Corruption
 from kvstore.core.write_status import Status
 from kvstore.data_model.commands import StoredResult, WriteBatch, encode
-from kvstore.node.storage.answers import TIMESTAMP, CommandAnswer
+from kvstore.node.storage.answers import STATUS, TIMESTAMP, CommandAnswer
 from kvstore.node.storage.client_table import WINDOW_TIMESTAMPS, ClientTable, expired
 from kvstore.replication.copied_operations import OperationRun
 
 _WRITTEN = int(Status.WRITTEN)
+_UNDONE = int(Status.NOT_EXECUTED)
 
 
 class RecentOperations:
@@ -61,6 +62,10 @@ class RecentOperations:
         # It has arrived out of order. The table keeps answers in the order of their third field, the time of their
         # decision, so this answer gets the latest timestamp there.
         window.record_answer(sequence, (_WRITTEN, timestamp, self.timestamp))
+
+    def forget(self, client: int, sequence: int) -> None:
+        """Withdraw an operation whose write was undone. Until the next flush, the log must say so, too."""
+        self._client_table.window(client).record_answer(sequence, (_UNDONE, 0, self.timestamp))
 
     def keep_copied(self, timestamp: int) -> None:
         """Move the horizon back to an operation that the source of this replica still keeps for one that is away."""
@@ -121,14 +126,18 @@ class RecentOperations:
         """Return (status, timestamp) of an accepted operation; None if unknown or forgotten. Raises Corruption."""
         if sequence > self._client_table.window(client).sequence_max:
             return None  # the usual case
-        answer = self._client_table.recorded(client, sequence)
+        answer = self._written(client, sequence)
         if answer is None:
             return None
         status, timestamp = answer[:2]
         return (status, timestamp) if timestamp >= self._oldest else None
 
+    def _written(self, client: int, sequence: int) -> CommandAnswer | None:
+        answer = self._client_table.recorded(client, sequence)
+        return None if answer is None or answer[STATUS] == _UNDONE else answer
+
     def runs_below(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes]:
-        """Return a page of the flushed operations below the timestamp `bound`, and the `start` of the next page."""
+        """Return a page of the operations below the timestamp `bound`, and the `start` of the next page."""
         return self._client_table.written_runs(start, min(bound, self.horizon) - WINDOW_TIMESTAMPS, bound, limit)
 
     def known_outcome(self, client: int, sequence: int) -> CommandAnswer | None:
@@ -137,7 +146,7 @@ class RecentOperations:
         if answer is not None and answer[TIMESTAMP] < self.timestamp - WINDOW_TIMESTAMPS:
             raise expired(client, sequence)  # what a client gets must not depend on the horizon
         if answer is None and not self.is_new(client, sequence):
-            if self._client_table.recorded(client, sequence) is not None:
+            if self._written(client, sequence) is not None:
                 raise expired(client, sequence)
             self._client_table.check_age(client, sequence, self.timestamp - WINDOW_TIMESTAMPS)
         return answer

@@ -91,6 +91,8 @@ class CausalState:
         # The protocols see records and operations as one table.
         self.remember = self.operations.remember
         self.remember_once = self.operations.remember_once
+        self.forget = self.operations.forget
+        self.operation_runs = self.operations.runs_below
         self.keep_copied = self.operations.keep_copied
         self.draw_bound = self.operations.draw_bound
         self.remember_all = self.operations.remember_all

@@ -18,7 +18,7 @@ from kvstore.core.errors import Corruption
 from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.causal.state import CausalState
 from kvstore.node.leaderless.log import LoggedStep, log_payload, read_step
-from kvstore.replication.copied_operations import Operation, OperationRun
+from kvstore.replication.copied_operations import Operation
 from kvstore.replication.leaderless.messages import Record
 from kvstore.storage.checksummed import verified_body, with_checksum
 from kvstore.storage.engine import DiskBatch, Engine, Reader
@@ -47,11 +47,6 @@ class LeaderlessState(CausalState):
     ) -> bytes:
         """Encode a log entry for the protocol, which does not know its format."""
         return log_payload(records, operations, removed, rounds)
-
-    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[OperationRun], bytes] | None:
-        """Return a page of the operations recorded below the timestamp `bound`; None until all of them are flushed."""
-        is_flushed = self._meta.timestamp >= bound
-        return self.operations.runs_below(start, bound, limit) if is_flushed else None
 
     def replay(self, entry: Entry) -> None:
         """Apply the next entry of the log at a start. Raises Corruption if it cannot be decoded."""

@@ -11,7 +11,6 @@ from kvstore.core.ids import Index, PartitionId
 from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.causal.state import CausalState
-from kvstore.replication.copied_operations import OperationRun
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import Policy
 from kvstore.replication.multileader.log import EMPTY_STEP, READ_BYTES_MAX, Log, Numbered, decode_step, replay
@@ -21,7 +20,6 @@ from kvstore.storage.engine import Engine
 
 RECORDS_PER_COUNT = 1_000
 """Records that are counted at once, which takes some two milliseconds."""
-_BOUND_BYTES = 8
 
 
 class MultileaderState(CausalState):
@@ -47,17 +45,6 @@ class MultileaderState(CausalState):
     def uncounted_keys(self) -> set[bytes]:
         """Return the keys of the damaged rows that the complete tree lacks."""
         return self._record_tree.damaged_keys
-
-    def flushed_operations(self, entry: int, start: bytes, limit: int) -> tuple[list[OperationRun], bytes] | None:
-        """Return a page of operations and the next `start` (b"": the end); None until this log entry is flushed.
-
-        A `start` begins with the bound of the first page, so that a copy need not keep up with new writes.
-        """
-        if self.flushed.index < entry:
-            return None
-        bound = start[:_BOUND_BYTES] or (self.timestamp + 1).to_bytes(_BOUND_BYTES)
-        runs, upto = self.operations.runs_below(start[_BOUND_BYTES:], int.from_bytes(bound), limit)
-        return runs, bound + upto if upto else b""
 
     def end_slice(self) -> bool:
         """Handle that a slice is on disk. If the tree was not used during a whole flush, it is dropped."""

@@ -102,8 +102,6 @@ class RaftGroup:
         self._alarm: Millis | None = None
         """When there is something to do that does not concern the Raft replica."""
 
-        self.is_flush_awaited = False
-        """Only the copies of other modes wait for a flush in this way (`CausalPartition`)."""
         self.dirty_since: Millis | None = None
         """When the oldest entry was applied for which no flush has begun."""
         self.leader_changes = 0

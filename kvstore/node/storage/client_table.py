@@ -51,7 +51,8 @@ because a replica that replays the entries in between after a crash needs it (`r
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
-from itertools import islice, repeat, starmap
+from heapq import merge
+from itertools import groupby, islice, repeat, starmap
 from operator import itemgetter
 from struct import Struct
 
@@ -314,27 +315,40 @@ class ClientTable:
     def written_runs(
         self, start: bytes, oldest: int, bound: int, limit: int
     ) -> tuple[list[tuple[int, int, int, int]], bytes]:
-        """Return the writes in table `o` that were decided from `oldest` to before `bound`.
+        """Return the writes in table `o` and in memory that were decided from `oldest` to before `bound`.
 
         Each run is (client, first sequence, count, first timestamp). Also return the next `start` (b"": the end). About
         `limit` operations are examined, of which a run that is left out counts as one.
         """
         runs: list[tuple[int, int, int, int]] = []
         first_key, end = table_range(OUTCOME, self._storage_id)
+        rows = self._engine.scan(first_key + start, end)
+        stored = ((key, part) for key, record in rows if _is_undamaged(record) for part in _parts_in(key, record))
+        by_key = itemgetter(0)
 
-        for key, record in self._engine.scan(first_key + start, end):
+        for key, found in groupby(merge(stored, self._unflushed_parts(first_key + start), key=by_key), by_key):
             if limit <= 0:
                 return runs, key[len(first_key) :]
             client = int.from_bytes(key[_KEY_CLIENT], "big")
-            if not _is_undamaged(record):
-                continue
-            for first, more, status, timestamp, decided in _parts_in(key, record):
+            for first, more, status, timestamp, decided in _without_withdrawn([part for _, part in found]):
                 limit -= 1
                 count = min(more + 1, bound - decided + more)
                 if status == _WRITTEN and decided >= oldest and count > 0:
                     runs.append((client, first, count, timestamp - more))
                     limit -= count - 1
         return runs, b""
+
+    def _unflushed_parts(self, start: bytes) -> Iterator[tuple[bytes, Part]]:
+        """Yield the answers in memory with the keys of their rows, from the key `start` on, in the order of rows."""
+        for client in sorted(self._flushing.keys() | self._dirty.keys()):
+            if outcome_key(self._storage_id, client, SEQUENCE_MAX) < start:
+                continue
+            window = self._dirty.get(client)
+            older_first = (self._flushing.get(client), window.recent if window is not None else None)
+            parts = [part for recent in older_first if recent is not None for part in recent.parts(with_runs=True)]
+            for row, in_row in groupby(sorted(parts, key=_row_of), _row_of):
+                if (key := outcome_key(self._storage_id, client, row)) >= start:
+                    yield from zip(repeat(key), in_row)
 
     def _range_of(self, table: bytes, client: int, start: int = 0) -> tuple[bytes, bytes]:
         first_key = outcome_key(self._storage_id, client, start, table)
@@ -572,6 +586,22 @@ def _is_undamaged(record: bytes) -> bool:
     except Corruption:  # reported to the client that needs an answer in it
         return False
     return True
+
+
+def _row_of(part: Part) -> int:
+    return part[0] - part[0] % ROW_SEQUENCES
+
+
+def _without_withdrawn(parts: list[Part]) -> list[Part]:
+    """Return the parts of a row without the writes that a later answer has withdrawn."""
+    if all(status == _WRITTEN for _, _, status, _, _ in parts):
+        return parts
+    last = {
+        first + more - back: (0, status, timestamp - back, decided - back)
+        for first, more, status, timestamp, decided in parts
+        for back in range(more + 1)
+    }
+    return [(sequence, *answer) for sequence, answer in last.items()]
 
 
 def _sequence_of(key: bytes) -> int:

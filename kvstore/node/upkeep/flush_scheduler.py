@@ -165,8 +165,6 @@ class FlushScheduler:
                 self._unflushed.add(replica_set_id)
                 if replica_set_id in self._due:
                     self._is_active = True  # it may have become urgent
-                elif replica.is_flush_awaited:
-                    self.flush_now(replica)
                 elif (
                     is_large := _dirty_rows(replica) >= self._config.flush_rows_max
                 ) or replica_set_id not in self._waiting:

@@ -24,15 +24,8 @@ from enum import Enum
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import (
-    FetchOperations,
-    FetchPage,
-    Message,
-    OperationsFetched,
-    PageFetched,
-    Record,
-)
-from kvstore.replication.leaderless.operation_copy import RUN_BYTES, remember_runs
+from kvstore.replication.leaderless.messages import FetchPage, Message, OperationsFetched, PageFetched, Record
+from kvstore.replication.leaderless.operation_copy import RUN_BYTES, OperationCopy
 from kvstore.replication.leaderless.state import ReplicaState
 from kvstore.replication.transit import next_page_factor
 
@@ -60,8 +53,7 @@ class CatchUp:
         self.is_for_feed = False
         self._sources = sources
         self._uncompared = list(sources)
-        self._bound = self._actor = 0
-        self._operations_cursor = b""
+        self._operations = OperationCopy()
         self._fetch_id = 0
         """The request that is not answered yet; 0: none."""
         self._sent_at = self._next_at = Millis(0)
@@ -106,7 +98,7 @@ class CatchUp:
         """Send the next request if it is due. Return the peer with which anti-entropy must now compare, if any."""
         self._leave_out_dead(state)
         if self.phase is Phase.COMPARE and not self._uncompared:
-            self._enter(state, Phase.OPERATIONS if self._bound else Phase.DISK)
+            self._enter(state, Phase.OPERATIONS if self._operations.bound else Phase.DISK)
         peer = next((node for node in self._needed if node not in state.down), None)
         if peer is None or self._compares_with is not None or now.monotonic < self._next_at:
             return None
@@ -130,7 +122,7 @@ class CatchUp:
 
     def _request(self, state: ReplicaState) -> Message:
         if self.phase is not Phase.RECORDS:
-            return FetchOperations(self._fetch_id, self._bound, self._operations_cursor)
+            return self._operations.request(self._fetch_id)
         settings = state.settings
         # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
         return FetchPage(self._fetch_id, self.cursor, b"", *settings.page_limits(self._page_factor), True)
@@ -155,8 +147,7 @@ class CatchUp:
 
     def _begin_again(self, state: ReplicaState) -> None:
         """Get a new bound, and compare with the source after that. The records continue at their cursor."""
-        self._bound = 0
-        self._operations_cursor = b""
+        self._operations = OperationCopy()
         self._uncompared = list(dict.fromkeys([*self._uncompared, self._sources[0]]))
         self._enter(state, Phase.BOUND)
 
@@ -166,19 +157,13 @@ class CatchUp:
         """Handle the bound, or remember the next page of operations."""
         if reply.id != self._fetch_id:
             return
-        if self.phase is Phase.BOUND:
-            self._bound = reply.timestamp
-            self._actor = reply.actor
-            if self._bound:  # later operations are not copied, so a long copy must not forget them
-                state.table.keep_copied(self._bound)
-            self._enter(state, Phase.RECORDS)
-        elif reply.actor != self._actor:  # the source may have lost records since it sent the bound
+        if not self._operations.on_fetched(state, reply):
             self._begin_again(state)
+        elif self.phase is Phase.BOUND:
+            self._enter(state, Phase.RECORDS)
         else:
-            remember_runs(state, reply.runs)
             # For the throttle, ten operations count as one key.
             self._charge(state, now, sum(count for _, _, count, _ in reply.runs) / 10, RUN_BYTES * len(reply.runs))
-            self._operations_cursor = reply.upto
             self._enter(state, Phase.OPERATIONS if reply.upto else Phase.DISK)
 
     def awaits(self, reply: PageFetched) -> bool:

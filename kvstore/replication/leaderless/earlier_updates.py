@@ -4,17 +4,16 @@ An update replaces the siblings of its key, and their operation ids with them. I
 sibling, its client may have retried at another one. Replicas that get only the later state could not recognise that
 second attempt in it, and a removed element would return (`crdt_updates.py`).
 
-So a coordinator names its own updates in the sibling that replaces them (`Sibling.earlier`), until a majority has
-stored one that names them. A sibling of another node needs no name: this replica has checked it, and remembers it.
+So a coordinator names the updates that it replaces (`Sibling.earlier`), and those that these have named, until a
+majority has stored one of its own that names them.
 """
 
+from itertools import starmap
 from struct import Struct
 from typing import Final
 
 from kvstore.clocks.causality import Sibling, Span, Versions
-from kvstore.clocks.vector_clocks import is_actor_of
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import NodeId
 
 UPDATES_MAX: Final = 1_000
 """A sibling names only the latest of more updates."""
@@ -25,8 +24,7 @@ _UPDATE: Final = Struct(">6Q")
 class EarlierUpdates:
     """Chooses the updates that the siblings of one coordinator name."""
 
-    def __init__(self, me: NodeId) -> None:
-        self._me = me
+    def __init__(self) -> None:
         self.is_enabled = False
         """Whether all nodes keep the names when they merge records."""
         self._spread = Span(0, 0, 0)
@@ -45,26 +43,33 @@ class EarlierUpdates:
         if not self.is_enabled:
             return b""
 
-        # Those of the present actor come first, so that each of its updates has named all that precede it.
-        present = [each for each in known.siblings if each.client and each.actor == actor]
-        former = [each for each in known.siblings if each.client and each.actor != actor]
-        named = [self._without_spread(_with_own_name(each), actor) for each in present]
-        named += [_with_own_name(each) for each in former if is_actor_of(each.actor, self._me)]
-        return b"".join(named)[-UPDATES_MAX * _UPDATE.size :]
+        siblings = [each for each in known.siblings if each.client]
+        lists = [list(_UPDATE.iter_unpack(_with_own_name(each))) for each in siblings]
+        # The list with the latest update of an author has all of its updates that may not be spread. Others are older.
+        by_counter = sorted((counter, author, nth) for nth, names in enumerate(lists) for author, counter, *_ in names)
+        best_list = {author: nth for _, author, nth in by_counter}
 
-    def _without_spread(self, named: bytes, actor: int) -> bytes:
-        """Return the updates after the last one of this actor that a majority has stored."""
+        # What this actor has named before comes first, so that each of its updates has named all that precede it.
+        first, others = [], []
+        for nth, (sibling, names) in enumerate(zip(siblings, lists, strict=True)):
+            end = self._end_of_spread(names, actor)
+            for position, name in enumerate(names):
+                if best_list[name[0]] != nth:
+                    continue
+                if actor not in (sibling.actor, name[0]):
+                    others.append(name)
+                elif position >= end:
+                    first.append(name)
+        return b"".join(starmap(_UPDATE.pack, (first + others)[-UPDATES_MAX:]))
+
+    def _end_of_spread(self, names: list[tuple[int, ...]], actor: int) -> int:
+        """Return the position after the last update of this actor that a majority has stored."""
         spread = self._spread
-        if spread.actor != actor:
-            return named
-
-        start = 0
-        for count, (author, counter, *_) in enumerate(_UPDATE.iter_unpack(named), 1):
-            if author == actor and counter > spread.last:
-                break
-            if author == actor and counter >= spread.first:
-                start = count * _UPDATE.size
-        return named[start:]
+        end = 0
+        for count, (author, counter, *_) in enumerate(names, 1):
+            if author == actor == spread.actor and spread.first <= counter <= spread.last:
+                end = count
+        return end
 
 
 def named_updates(sibling: Sibling) -> list[Sibling]:

@@ -119,9 +119,9 @@ class PageFetched(msgspec.Struct, frozen=True, gc=False):
 
 
 class FetchOperations(msgspec.Struct, frozen=True, gc=False):
-    """A new replica's request for the operations recorded below the timestamp `bound`, from `start` on.
+    """A new or rebuilt replica's request for the operations recorded below the timestamp `bound`, from `start` on.
 
-    With `bound` 0 it asks only for the receiver's timestamp (`operation_copy.py`).
+    With `bound` 0 it asks only for a bound (`operation_copy.py`).
     """
 
     id: int
@@ -132,7 +132,7 @@ class FetchOperations(msgspec.Struct, frozen=True, gc=False):
 class OperationsFetched(msgspec.Struct, frozen=True, gc=False):
     """Operations, and where the next request starts (empty: there are no more).
 
-    `timestamp` is the largest that the sender has recorded; its `actor` changes when it restarts.
+    `timestamp` is the bound; the sender's `actor` changes when it restarts.
     """
 
     id: int

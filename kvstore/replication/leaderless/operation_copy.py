@@ -1,4 +1,4 @@
-"""Copies the operations that an old replica remembers to a new one, which then recognises the same retries.
+"""Copies the operations that a replica remembers to a new or rebuilt one, which then recognises the same retries.
 
 Records show only the operations of their present siblings. Without the others, the retry of a replaced put would write
 again, and that of an increment would count twice. That includes the old operations that the source keeps for a replica
@@ -9,8 +9,8 @@ before it has merged its record. Hence the order:
 
 1. The new replica gets a *bound* from the source, which raises its largest timestamp for this. Operations are recorded
    with that timestamp, so those recorded below the bound are the ones that had been merged by then.
-2. It compares its records with the source (`catch_up.py`).
-3. It copies the operations below the bound. Later ones were written in the joint step, and sent to it.
+2. It compares its records with the source (`catch_up.py`), or copies them all (`rebuild.py`).
+3. It copies the operations below the bound. Later ones are sent to it like any other write.
 
 If the source restarts in between, it may have lost records, and all three are repeated.
 """
@@ -28,20 +28,47 @@ RUN_BYTES: Final = 8
 
 
 def on_fetch_operations(state: ReplicaState, sender: NodeId, request: FetchOperations, out: Effects) -> None:
-    """Answer a new replica. Operations are read from the rows, so the answer may have to wait for a flush."""
+    """Answer a new or rebuilt replica."""
+    if state.is_recovering:
+        return
+
     table = state.table
-    page: tuple[list[OperationRun], bytes] | None = [], b""
-    if not request.bound:
-        if not state.is_recovering and table.draw_bound():
-            state.step_log.log_bound()
-        state.awaited_flush = state.log_index
-    elif request.bound <= table.timestamp:  # otherwise the bound is from a lost disk, and the actor shows that
-        page = table.operation_runs(request.start, request.bound, OPERATIONS_PER_PAGE)
-    if page is not None and not state.is_recovering:
-        out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.timestamp, state.log_id)))
+    page: tuple[list[OperationRun], bytes] = [], b""
+    bound = request.bound
+    if not bound:
+        # A rebuild does not get the records of damaged rows, so their operations would count as replaced.
+        bound = 0 if state.row_repair and sender in state.replicas else table.draw_bound()
+    elif bound <= table.timestamp:  # otherwise the bound is from before a restart, and the actor shows that
+        page = table.operation_runs(request.start, bound, OPERATIONS_PER_PAGE)
+    out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, bound, state.log_id)))
 
 
-def remember_runs(state: ReplicaState, runs: list[OperationRun]) -> None:
-    """Remember and log those of these operations that are new to this replica."""
-    for operation in remember_new(state.table, runs):
-        state.step_log.log_copied(operation)
+class OperationCopy:
+    """The side that fetches, with one source."""
+
+    def __init__(self) -> None:
+        self.bound: int | None = None
+        """None: the source has not sent one yet; 0: it has no operations to copy."""
+        self.is_complete = False
+        self._actor = 0
+        self._start = b""
+
+    def request(self, number: int) -> FetchOperations:
+        """Return the request for the bound, or for the next page."""
+        return FetchOperations(number, self.bound or 0, self._start)
+
+    def on_fetched(self, state: ReplicaState, reply: OperationsFetched) -> bool:
+        """Take the bound, or remember and log a page. Return False if all three steps have to be repeated."""
+        if self.bound is None:
+            self.bound, self._actor = reply.timestamp, reply.actor
+            self.is_complete = not self.bound
+            if self.bound:  # later operations are not copied, so a long copy must not forget them
+                state.table.keep_copied(self.bound)
+            return True
+
+        if reply.actor != self._actor:
+            return False
+        for operation in remember_new(state.table, reply.runs):
+            state.step_log.log_copied(operation)
+        self._start, self.is_complete = reply.upto, not reply.upto
+        return True

@@ -1,13 +1,15 @@
 """Rebuilds a lost disk: copies all records of enough other replicas before this replica counts for a quorum again.
 
-The needed replicas are copied at the same time, each one page by page.
+The needed replicas are copied at the same time, each one page by page: first the records, and then the operations
+(`operation_copy.py`).
 """
 
 import msgspec
 
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import FetchPage, PageFetched
+from kvstore.replication.leaderless.messages import FetchPage, OperationsFetched, PageFetched
+from kvstore.replication.leaderless.operation_copy import OperationCopy
 from kvstore.replication.leaderless.state import ReplicaState
 from kvstore.replication.transit import next_page_factor
 
@@ -20,6 +22,16 @@ class _Copy(msgspec.Struct):
     """The id of the open request; 0: none. A repetition keeps it, so that a slow response still counts."""
     sent_at: Millis = Millis(0)
     page_factor: int = 1
+    has_records: bool = False
+    operations: OperationCopy = msgspec.field(default_factory=OperationCopy)
+
+    @property
+    def needs_records(self) -> bool:
+        """Whether the next request is for records, and not for the bound or for operations."""
+        return self.operations.bound is not None and not self.has_records
+
+    def begin_again(self) -> None:
+        self.cursor, self.has_records, self.operations = b"", False, OperationCopy()
 
 
 class ReplicaRebuild:
@@ -31,7 +43,7 @@ class ReplicaRebuild:
         """The sources that are not copied completely, in order of preference."""
         self._missing = max(1, others)
         self._ends_at: int | None = None
-        """The log entry with the last of the copied records."""
+        """The log entry with the last of the copied records and operations."""
         self._complete: set[NodeId] = set()
         """The sources whose last response was that of a complete replica."""
 
@@ -56,16 +68,20 @@ class ReplicaRebuild:
     def _needed(self, state: ReplicaState) -> list[NodeId]:
         """Return the sources to copy now: of those that are up, the ones whose copies have come furthest."""
         up = [peer for peer in self._copies if peer not in state.down]
-        up.sort(key=lambda peer: self._copies[peer].cursor, reverse=True)
+        up.sort(key=lambda peer: (self._copies[peer].has_records, self._copies[peer].cursor), reverse=True)
         return up[: self._missing]
 
     def _request_page(self, state: ReplicaState, now: Instant, peer: NodeId, out: Effects) -> None:
         copy = self._copies[peer]
         copy.fetch_id = copy.fetch_id or state.next_number()
         copy.sent_at = now.monotonic
-        limits = state.settings.page_limits(copy.page_factor)
-        # The last argument is `is_repair`: the source skips a damaged row instead of leaving the request unanswered.
-        out.send.append((peer, FetchPage(copy.fetch_id, copy.cursor, b"", *limits, True)))
+        if copy.needs_records:
+            limits = state.settings.page_limits(copy.page_factor)
+            # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
+            out.send.append((peer, FetchPage(copy.fetch_id, copy.cursor, b"", *limits, True)))
+        else:  # a source that is being rebuilt answers only the request for a page, here an empty one
+            out.send.append((peer, copy.operations.request(copy.fetch_id)))
+            out.send.append((peer, FetchPage(copy.fetch_id, b"", b"\0", 1, 1, True)))
 
     def awaits(self, reply: PageFetched) -> bool:
         return any(reply.id == copy.fetch_id for copy in self._copies.values())
@@ -77,25 +93,38 @@ class ReplicaRebuild:
         copy = self._copies.get(peer)
         if copy is None or reply.id != copy.fetch_id:
             return False
-        copy.fetch_id = 0
         if reply.recovering:
-            copy.cursor = b""
+            copy.fetch_id = 0
+            copy.begin_again()
             self._complete.discard(peer)
             self._postpone(peer)
-            return True
-
-        self._complete.add(peer)
-        state.merge_each(reply.records)
-        if not reply.upto:
-            self._on_copied(state, peer)
-            return True
-
-        round_trip_ms = state.settings.transit.round_trip_ms(peer)
-        copy.page_factor = next_page_factor(copy.page_factor, now.monotonic - copy.sent_at, round_trip_ms)
-        copy.cursor = reply.upto
-        if peer in self._needed(state):
-            self._request_page(state, now, peer, out)
+        elif copy.needs_records:
+            state.merge_each(reply.records)
+            round_trip_ms = state.settings.transit.round_trip_ms(peer)
+            copy.page_factor = next_page_factor(copy.page_factor, now.monotonic - copy.sent_at, round_trip_ms)
+            copy.cursor, copy.has_records = reply.upto, not reply.upto
+            self._continue(state, now, peer, out)
         return True
+
+    def on_operations_fetched(
+        self, state: ReplicaState, now: Instant, peer: NodeId, reply: OperationsFetched, out: Effects
+    ) -> None:
+        """Handle the bound, or remember the next page of operations."""
+        copy = self._copies.get(peer)
+        if copy is not None and reply.id == copy.fetch_id:
+            if not copy.operations.on_fetched(state, reply):
+                copy.begin_again()
+            self._continue(state, now, peer, out)
+
+    def _continue(self, state: ReplicaState, now: Instant, peer: NodeId, out: Effects) -> None:
+        """Go on after the response of a complete source."""
+        self._complete.add(peer)
+        copy = self._copies[peer]
+        copy.fetch_id = 0
+        if copy.has_records and copy.operations.is_complete:
+            self._on_copied(state, peer)
+        elif peer in self._needed(state):
+            self._request_page(state, now, peer, out)
 
     def _on_copied(self, state: ReplicaState, peer: NodeId) -> None:
         del self._copies[peer]
@@ -109,5 +138,5 @@ class ReplicaRebuild:
         self._copies[peer] = self._copies.pop(peer)
 
     def is_complete(self, persisted: int) -> bool:
-        """Return whether all copied records are on disk."""
+        """Return whether all that was copied is on disk."""
         return self._ends_at is not None and persisted >= self._ends_at

@@ -8,7 +8,7 @@ from kvstore.replication.leaderless.catch_up import CatchUp
 from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.gc_epochs import CHANGE_ROUND_BITS
-from kvstore.replication.leaderless.messages import PageFetched
+from kvstore.replication.leaderless.messages import OperationsFetched, PageFetched
 from kvstore.replication.leaderless.rebuild import ReplicaRebuild
 from kvstore.replication.leaderless.state import ReplicaState
 
@@ -93,6 +93,14 @@ class Recovery:
         if self.catch_up is not None and self.catch_up.on_page_fetched(state, now, page):
             return True
         return self.rebuild is not None and self.rebuild.on_page_fetched(state, now, sender, page, out)
+
+    def on_operations_fetched(
+        self, state: ReplicaState, now: Instant, sender: NodeId, reply: OperationsFetched, out: Effects
+    ) -> None:
+        if self.catch_up is not None:
+            self.catch_up.on_operations_fetched(state, now, reply)
+        if self.rebuild is not None:
+            self.rebuild.on_operations_fetched(state, now, sender, reply, out)
 
     def end_if_complete(self, state: ReplicaState) -> None:
         if self.rebuild is not None and self.rebuild.is_complete(state.persisted):

@@ -104,13 +104,11 @@ class ReplicaState:
         """Bytes that the latest catch-up has received since the start."""
         self.compared_source: tuple[NodeId, Index] | None = None
         """A new replica's source, and the log entry after which their comparison began (`catch_up.py`)."""
-        self.awaited_flush = Index(0)
-        """A new replica waits until the rows of this one include this log entry."""
 
         self._rng = rng
         self._number = rng.getrandbits(60)
         self.step_log = StepLog()
-        self.earlier_updates = EarlierUpdates(me)
+        self.earlier_updates = EarlierUpdates()
         self.row_repair = RowRepair()
         self.sibling_counter = SiblingCounter()
         self.gc_epochs = GcEpochs(*table.gc_rounds, needs_floor=self.is_recovering)

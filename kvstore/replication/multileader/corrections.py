@@ -46,8 +46,6 @@ class Corrections:
     def __init__(self) -> None:
         self.waiting: deque[tuple[bytes, Dot | Fields]] = deque(maxlen=WAITING_MAX)
         """Keys with the dot of a twin, or with the part of a CRDT that a twin has added."""
-        self.undone_until = 0
-        """A state transfer has undone writes up to this timestamp. Those are gone, but no client has replaced them."""
 
     def on_applied(self, state: "ReplicaState", change: Change, known: Versions, after: Versions) -> None:
         """Check another leader's change, which has made `after` of `known`. Its operation is not remembered yet."""
@@ -65,13 +63,9 @@ class Corrections:
         elif settings.merger is not None and _is_fold(change) and write.sequence < ROUNDS_MAX and _may_write(state):
             _correct_fold(state, settings.merger, change, known, after)
 
-    def on_merged(
-        self, state: "ReplicaState", key: bytes, known: Versions, after: Versions, *, is_undoing: bool
-    ) -> None:
-        """Check a record of a state transfer. `is_undoing`: it replaces that of an earlier transfer."""
-        if is_undoing:
-            self.undone_until = state.clock.latest
-        elif state.settings.policy is SIBLINGS:
+    def on_merged(self, state: "ReplicaState", key: bytes, known: Versions, after: Versions) -> None:
+        """Check a record of a state transfer."""
+        if state.settings.policy is SIBLINGS:
             self._find_twins(state, key, known, after)
 
     def _find_twins(self, state: "ReplicaState", key: bytes, known: Versions, after: Versions) -> None:
@@ -85,7 +79,7 @@ class Corrections:
         """Return whether this leader has applied the operation of a write before, under another dot."""
         timestamp = remembered_timestamp(state.table, write)
         # With the same timestamp it is the same attempt, which a state transfer has brought early.
-        return timestamp is not None and timestamp != write.timestamp and timestamp > self.undone_until
+        return timestamp is not None and timestamp != write.timestamp
 
     def write_waiting(self, state: "ReplicaState") -> None:
         """Remove the twins that were found, if this leader may write."""

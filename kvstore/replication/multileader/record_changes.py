@@ -110,7 +110,10 @@ def merge_record(state: "ReplicaState", key: bytes, record: bytes, their_vector:
     if policy is LAST_WRITER_WINS and both.siblings:
         rivals = concurrent(ours, state.vector, theirs, their_vector)
         state.step_log.add_lost(dropped_by(both.siblings[0], rivals, key))
-    state.corrections.on_merged(state, key, known, both, is_undoing=rolls_back or ours is not known)
+    if rolls_back or ours is not known:
+        _forget_undone(state, known, both, their_vector)
+    else:
+        state.corrections.on_merged(state, key, known, both)
     observe_writes(state, theirs.siblings)
 
     if both != known:
@@ -136,6 +139,15 @@ def observe_writes(state: "ReplicaState", siblings: Iterable[Sibling]) -> None:
             state.table.remember(sibling.client, sibling.sequence, sibling.timestamp)
         if sibling.fingerprint:
             state.table.remember_fingerprint(sibling)
+
+
+def _forget_undone(state: "ReplicaState", known: Versions, after: Versions, their_vector: Context) -> None:
+    """Forget the writes of an earlier transfer that this one undoes. No client has replaced them, so a retry counts."""
+    left = {each.operation for each in after.siblings}
+    for each in known.siblings:
+        if each.client and each.operation not in left and not covers(their_vector, each.dot):
+            state.table.forget(*each.operation)
+            state.step_log.add_operations([(*each.operation, 0)])
 
 
 def _remember_all(state: "ReplicaState", changes: list[Change]) -> None:

@@ -5,6 +5,7 @@ from kvstore.clocks.encoding import decode_context
 from kvstore.core.ids import Index, Instant, NodeId
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.messages import StateFetched, TreeFetched, Truncated
+from kvstore.replication.multileader.operation_copy import OperationCopy
 from kvstore.replication.multileader.state import ReplicaState
 from kvstore.replication.multileader.state_transfer import StateTransfer
 
@@ -14,6 +15,8 @@ class Recovery:
 
     def __init__(self) -> None:
         self.transfer: StateTransfer | None = None
+        self.late_copy: OperationCopy | None = None
+        """The copy of operations for which the last transfer had no source."""
 
     @property
     def is_fetching(self) -> bool:
@@ -55,9 +58,10 @@ class Recovery:
     ) -> None:
         """Pass a page to the repair of a row or to the transfer, whichever has requested it."""
         is_repair = state.row_repair.on_fetched(state, sender, page, is_transferring=self.transfer is not None)
-        if is_repair or self.transfer is None:
+        copy = self.late_copy if self.transfer is None else self.transfer.operation_copy
+        if is_repair or copy is None:
             return
-        if not self.transfer.operation_copy.on_fetched(state, sender, page):
+        if not copy.on_fetched(state, sender, page) and self.transfer is not None:
             self.transfer.on_fetched(state, now, sender, page, out)
 
     def tick(self, state: ReplicaState, now: Instant, out: Effects) -> None:
@@ -73,6 +77,11 @@ class Recovery:
         transfer = self.transfer
         if transfer is not None and transfer.is_complete(state.vector) and transfer.copy_operations(state, now, out):
             self.transfer = None
+            self.late_copy = transfer.operation_copy if transfer.operation_copy.is_postponed else None
             state.is_recovering = False
             state.merged_vector = {}
             state.reads.delay_until(Index(state.log.last + 1))
+
+    def continue_late_copy(self, state: ReplicaState, now: Instant, copy: OperationCopy, out: Effects) -> None:
+        if state.is_closed or (copy.advance(state, now, None, out) and not copy.is_postponed):
+            self.late_copy = None

@@ -96,8 +96,6 @@ class ReplicaState:
         """Whether the log of an older disk is still to be applied. Its writes may be older than any tombstone."""
         self.fetched_bytes = 0
         """Bytes of the records that state transfers have brought since the start."""
-        self.awaited_flush = Index(0)
-        """A leader that copies the operations of this one waits until the rows include this log entry."""
 
         self._rng = rng
         self.step_log = StepLog()

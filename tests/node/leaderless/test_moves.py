@@ -188,7 +188,7 @@ def test_a_session_finds_its_writes_at_every_step():
         while moving.step is not None:
             count += 1
             session.put("k", b"%d" % count)
-            moving.cluster.sleep(0.05)
+            moving.cluster.sleep(0.02)
             assert session.get("k") == b"%d" % count
         assert count > 10
 

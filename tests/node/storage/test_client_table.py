@@ -4,6 +4,7 @@ import pytest
 
 from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.limits import OUTCOME_WINDOW_MS
+from kvstore.core.write_status import Status
 from kvstore.data_model.commands import SEQUENCE_MAX
 from kvstore.node.storage import client_table
 from kvstore.node.storage.amortized import DeferredFree
@@ -346,3 +347,22 @@ def test_a_damaged_row_is_never_taken_for_an_unknown_operation(kept: ClientTable
         fresh.find(CLIENT, 1, NOW + 1)
     with pytest.raises(Corruption, match="outcomes"):
         fresh.window(CLIENT)
+
+
+@pytest.mark.parametrize("limit", [1, 1_000])
+def test_copies_get_the_writes_in_rows_and_in_memory_except_withdrawn_ones(engine: MemoryEngine, limit: int) -> None:
+    kept = ClientTable(engine, DATA)
+    kept.window(CLIENT).written(1, 300, NOW)
+    flush(kept, engine)
+    kept.window(CLIENT).written(301, 300, NOW + 300)
+    kept.freeze()
+    give(kept, {5: (Status.NOT_EXECUTED, 0, NOW + 600), 400: (Status.NOT_EXECUTED, 0, NOW + 600)})
+    kept.window(CLIENT - 1).written(1, 1, NOW + 601)
+
+    copied, start = [], b""
+    while start or not copied:
+        runs, start = kept.written_runs(start, 0, 2 * NOW, limit)
+        copied += [(client, first + nth, stamp + nth) for client, first, count, stamp in runs for nth in range(count)]
+
+    written = [(CLIENT, nth, NOW + nth - 1) for nth in range(1, 601) if nth not in (5, 400)]
+    assert sorted(copied) == [(CLIENT - 1, 1, NOW + 601), *written]

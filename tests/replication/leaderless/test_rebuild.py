@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore.core.ids import NodeId
-from kvstore.replication.events import PeerDown, PeerUp, TimePassed
-from kvstore.replication.leaderless.messages import PageFetched
+from kvstore.replication.events import PeerDown, PeerUp, RowDamaged, TimePassed
+from kvstore.replication.leaderless.messages import OperationsFetched, PageFetched
 from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3, N4, N5 = map(NodeId, ("n1", "n2", "n3", "n4", "n5"))
@@ -17,6 +17,20 @@ def write_to(cluster: LeaderlessCluster, names: tuple[NodeId, ...], key: bytes) 
     cluster.in_flight = [each for each in cluster.in_flight if each[1] in names]
     cluster.settle()
     cluster.wrote(write)
+
+
+def deliver_until(cluster: LeaderlessCluster, is_last) -> None:
+    """Let n3 continue its rebuild until such a message is delivered."""
+    has_arrived = False
+    while not has_arrived:
+        if cluster.in_flight:
+            has_arrived = is_last(*cluster.in_flight[0])
+            cluster.deliver()
+        else:
+            cluster.now += 100
+            for name in cluster.replicas:
+                cluster.sync(name)
+            cluster.handle_event(N3, TimePassed())
 
 
 @pytest.mark.parametrize("other", [N2, N3, N4])
@@ -40,28 +54,40 @@ def test_a_source_that_is_rebuilt_between_two_pages_is_copied_from_the_beginning
     write_to(cluster, (N2, N3, N5), b"a")
     for key in KEYS[1:]:
         write_to(cluster, (N1, N4, N5), key)
-    for name in (N2, N3):
-        cluster.wipe(name)
+    cluster.wipe(N3)
+    cluster.start(N3, recovering=True)
+    deliver_until(cluster, lambda sender, _, message: sender == N2 and isinstance(message, OperationsFetched))
+
+    paused = cluster.replicas.pop(N3)
+    cluster.in_flight.clear()
+    cluster.wipe(N2)
     cluster.start(N2, recovering=True)
-    cluster.handle_event(N2, PeerDown(N5))
+    for name in (N3, N5):
+        cluster.handle_event(N2, PeerDown(name))
     cluster.run(1_000)
     assert sorted(cluster.tables[N2].rows) == KEYS[1:]
 
-    cluster.start(N3, recovering=True)
-    is_page_of_n2 = False
-    while not is_page_of_n2:
-        if not cluster.in_flight:
-            cluster.now += 100
-            cluster.handle_event(N3, TimePassed())
-            continue
-        sender, _, message = cluster.in_flight[0]
-        is_page_of_n2 = sender == N2 and isinstance(message, PageFetched)
-        cluster.deliver()
-    paused = cluster.replicas.pop(N3)
-    cluster.handle_event(N2, PeerDown(N3))
+    cluster.replicas[N3] = paused
+    deliver_until(cluster, lambda sender, _, message: sender == N2 and isinstance(message, PageFetched))
+    del cluster.replicas[N3]
     cluster.handle_event(N2, PeerUp(N5))
     cluster.run(2_000)
     assert not cluster.replicas[N2].state.is_recovering
     cluster.replicas[N3] = paused
     cluster.run(5_000)
     assert not paused.state.is_recovering and sorted(cluster.tables[N3].rows) == KEYS
+
+
+@pytest.mark.detects("rebuilds-take-no-ids-of-damaged-rows")
+def test_a_rebuild_remembers_no_write_whose_record_it_has_not_got() -> None:
+    cluster = LeaderlessCluster(5)
+    write_to(cluster, (N1, N2, N5), b"a")
+    cluster.crash(N5)
+    cluster.tables[N2].damaged.add(b"a")
+    cluster.handle_event(N2, RowDamaged(b"a"))
+    cluster.wipe(N1)
+    cluster.start(N1, recovering=True)
+    cluster.run(2_000)
+
+    assert not cluster.replicas[N1].state.is_recovering
+    assert not cluster.tables[N1].operations

@@ -223,3 +223,21 @@ def test_a_node_that_cannot_roll_back_serves_when_the_offline_leader_with_the_wr
         replica.set_offline_leaders({})
     cluster.run(15_000)
     assert all_serve(cluster) and same_rows(cluster)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.detects("undone-writes-are-forgotten")
+def test_the_retry_of_a_write_that_a_rollback_has_undone_counts(restarts: bool) -> None:
+    cluster = cluster_with_keys(4)
+    merge_ahead(cluster, N1, {N2: [b"b"]})
+    lost = cluster.sequence
+    lose_disk(cluster, N1)
+    cluster.run(15_000)
+    assert cluster.tables[N2].known(b"b").values == [b"old"]
+    if restarts:
+        cluster.crash(N2)
+        cluster.start(N2)
+
+    cluster.write(N4, b"b", b"lost", cluster.tables[N4].known(b"b").context, sequence=lost)
+    cluster.run(2_000)
+    assert same_rows(cluster) and cluster.tables[N2].known(b"b").values == [b"lost"]

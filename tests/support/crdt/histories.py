@@ -82,7 +82,7 @@ class Leaderless:
 
     def execute(self, known, operation, command, final_until=0):
         request = WriteRequested(0, 0, [command], 1, 0, final_until={command.key: final_until})
-        replica = SimpleNamespace(settings=self.settings, written_peers=["peer"], earlier_updates=EarlierUpdates("n1"))
+        replica = SimpleNamespace(settings=self.settings, written_peers=["peer"], earlier_updates=EarlierUpdates())
         return leaderless_writes._resolve(replica, request, *_arguments(known, operation, command)).after
 
     def deliver(self, known, message):

@@ -142,8 +142,8 @@ class DictTable:
             (*operation, 1, timestamp) for operation, (_, timestamp) in self.operations.items() if timestamp < bound
         ], b""
 
-    def flushed_operations(self, entry: int, start: bytes, limit: int) -> tuple[list[OperationRun], bytes]:
-        return [(*operation, 1, timestamp) for operation, (_, timestamp) in self.operations.items()], b""
+    def forget(self, client: int, sequence: int) -> None:
+        self.operations.pop((client, sequence), None)
 
     def log_payload(
         self, records: list[Record], operations: list[Operation], removed: Sequence[bytes] = (),
