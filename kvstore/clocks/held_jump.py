@@ -7,10 +7,11 @@ clocks of its callers decide (`node/peers/jump_evidence.py`):
 1. A write of a caller that has the earlier time disputes the jump, which is then held without a limit. So does any call
    whose time is nearer to the earlier one, once the hold is too old for a request that has waited during a pause of the
    node.
-2. A read or write of a caller whose time is nearer to the later one ends the hold before it is handled, and so does a
-   write or transaction without a clock. Otherwise the read would find expired values, and the write would lose the time
-   of the jump later.
-3. A jump that nobody has disputed is followed after `HOLD_MS`, so that readers do not find expired values for long.
+2. A read or write of a caller whose time is nearer to the later one ends the hold before it is handled. Otherwise the
+   read would find expired values, and the write would lose the time of the jump later.
+3. A jump that no caller has disputed is followed after `HOLD_MS`, so that readers do not find expired values for long.
+   A write or transaction without a clock cannot wait that long, and would lose the jump if it got the earlier time. It
+   waits until the jump is `WRITE_WAIT_MS` old, and then ends the hold unless a caller has disputed it.
 
 The hold also ends when the clock returns. Nothing is stored: a restart cannot tell a jump from the time it was down.
 """
@@ -21,6 +22,8 @@ from typing import Final
 from kvstore.core.ids import Instant, Millis
 
 HOLD_MS: Final = 60_000
+WRITE_WAIT_MS: Final = 3_000
+"""With the delay of a retry, this is less than the usual timeouts, so a right jump fails no call."""
 
 
 class HeldJump:
@@ -59,6 +62,17 @@ class HeldJump:
 
     def dispute(self) -> None:
         self.is_disputed = True
+
+    @property
+    def is_undecided(self) -> bool:
+        return self.held_ms > 0 and not self.is_disputed
+
+    def have_writes_waited(self, now: Instant) -> bool:
+        return now.monotonic - self._held_since >= WRITE_WAIT_MS
+
+    def disputed_time(self, now: Instant) -> Millis:
+        """Return the time outside a step, without a jump that is disputed."""
+        return Millis(min(now.wall, now.monotonic + int(self._offset))) if self.is_disputed else now.wall
 
     def is_older_than_waiting_requests(self, now: Instant) -> bool:
         """Return whether the requests that were sent before or during a pause of the node have had time to arrive."""

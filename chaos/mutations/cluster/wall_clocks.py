@@ -100,6 +100,16 @@ RULES = (
         wrap_with(jump_evidence, "_disputes", _ignore_inexact_callers),
     ),
     Rule(
+        "gateways-end-no-disputed-hold",
+        "A write that brings no time gets the earlier one if a caller has disputed the jump.",
+        replace_with(HeldJump, "is_undecided", property(return_true)),
+    ),
+    Rule(
+        "gateways-wait-for-a-dispute",
+        "A write that brings no time ends a hold only after the callers could dispute the jump.",
+        replace_with(HeldJump, "have_writes_waited", return_true),
+    ),
+    Rule(
         "callers-confirm-a-jump",
         "A write of a caller with the later time does not get the earlier one.",
         replace_with(HeldJump, "follow", lambda self, held: held),

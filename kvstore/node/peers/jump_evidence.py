@@ -8,10 +8,11 @@ other nodes with the heartbeats.
 """
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple, TypeGuard
 
-from kvstore.clocks.held_jump import HeldJump
+from kvstore.clocks.held_jump import WRITE_WAIT_MS, HeldJump
 from kvstore.clocks.hybrid_clock import Timestamp, wall_of
+from kvstore.core.errors import NotReady
 from kvstore.core.ids import Instant
 from kvstore.node.peers.liveness import Liveness
 from kvstore.node.step.effects import (
@@ -21,11 +22,15 @@ from kvstore.node.step.effects import (
     Forward,
     FrameArrived,
     NodeHeartbeat,
-    OfflineLeaderMessages,
     PeerMessage,
 )
 from kvstore.node.step.output import StepOutput
-from kvstore.node.step.requests import PageRequest, ReadLevel, ReadRequest, Request, WriteRequest
+from kvstore.node.step.requests import Failure, PageRequest, ReadLevel, ReadRequest, Request, WriteRequest
+
+_UNDECIDED: Final = (
+    f"the node's clock has jumped ahead, and for up to {WRITE_WAIT_MS // 1000} s the node compares it with those of "
+    "its clients; nothing was written: try again"
+)
 
 
 class Reading(NamedTuple):
@@ -40,18 +45,35 @@ class Reading(NamedTuple):
     """Whether a peer uses this time. Unlike the clock of a caller, it then moves the timestamps of this node."""
 
 
-def weigh_jump_evidence(out: StepOutput, events: list[Event], liveness: Liveness) -> None:
-    """Dispute the jump that is held, or follow it and replace the time of the step."""
+def weigh_jump_evidence(out: StepOutput, events: list[Event], liveness: Liveness) -> list[Event]:
+    """Dispute the jump that is held, or follow it and replace the time of the step. Return the events to handle."""
     jump = liveness.clocks.jump
-    on_own_clock = out.now.wall + jump.held_ms
-    readings = [reading for event in events for reading in _readings_in(event, on_own_clock)]
+    readings = [reading for event in events for reading in _readings_in(event)]
+    if any(_disputes(reading, out.now, jump) for reading in readings):
+        jump.dispute()
 
-    if any(_confirms(reading, out.now.wall, jump) for reading in readings):
+    without_time = [event.request_id for event in events if _writes_without_time(event)]
+    have_waited = jump.have_writes_waited(out.now)
+    is_overdue = bool(without_time) and have_waited and jump.is_undecided
+    if is_overdue or any(_confirms(reading, out.now.wall, jump) for reading in readings):
         out.now = jump.follow(out.now)
         for peer in liveness.peers:  # until they know it, they refuse the timestamps of leaderless writes
             out.send(NODE_LEVEL, peer, liveness.heartbeat_for(peer, out.now, extra=True))
-    elif any(_disputes(reading, out.now, jump) for reading in readings):
-        jump.dispute()
+    elif not have_waited:
+        # An early dispute does not end the wait: it may come from a write that was sent before a pause of the node.
+        out.refusals += [(request_id, Failure.of(NotReady(_UNDECIDED))) for request_id in without_time]
+        return [event for event in events if not _writes_without_time(event)]
+    return events
+
+
+def _writes_without_time(event: Event) -> TypeGuard[ClientRequest]:
+    """Return whether the event is a write of a gateway or of a client of 1.0, or begins a transaction of theirs."""
+    match event:
+        case ClientRequest(request=WriteRequest(caller_wall=0)):
+            return True
+        case ClientRequest(request=ReadRequest(caller_wall=0) as read):
+            return _begins_transaction(read)  # a queue takes its dates from this read
+    return False
 
 
 def _confirms(reading: Reading, held_wall: int, jump: HeldJump) -> bool:
@@ -67,12 +89,8 @@ def _disputes(reading: Reading, held: Instant, jump: HeldJump) -> bool:
     return reading.disputes and distance_ms <= jump.tolerance_ms
 
 
-def _readings_in(event: Event, on_own_clock: int) -> Iterator[Reading]:
+def _readings_in(event: Event) -> Iterator[Reading]:
     match event:
-        case ClientRequest(request=WriteRequest(caller_wall=0)) | OfflineLeaderMessages():
-            yield Reading(on_own_clock)  # gateways, offline leaders and clients of 1.0 take their time from the node
-        case ClientRequest(request=ReadRequest(caller_wall=0) as read) if _begins_transaction(read):
-            yield Reading(on_own_clock)  # its write would end the hold, after a queue has taken its dates from the read
         case ClientRequest(request=request):
             yield from _readings_in_request(request)
         case FrameArrived(messages=messages):

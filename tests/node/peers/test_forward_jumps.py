@@ -8,6 +8,7 @@ import time_machine
 import kvstore
 from kvstore.client.rpc.dialler import Dialler
 from kvstore.clocks.held_jump import HOLD_MS
+from kvstore.errors import NotReady
 from kvstore.sim.scheduler import SimClock
 from kvstore.testing import SimCluster
 
@@ -123,6 +124,40 @@ def test_a_client_whose_clock_is_a_minute_wrong_keeps_a_jump_of_hours_held(error
             assert db.get("session") == b"ada"
 
 
+@pytest.mark.detects("gateways-end-no-disputed-hold")
+@pytest.mark.parametrize(("nodes", "mode"), [(1, "leader"), *((3, mode) for mode in MODES)])
+def test_a_gateway_writes_with_the_time_that_the_python_clients_have(nodes, mode, monkeypatch):
+    with SimCluster(nodes, mode=mode, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("session", b"ada", ttl=3_600)
+        shift_all(cluster, JUMP_S)
+        cluster.sleep(1)
+        db.put("visit", b"")
+        cluster.sleep(5)
+
+        monkeypatch.setattr(Dialler, "is_inside_node", True)  # as a gateway writes
+        db.put("code", b"4711", ttl=600)
+        left = db.read("code").expires - cluster.utcnow()
+        assert left.total_seconds() == pytest.approx(600, abs=1)
+        assert db.get("session") == b"ada"
+
+
+@pytest.mark.detects("gateways-wait-for-a-dispute")
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_gateway_that_writes_first_after_a_jump_frees_no_lock(nodes, monkeypatch):
+    with SimCluster(nodes, partitions=1) as cluster:
+        db = cluster.client()
+        db.lock("job", ttl=3_600).acquire()
+        shift_all(cluster, JUMP_S)
+        cluster.sleep(0.5)
+
+        with monkeypatch.context() as gateway:
+            gateway.setattr(Dialler, "is_inside_node", True)
+            with pytest.raises(NotReady, match="jumped ahead"):
+                db.put("visit", b"", timeout=1)
+        assert not cluster.client().lock("job", ttl=5).acquire(blocking=False)
+
+
 def test_a_transaction_across_nodes_does_not_end_the_hold():
     with SimCluster(3, partitions=8) as cluster:
         db = cluster.client()
@@ -209,6 +244,19 @@ def test_a_job_that_is_delayed_or_taken_after_a_pause_stays_hidden(nodes, has_cl
         resume_after_pause(cluster)
         mails.put(b"reminder", delay=600)
         assert of_other_worker.take(timeout=1) is None
+
+
+@pytest.mark.detects("gateways-wait-for-a-dispute")
+def test_a_write_from_before_a_pause_gives_no_gateway_the_earlier_time(monkeypatch):
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        cluster.shift_clock("n1", JUMP_S)
+        db.put("visit", b"")  # it has the earlier time, as if it had waited during the pause
+
+        with monkeypatch.context() as gateway:
+            gateway.setattr(Dialler, "is_inside_node", True)
+            with pytest.raises(NotReady, match="jumped ahead"):
+                db.put("session", b"ada", ttl=600, timeout=1)
 
 
 def test_a_read_of_a_recent_snapshot_confirms_a_jump(monkeypatch):
