@@ -136,6 +136,30 @@ RULES = (
         mode="multileader",
     ),
     Rule(
+        "waiting-heartbeats-correct-the-time",
+        "A node corrects its time as soon as it has read the heartbeats that arrived during its pause.",
+        replace_with(peer_clocks, "JUMP_MS_MIN", 10**9),
+        mode="leaderless",
+    ),
+    Rule(
+        "writes-wait-for-new-heartbeats",
+        "A node that has just found its clock behind accepts writes only after newer heartbeats could arrive.",
+        replace_with(PeerClocks, "is_catching_up", return_false),
+        mode="leaderless",
+    ),
+    Rule(
+        "short-pauses-are-corrected",
+        "A node that is a few seconds behind a majority uses the time of that majority.",
+        replace_with(peer_clocks, "BEHIND_MS_MAX", 10**9),
+        mode="leaderless",
+    ),
+    Rule(
+        "one-peer-shows-a-pause",
+        "A node whose clocks stood still learns the time from one peer while another is down.",
+        replace_with(PeerClocks, "add_missed_time", do_nothing),
+        mode="leaderless",
+    ),
+    Rule(
         "outdated-time-sets-no-expiry",
         "A node that keeps the later time after most clocks were set back gives no value an expiry by it.",
         replace_with(PeerClocks, "is_time_outdated", return_false),

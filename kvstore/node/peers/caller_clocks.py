@@ -5,7 +5,7 @@ heartbeats (`peer_clocks.py`). A value that it wrote before would lose the pause
 writes that were made during the pause.
 
 The caller's time cannot replace the node's, because the caller's clock may be the wrong one. So the write is refused,
-and the client repeats it. By the end of the wait, the node has the time of its peers, or it reaches too few of them.
+and the client repeats it. By the end of the wait, the node has the time of its peers, or it reaches none of them.
 A caller that is still ahead then does not wait again: its clock is remembered by its offset from the monotonic clock,
 which the next pause changes.
 """

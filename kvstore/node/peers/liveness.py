@@ -19,6 +19,7 @@ from kvstore.clocks.hybrid_clock import AHEAD_MS_MAX
 from kvstore.clocks.remote_clock import RemoteClock
 from kvstore.clocks.running_time import RunningTime
 from kvstore.core import format_levels
+from kvstore.core.errors import NotReady
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
 from kvstore.node.peers.caller_clocks import CallerClocks
 from kvstore.node.peers.failure_detector import PhiAccrualDetector
@@ -433,6 +434,7 @@ class Liveness:
         peer.round_trip.on_echo(heartbeat.echo, now.monotonic)
         peer.round_trip.inherit(heartbeat.shortest_round_trip_ms, now.monotonic)
 
+        self.clocks.add_missed_time(sender, heartbeat, now.monotonic)
         # The choice sorts the clocks of all peers, which is too much work for every heartbeat of every peer.
         is_urgent = self.clocks.on_heartbeat(sender, heartbeat.wall, now.monotonic)
         if is_urgent or not peer.up:
@@ -618,8 +620,10 @@ class Liveness:
         """Whether the clock was compared with that of a peer. Nothing else can confirm that it is right."""
         return bool(self.peers) and self.clocks.is_checked
 
-    def check_caller_clock(self, caller_wall: int, now: Instant) -> None:
-        """Raise NotReady if a caller doubts this node's time, and the next heartbeats may correct it."""
+    def check_time(self, caller_wall: int, now: Instant) -> None:
+        """Raise NotReady if peers or a caller show that this node may be behind, and heartbeats may correct that."""
+        if self.clocks.is_catching_up(now, within_ms=2 * self._heartbeat_ms):
+            raise NotReady("the node's clock is behind, and is being corrected; nothing was written: try again")
         if self.is_clock_confirmed:
             self._caller_clocks.check(caller_wall, now)
 

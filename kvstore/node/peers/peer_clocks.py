@@ -18,12 +18,15 @@ from typing import Final, NamedTuple
 
 from kvstore.clocks.held_jump import HeldJump
 from kvstore.core.ids import Instant, Millis, NodeId
+from kvstore.node.step.effects import NodeHeartbeat
 from kvstore.replication.quorum import majority
 
 DELAY_MS_MAX: Final = 1_000
 """A heartbeat whose time is further behind than this is late, or the peer's clock was set back."""
 SET_BACK_AFTER_MS: Final = 30_000
 """After this time with only such heartbeats, the clock counts as set back."""
+BEHIND_MS_MAX: Final = 2 * DELAY_MS_MAX
+"""A clock that is further behind a majority is replaced. The known offsets may be too large by `DELAY_MS_MAX`."""
 JUMP_MS_MIN: Final = 100
 """A smaller change of a peer's offset can wait for this node's next heartbeat."""
 CUT_OFF_AHEAD_MS_MAX: Final = 24 * 3_600_000
@@ -50,9 +53,16 @@ class PeerClocks:
         self._has_majority = False
         """Whether a majority of the cluster confirms a correction. If not, the peers' clocks may be the wrong ones."""
         self._ahead_ms_max = self._limit_ms = ahead_ms_max
+        self._behind_ms_max = min(BEHIND_MS_MAX, ahead_ms_max)
         self._was_ahead = False
         """Whether the clock was replaced when the last heartbeat arrived."""
         self._offsets: dict[NodeId, int] = {}
+        self._chosen_from: dict[NodeId, int] = {}
+        """The offsets at the last `choose_reference`. Heartbeats that have waited raise an offset in small steps."""
+        self._jumped_at = -inf
+        """When an offset has last jumped."""
+        self._booted_at: dict[NodeId, int] = {}
+        """The wall clock of each peer minus its monotonic clock. This changes when its wall clock is set."""
         self._late: dict[NodeId, _LateClock] = {}
         self._majority = 1
         self._reference = inf
@@ -68,6 +78,24 @@ class PeerClocks:
     def total_correction_ms(self) -> int:
         """How far the time of this step is behind the wall clock."""
         return self.correction_ms + self.jump.held_ms
+
+    def add_missed_time(self, peer: NodeId, heartbeat: NodeHeartbeat, now: Millis) -> None:
+        """Add to the offsets of the other peers the time for which this node's clocks have stood still.
+
+        No monotonic clock jumps ahead, so one peer's shows a pause, and the time is corrected while others are down. A
+        link that has become quicker looks the same. So no offset is raised beyond the time that this peer uses.
+        """
+        booted_at = heartbeat.wall - heartbeat.monotonic
+        set_forward_ms = max(0, booted_at - self._booted_at.get(peer, booted_at))
+        self._booted_at[peer] = booted_at
+
+        offset = heartbeat.wall - now
+        missed_ms = offset - self._offsets.get(peer, offset) - set_forward_ms
+        if missed_ms > 0:
+            in_use = offset - heartbeat.correction_ms
+            for other, known in self._offsets.items():
+                if other != peer and known < in_use:
+                    self._offsets[other] = min(known + missed_ms, in_use)
 
     def on_heartbeat(self, peer: NodeId, wall: Millis, now: Millis) -> bool:
         """Record a peer's time. Return whether `choose_reference` has to run at once, before its next regular call."""
@@ -86,7 +114,9 @@ class PeerClocks:
 
         self._offsets[peer] = offset
         self._late.pop(peer, None)
-        has_jumped = abs(offset - known) > JUMP_MS_MIN
+        has_jumped = abs(offset - self._chosen_from.get(peer, known)) > JUMP_MS_MIN
+        if has_jumped:
+            self._jumped_at = now
         return is_first or has_jumped or not self._can_check
 
     def choose_reference(self, peers: Collection[NodeId], up: Collection[NodeId]) -> None:
@@ -95,6 +125,7 @@ class PeerClocks:
         Peers that are down count only in favour of this clock, because theirs may have been set since. If all are down,
         they still count against a clock that was ahead before, or is ahead by more than a day.
         """
+        self._chosen_from = self._offsets.copy()
         known = sorted(self._offsets[peer] for peer in peers if peer in self._offsets)
         recent = sorted(self._offsets[peer] for peer in up if peer in self._offsets)
         self._can_check = bool(recent) or not peers
@@ -110,6 +141,13 @@ class PeerClocks:
         self._majority_offset = known[-needed] if len(known) >= needed else -inf
 
         self._limit_ms = self._ahead_ms_max if recent or self._was_ahead else CUT_OFF_AHEAD_MS_MAX
+
+    def is_catching_up(self, now: Instant, within_ms: int) -> bool:
+        """Return whether this node has just found its clock behind. The heartbeats that showed it may be old."""
+        if now.monotonic - self._jumped_at >= within_ms:
+            return False
+        own_offset = now.wall + self.total_correction_ms - now.monotonic
+        return self._majority_offset - own_offset > self._behind_ms_max
 
     def is_time_outdated(self, now: Instant, caller_wall: int) -> bool:
         """Return whether most clocks seem to have been set far back, while this step still has the later time.
@@ -129,7 +167,7 @@ class PeerClocks:
         offset = now.wall - now.monotonic
         if offset - self._reference > self._limit_ms:
             return Instant(now.monotonic, Millis(now.monotonic + int(self._reference)))
-        if self._majority_offset - offset > self._ahead_ms_max:
+        if self._majority_offset - offset > self._behind_ms_max:
             return Instant(now.monotonic, Millis(now.monotonic + int(self._majority_offset)))
         return now
 

@@ -64,7 +64,7 @@ class CausalWrites:
             return
         assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
 
-        self._liveness.check_caller_clock(request.caller_wall, out.now)
+        self._liveness.check_time(request.caller_wall, out.now)
         if self._liveness.clocks.is_time_outdated(out.now, request.caller_wall) and _sets_expiry(batch):
             raise NotReady(_CLOCKS_SET_BACK)
         self._intake.check_clock(out, place, batch)

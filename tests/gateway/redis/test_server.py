@@ -14,7 +14,7 @@ from kvstore.gateway.redis import connection, keys
 from kvstore.gateway.redis.commands import cluster as cluster_commands
 from kvstore.node.step.requests import Failure, ReadRequest
 from kvstore.transactions.messages import decode_lock_request
-from tests.support.gateway.redis_nodes import Error, cluster_client, packed, wait_until
+from tests.support.gateway.redis_nodes import Error, RedisNodes, cluster_client, packed, wait_until
 
 
 def server_of(nodes, name="n1"):
@@ -439,3 +439,15 @@ def test_a_command_for_lists_or_sorted_sets_points_to_queues_and_indexes(redis):
         assert error.startswith(f"ERR unknown command '{name}'")
         assert all(f"docs/guides/{page}.md" in error for page in ("queues", "tasks", "documents"))
     assert "docs/reference/redis.md" in redis("LOLWUT")
+
+
+def test_the_port_has_the_time_of_the_python_clients_after_a_wrong_jump(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvstore.clocks.held_jump.WRITE_WAIT_MS", 0)
+    with RedisNodes(tmp_path, 1) as nodes:
+        redis = nodes.connect()
+        assert redis("SET session ada EX 3600") == b"OK"
+
+        monkeypatch.setattr(nodes.one.clock, "wall", lambda: time.time_ns() // 1_000_000 + 7_200_000)
+        nodes.client().put("visit", b"")
+        assert redis("SET code 4711 EX 600") == b"OK"
+        assert [redis("TTL session"), redis("TTL code")] == pytest.approx([3_600, 600], abs=120)
