@@ -83,7 +83,7 @@ def test_a_value_that_a_snapshot_found_expired_does_not_return_with_a_slower_clo
         await db.put("lease", b"mine", ttl=1)
         place = await db.where("lease")
         slow = next(name for name in cluster.nodes if name != place.leader)
-        cluster.inject(ClockJump(slow, -3_000))
+        cluster.inject(ClockJump(slow, -1_500))  # a larger distance would be corrected
         await asyncio.sleep(0.9)
         async with db.transaction() as tx:  # the log is closed beyond the expiry
             await tx.get(KEYS[0])
