@@ -63,10 +63,6 @@ class HeldJump:
     def dispute(self) -> None:
         self.is_disputed = True
 
-    @property
-    def is_undecided(self) -> bool:
-        return self.held_ms > 0 and not self.is_disputed
-
     def have_writes_waited(self, now: Instant) -> bool:
         return now.monotonic - self._held_since >= WRITE_WAIT_MS
 

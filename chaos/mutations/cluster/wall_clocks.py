@@ -100,11 +100,6 @@ RULES = (
         wrap_with(jump_evidence, "_disputes", _ignore_inexact_callers),
     ),
     Rule(
-        "gateways-end-no-disputed-hold",
-        "A write that brings no time gets the earlier one if a caller has disputed the jump.",
-        replace_with(HeldJump, "is_undecided", property(return_true)),
-    ),
-    Rule(
         "gateways-wait-for-a-dispute",
         "A write that brings no time ends a hold only after the callers could dispute the jump.",
         replace_with(HeldJump, "have_writes_waited", return_true),

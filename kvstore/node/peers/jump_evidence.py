@@ -25,7 +25,7 @@ from kvstore.node.step.effects import (
     PeerMessage,
 )
 from kvstore.node.step.output import StepOutput
-from kvstore.node.step.requests import Failure, PageRequest, ReadLevel, ReadRequest, Request, WriteRequest
+from kvstore.node.step.requests import AdmitRequest, Failure, PageRequest, ReadLevel, ReadRequest, Request, WriteRequest
 
 _UNDECIDED: Final = (
     f"the node's clock has jumped ahead, and for up to {WRITE_WAIT_MS // 1000} s the node compares it with those of "
@@ -54,7 +54,7 @@ def weigh_jump_evidence(out: StepOutput, events: list[Event], liveness: Liveness
 
     without_time = [event.request_id for event in events if _writes_without_time(event)]
     have_waited = jump.have_writes_waited(out.now)
-    is_overdue = bool(without_time) and have_waited and jump.is_undecided
+    is_overdue = bool(without_time) and have_waited and not jump.is_disputed
     if is_overdue or any(_confirms(reading, out.now.wall, jump) for reading in readings):
         out.now = jump.follow(out.now)
         for peer in liveness.peers:  # until they know it, they refuse the timestamps of leaderless writes
@@ -67,12 +67,14 @@ def weigh_jump_evidence(out: StepOutput, events: list[Event], liveness: Liveness
 
 
 def _writes_without_time(event: Event) -> TypeGuard[ClientRequest]:
-    """Return whether the event is a write of a gateway or of a client of 1.0, or begins a transaction of theirs."""
+    """Return whether the event writes, or prepares writes, for a gateway, an offline leader or a client of 1.0."""
     match event:
         case ClientRequest(request=WriteRequest(caller_wall=0)):
             return True
         case ClientRequest(request=ReadRequest(caller_wall=0) as read):
             return _begins_transaction(read)  # a queue takes its dates from this read
+        case ClientRequest(request=AdmitRequest()):
+            return True  # the offline leader then takes the node's time for its writes
     return False
 
 

@@ -76,8 +76,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
 
     def _welcome(self, table: HomeTable) -> pb.SyncMessage:
         runtime = self._runtime
-        clocks = runtime.node.liveness.clocks
-        has_time = clocks.is_checked and not (runtime.node.clock_guard.is_ahead or clocks.jump.is_undecided)
+        has_time = runtime.node.liveness.clocks.is_checked and not runtime.node.clock_guard.is_ahead
         return pb.SyncMessage(
             welcome=True,
             table=encode_table(table),

@@ -124,7 +124,7 @@ def test_a_client_whose_clock_is_a_minute_wrong_keeps_a_jump_of_hours_held(error
             assert db.get("session") == b"ada"
 
 
-@pytest.mark.detects("gateways-end-no-disputed-hold")
+@pytest.mark.detects("callers-dispute-a-jump")
 @pytest.mark.parametrize(("nodes", "mode"), [(1, "leader"), *((3, mode) for mode in MODES)])
 def test_a_gateway_writes_with_the_time_that_the_python_clients_have(nodes, mode, monkeypatch):
     with SimCluster(nodes, mode=mode, partitions=1) as cluster:
