@@ -210,9 +210,7 @@ class JobSearch:
         ended = asyncio.Event()
         in_hand = self._scans[ended] = set(self._taking)
         try:
-            first_entries = await self._store.first_entries(limit + len(tried) + len(in_hand))
-            entries = [entry for entry in first_entries if entry not in tried]
-            due = [entry for entry in await self._store.due_among(entries) if entry not in in_hand]
+            due, has_met_lock = await self._find_due(tried, in_hand, limit)
         finally:
             self._scans.pop(ended, None)  # a client that has begun anew has another table
             ended.set()
@@ -222,7 +220,21 @@ class JobSearch:
         self._scanned_at = self._clock()
         if due and is_contended:
             self._jump()
-        return len(entries) < len(first_entries)
+        return has_met_lock
+
+    async def _find_due(self, tried: set[JobEntry], in_hand: set[JobEntry], limit: int) -> tuple[list[JobEntry], bool]:
+        """Return the first due jobs that are in neither set, and whether a job that was tried is still there."""
+        while True:
+            page_keys = limit + len(tried) + len(in_hand)
+            page = await self._store.first_entries(page_keys)
+            entries = [entry for entry in page if entry not in tried and entry not in in_hand]
+            found = await self._store.due_among(entries)
+
+            # The other workers add to `in_hand` meanwhile. If they have got the whole page, further jobs may be due.
+            due = [entry for entry in found if entry not in in_hand]
+            if due or len(page) < page_keys or len(found) < len(entries):
+                return due, not tried.isdisjoint(page)
+            limit = SCAN_KEYS
 
     def _jump(self) -> None:
         """Continue at a random candidate."""

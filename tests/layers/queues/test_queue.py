@@ -224,6 +224,19 @@ def test_the_workers_of_one_object_share_their_scans_and_never_race(cluster, db,
     assert all(abs(value - place) < 16 for place, value in enumerate(taken))
 
 
+@pytest.mark.parametrize("delay_ms", [0, 40])
+def test_workers_that_try_once_all_get_a_job_if_enough_are_due(cluster, db, delay_ms):
+    db.queue("q").put_many(range(40))
+    for node in cluster.nodes if delay_ms else ():
+        cluster.slow(node, delay_ms)
+
+    async def scenario():
+        queue = cluster.async_client().space("app/", codec=codecs.json).queue("q")
+        return await asyncio.gather(*(queue.take(timeout=0) for _ in range(42)))
+
+    assert sorted(job.value for job in cluster.run(scenario()) if job) == list(range(40))
+
+
 def test_a_worker_outlasts_an_outage_unless_it_tries_only_once(cluster, db, caplog):
     db.queue("q").put(1)
     cluster.kill(1, 2, 3)
