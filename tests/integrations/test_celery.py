@@ -11,6 +11,7 @@ from kombu.exceptions import OperationalError
 import kvstore
 from kvstore.errors import InvalidRequest, WrongMode
 from kvstore.integrations.celery import run_tasks
+from kvstore.integrations.celery.broker import _cached_broker
 from tests.support.cluster.examples import ExampleRunner, examples_of
 
 TRANSPORT = "kvstore.integrations.celery:Transport"
@@ -253,6 +254,65 @@ def test_the_prefetch_count_covers_all_queues_and_closing_returns_the_messages(a
         drain(connection)
         assert len(messages) == 4
     assert sum(queue.counts().ready for queue in queues) == 5
+
+
+@in_virtual_time
+@pytest.mark.parametrize(("prefetch", "delay_ms"), [(1, 40), (4, 0)])
+def test_queues_with_a_backlog_take_turns_and_keep_their_order(app, add, kv_sim, prefetch, delay_ms):
+    for number in range(8):
+        for name in "ab":
+            add.apply_async((name, number), queue=name)
+    for node in kv_sim.nodes if delay_ms else ():
+        kv_sim.slow(node, delay_ms)
+
+    connection, messages = consume(app, "a", "b", prefetch=prefetch)
+    with connection:
+        for number in range(2 + 2 * prefetch):
+            connection.drain_events(timeout=5)
+            kv_sim.sleep(0.6)
+            messages[number].ack()
+
+    arguments = [message.payload[0] for message in messages]
+    for name in "ab":
+        numbers = sorted(number for queue, number in arguments if queue == name)
+        assert len(numbers) >= len(messages) // 3 and numbers == list(range(len(numbers)))
+
+
+@in_virtual_time
+def test_a_queue_that_another_worker_has_emptied_keeps_no_room(app, add, kv_sim):
+    connection, messages = consume(app, "a", "b", prefetch=2)
+    with connection:
+        for name in "aaaab":
+            add.apply_async((1, 2), queue=name)
+            drain(connection, 0.3)
+        kv_sim.client().queue("celery/b").take(timeout=5).finish()
+
+        for message in messages[:]:
+            message.ack()
+        drain(connection)
+        assert len(messages) == 4
+
+
+@in_virtual_time
+@pytest.mark.parametrize(("verdict", "left"), [("ack", kvstore.JobCounts()), ("reject", kvstore.JobCounts(dead=1))])
+def test_a_verdict_counts_if_the_program_exits_without_closing_its_connection(app, add, jobs, verdict, left):
+    add.delay(1, 2)
+    connection, messages = consume(app)
+    connection.drain_events(timeout=5)
+    getattr(messages[0], verdict)()
+
+    connection.transport.broker.db.close()  # as the exit does
+    _cached_broker.cache_clear()
+    assert jobs.counts() == left
+
+
+@in_virtual_time
+def test_a_message_that_needs_no_acknowledgement_is_finished_although_its_consumer_fails(app, add, jobs):
+    add.delay(1, 2)
+    with app.connection_for_read() as connection, pytest.raises(ZeroDivisionError):
+        connection.Consumer([Queue("celery")], on_message=lambda _: 1 / 0, no_ack=True).consume()
+        connection.drain_events(timeout=5)
+    assert jobs.counts() == kvstore.JobCounts()
 
 
 @in_virtual_time

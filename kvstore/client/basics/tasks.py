@@ -94,6 +94,7 @@ class TaskScope:
     # --- work for the end of the client -------------------------------------------------------------------------------
 
     def add_last_call(self, call: LastCall) -> None:
+        """Closing begins the last calls in the reverse order of their addition."""
         self._last_calls[call] = None
 
     def remove_last_call(self, call: LastCall) -> bool:

@@ -20,9 +20,9 @@ from kvstore.client.foundation.retries import Retries
 from kvstore.client.values.results import EventKind
 from kvstore.core.errors import KvError
 from kvstore.integrations.celery.broker import ATTEMPTS, BROADCASTS, Broker, RawMessage, decode, queue_in
-from kvstore.layers.queues.job import AsyncJob
+from kvstore.layers.queues.job import AsyncJob, put_back
 from kvstore.layers.queues.job_store import log
-from kvstore.layers.queues.queue import AsyncQueue, close_search
+from kvstore.layers.queues.queue import AsyncQueue, close_search, forget_scan
 
 TAKERS: Final = 8
 """This many takes overlap if the prefetch count has room for them, so that their commits share a request and a sync."""
@@ -30,12 +30,14 @@ GATHER_S: Final = 0.02
 """An acknowledgement waits at most this long for others."""
 ROOM_WAIT_S: Final = 0.25
 """A job that was taken while another queue filled the prefetch count returns to its queue after this time."""
+LOOK_S: Final = 0.001
+"""A take with this timeout looks for a job once. Unlike one with 0, it does not raise the errors of an outage."""
 BROADCASTS_MAX: Final = 1_000
 """With this many messages in the inbox, the further broadcasts wait in the feed of the keyspace."""
 SIGNALS_MAX: Final = 4096
 REJECTED: Final = "Celery has rejected the message; the log of its worker has the reason"
 
-type Verdict = Literal["finish", "requeue", "reject"]
+type Verdict = Literal["finish", "requeue", "reject", "put_back"]
 
 
 class Delivery(NamedTuple):
@@ -113,6 +115,8 @@ class Intake:
         self._verdicts: dict[str, Verdict] = {}
         """Those of the unsettled messages that Celery has already ended."""
         self._settling: asyncio.TimerHandle | None = None
+        self._turns: list[object] = []
+        """The takers whose jobs have found no room. They get the next room, in this order."""
         self._holds: set[asyncio.Task[None]] = set()
         self._readers: dict[str, asyncio.Task[None]] = {}
         self._watches: dict[str, AsyncWatch[bytes]] = {}
@@ -140,11 +144,11 @@ class Intake:
         self._start_reader(name, self._read_broadcasts(name, exchange, is_wanted))
 
     def settle(self, tag: str, verdict: Verdict) -> None:
-        """Each commit costs a round of the majority, so verdicts wait until they are half of the prefetch count."""
+        """Each commit costs a round of the majority, so acknowledgements wait for half of the prefetch count."""
         if not self._verdicts:
             self._settling = asyncio.get_running_loop().call_later(GATHER_S, self._apply_verdicts)
-        self._verdicts[tag] = verdict
-        if len(self._verdicts) >= min(self._prefetch / 2, TAKERS):
+        self._verdicts.setdefault(tag, verdict)
+        if verdict != "finish" or len(self._verdicts) >= min(self._prefetch / 2, TAKERS):
             self._apply_verdicts()
 
     def _apply_verdicts(self) -> None:
@@ -197,15 +201,16 @@ class Intake:
         taking = 0
 
         def may_take() -> bool:
-            return len(self._unsettled) + taking < self._prefetch
+            return len(self._unsettled) + len(self._turns) + taking < self._prefetch
 
         async def take_jobs() -> None:
             nonlocal taking
             while True:
                 await self._wait_until(may_take)
                 taking += 1
-                if job := await queue.take():
-                    await self._offer(name, job)
+                job = await queue.take()
+                while job is not None and (putting_back := await self._offer(name, job)):
+                    job = await self._take_in_turn(queue, putting_back)
                 taking -= 1
 
         takers = [asyncio.create_task(take_jobs()) for _ in range(TAKERS)]
@@ -216,34 +221,63 @@ class Intake:
             await asyncio.wait(takers)
             close_search(queue)
 
-    async def _offer(self, name: str, job: AsyncJob[bytes]) -> None:
+    async def _take_in_turn(self, queue: AsyncQueue[bytes], putting_back: asyncio.Task[None]) -> AsyncJob[bytes] | None:
+        """Take a job for the next room. If all queues raced for it, the same one would win throughout its backlog."""
+        turn = object()
+        self._turns.append(turn)
+        try:
+            await asyncio.wait([putting_back])
+            await self._wait_until(lambda: len(self._unsettled) + self._turns.index(turn) < self._prefetch)
+            forget_scan(queue)  # the later jobs would otherwise overtake the returned one in each turn
+            return await queue.take(timeout=LOOK_S)
+        finally:
+            self._turns.remove(turn)
+            self._changed.set()
+
+    async def _offer(self, name: str, job: AsyncJob[bytes]) -> asyncio.Task[None] | None:
+        """Pass a job to Celery, or reject it. If it finds no room, return the task that puts it back."""
         try:
             message = decode(job.value)
         except Exception as error:
             await self._end(job, "reject", error)
-            return
+            return None
 
         # A job that comes again has the same message, and its earlier delivery may still be running here.
         tag = message["properties"]["delivery_tag"] = self._broker.base.new_id()
         message["properties"]["delivery_info"]["redelivered"] = job.attempt > 1
 
         verdict: asyncio.Future[Verdict] = asyncio.Future()
-        task = asyncio.Task(self._hold(job, verdict), loop=asyncio.get_running_loop(), eager_start=True)
+        task = asyncio.Task(self._hold(job, tag, verdict), loop=asyncio.get_running_loop(), eager_start=True)
         self._holds.add(task)
         task.add_done_callback(self._holds.discard)
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ROOM_WAIT_S):
-                    await self._wait_until(self._has_room)
-                self._unsettled[tag] = _Hold(task, verdict)
-                self._inbox.add(Delivery(self, name, message, is_exhausted=job.attempt > ATTEMPTS))
-        finally:
-            if tag not in self._unsettled:
-                task.cancel()
+            async with asyncio.timeout(ROOM_WAIT_S):
+                await self._wait_until(self._has_room)
+        except TimeoutError:
+            verdict.set_result("put_back")
+            return task
+        except BaseException:
+            task.cancel()
+            raise
 
-    async def _hold(self, job: AsyncJob[bytes], verdict: asyncio.Future[Verdict]) -> None:
+        self._unsettled[tag] = _Hold(task, verdict)
+        self._inbox.add(Delivery(self, name, message, is_exhausted=job.attempt > ATTEMPTS))
+        return None
+
+    async def _hold(self, job: AsyncJob[bytes], tag: str, verdict: asyncio.Future[Verdict]) -> None:
+        async def finish_if_acknowledged() -> None:
+            if tag in self._verdicts:
+                with suppress(KvError):  # the job is delivered again
+                    await job.finish()
+
+        tasks = self._broker.base.tasks
         async with job:
-            await self._end(job, await verdict, REJECTED)
+            # If the program exits, this runs before the last call of the block, which would return the job.
+            tasks.add_last_call(finish_if_acknowledged)
+            try:
+                await self._end(job, await verdict, REJECTED)
+            finally:
+                tasks.remove_last_call(finish_if_acknowledged)
 
     async def _end(self, job: AsyncJob[bytes], verdict: Verdict, reason: Exception | str) -> None:
         """The end of the block finishes a job, and keeps trying during an outage."""
@@ -252,6 +286,8 @@ class Intake:
                 await job.retry(error=reason)
             elif verdict == "reject":
                 await job.reject(reason)
+            elif verdict == "put_back":
+                await put_back(job)
         except KvError as error:
             log.warning("job %s may be delivered again: %s", job.id, error)
 

@@ -203,6 +203,11 @@ class AsyncJob[V]:
         except KvError as failure:
             self._warn_of_repetition(failure)
 
+    async def _put_back(self) -> None:
+        self._is_settled = True
+        self._stop_renewal()
+        await self._held.release(keeps_place=True)
+
     @property
     def _is_inherited(self) -> bool:
         """Whether the job belongs to the parent of this forked process."""
@@ -238,3 +243,8 @@ class AsyncJob[V]:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} of {self._store.name!r}, attempt {self.attempt}>"
+
+
+async def put_back(job: AsyncJob[Any]) -> None:
+    """Return a job on which no work has begun to its place in the queue, without counting the attempt."""
+    await job._put_back()  # noqa: SLF001

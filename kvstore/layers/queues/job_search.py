@@ -93,6 +93,9 @@ class JobSearch:
         """Give up what idle workers keep between their calls. No search may be running."""
         self._due_watch.close()
 
+    def forget_scan(self) -> None:
+        self._scanned_at = -inf
+
     def _interrupt_searches(self) -> None:
         while self._searches:
             self._searches.pop().reschedule(self._loop.time())

@@ -190,3 +190,8 @@ def store_of(queue: AsyncQueue[Any]) -> JobStore:
 def close_search(queue: AsyncQueue[Any]) -> None:
     """End the watch of a queue object on which no worker waits, while its client stays open."""
     queue._search.close()  # noqa: SLF001
+
+
+def forget_scan(queue: AsyncQueue[Any]) -> None:
+    """Let the next `take` begin at the first job, which the last scan may not have found."""
+    queue._search.forget_scan()  # noqa: SLF001
