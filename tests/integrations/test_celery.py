@@ -1,5 +1,6 @@
 """Celery's producers and consumers on a simulated cluster. `test_celery_worker.py` has real workers."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -304,6 +305,23 @@ def test_a_verdict_counts_if_the_program_exits_without_closing_its_connection(ap
     connection.transport.broker.db.close()  # as the exit does
     _cached_broker.cache_clear()
     assert jobs.counts() == left
+
+
+@in_virtual_time
+def test_an_acknowledgement_counts_if_the_program_exits_just_as_it_is_applied(app, add, jobs):
+    add.delay(1, 2)
+    connection, messages = consume(app, prefetch=1)
+    connection.drain_events(timeout=5)
+    broker = connection.transport.broker
+
+    async def acknowledge_and_exit():
+        messages[0].ack()
+        await asyncio.sleep(0)  # the task that holds the job has got the verdict, but has not run yet
+        await broker.space.close()
+
+    broker.loop.run(acknowledge_and_exit())
+    _cached_broker.cache_clear()
+    assert jobs.counts() == kvstore.JobCounts()
 
 
 @in_virtual_time

@@ -266,7 +266,9 @@ class Intake:
 
     async def _hold(self, job: AsyncJob[bytes], tag: str, verdict: asyncio.Future[Verdict]) -> None:
         async def finish_if_acknowledged() -> None:
-            if tag in self._verdicts:
+            # A verdict that was applied a moment ago has not reached the block yet.
+            is_applied = verdict.done() and not verdict.cancelled() and verdict.result() == "finish"
+            if is_applied or tag in self._verdicts:
                 with suppress(KvError):  # the job is delivered again
                     await job.finish()
 
