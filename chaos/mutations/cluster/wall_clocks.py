@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
+from msgspec.structs import replace
+
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.clocks import running_time
 from kvstore.clocks.held_jump import HeldJump
@@ -31,6 +33,10 @@ def _ignore_inexact_callers(disputes: Callable[..., bool]) -> Callable[..., bool
     return lambda reading, held, jump: (
         abs(reading.wall - held.wall) <= jump.tolerance_ms and disputes(reading, held, jump)
     )
+
+
+def _ignore_restarts(add_missed_time: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, peer, heartbeat, now: add_missed_time(self, peer, replace(heartbeat, boot=0), now)
 
 
 RULES = (
@@ -153,6 +159,11 @@ RULES = (
         "A node whose clocks stood still learns the time from one peer while another is down.",
         replace_with(PeerClocks, "add_missed_time", do_nothing),
         mode="leaderless",
+    ),
+    Rule(
+        "new-processes-show-no-pause",
+        "The monotonic clock of a peer is not compared with that of its earlier process.",
+        wrap_with(PeerClocks, "add_missed_time", _ignore_restarts),
     ),
     Rule(
         "outdated-time-sets-no-expiry",

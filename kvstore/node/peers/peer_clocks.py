@@ -40,6 +40,15 @@ class _LateClock(NamedTuple):
     offset: int
 
 
+class _LastHeartbeat(NamedTuple):
+    """What the next heartbeat of a peer is compared with."""
+
+    boot: int
+    booted_at: int
+    """The peer's wall clock minus its monotonic clock. This changes when its wall clock is set."""
+    arrived_at: Millis
+
+
 class PeerClocks:
     """The offsets of the peers' clocks, and the correction of this node's."""
 
@@ -61,8 +70,8 @@ class PeerClocks:
         """The offsets at the last `choose_reference`. Heartbeats that have waited raise an offset in small steps."""
         self._jumped_at = -inf
         """When an offset has last jumped."""
-        self._booted_at: dict[NodeId, int] = {}
-        """The wall clock of each peer minus its monotonic clock. This changes when its wall clock is set."""
+        self._peer_jumped_at: dict[NodeId, Millis] = {}
+        self._last_heartbeats: dict[NodeId, _LastHeartbeat] = {}
         self._late: dict[NodeId, _LateClock] = {}
         self._majority = 1
         self._reference = inf
@@ -86,15 +95,19 @@ class PeerClocks:
         link that has become quicker looks the same. So no offset is raised beyond the time that this peer uses.
         """
         booted_at = heartbeat.wall - heartbeat.monotonic
-        set_forward_ms = max(0, booted_at - self._booted_at.get(peer, booted_at))
-        self._booted_at[peer] = booted_at
+        last = self._last_heartbeats.get(peer)
+        self._last_heartbeats[peer] = _LastHeartbeat(heartbeat.boot, booted_at, now)
+        if last is None or last.boot != heartbeat.boot:
+            return  # a new process may run on another machine, whose monotonic clock has any value
 
         offset = heartbeat.wall - now
-        missed_ms = offset - self._offsets.get(peer, offset) - set_forward_ms
+        set_forward_ms = max(0, booted_at - last.booted_at)
+        missed_ms = offset - self._offsets[peer] - set_forward_ms
         if missed_ms > 0:
             in_use = offset - heartbeat.correction_ms
             for other, known in self._offsets.items():
-                if other != peer and known < in_use:
+                has_shown_pause = self._peer_jumped_at.get(other, -inf) > last.arrived_at - DELAY_MS_MAX
+                if other != peer and known < in_use and not has_shown_pause:
                     self._offsets[other] = min(known + missed_ms, in_use)
 
     def on_heartbeat(self, peer: NodeId, wall: Millis, now: Millis) -> bool:
@@ -116,7 +129,7 @@ class PeerClocks:
         self._late.pop(peer, None)
         has_jumped = abs(offset - self._chosen_from.get(peer, known)) > JUMP_MS_MIN
         if has_jumped:
-            self._jumped_at = now
+            self._jumped_at = self._peer_jumped_at[peer] = now
         return is_first or has_jumped or not self._can_check
 
     def choose_reference(self, peers: Collection[NodeId], up: Collection[NodeId]) -> None:

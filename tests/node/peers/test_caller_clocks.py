@@ -76,6 +76,38 @@ def test_the_only_running_peer_shows_no_pause_by_a_jump_of_its_wall_clock(jump_s
         assert left.total_seconds() == pytest.approx(60, abs=1)
 
 
+@pytest.mark.detects("new-processes-show-no-pause")
+def test_a_peer_that_moves_to_a_machine_with_a_wrong_clock_and_a_longer_uptime_ends_no_value():
+    with SimCluster(3, partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        db.put("session", b"ada", ttl=600)
+        cluster.kill("n2")
+        cluster.shift_clock("n2", 3_600)
+        cluster._cluster.machines["n2"].clock._base += 86_400 * 10**6
+        cluster.start("n2")
+
+        cluster.sleep(2)
+        assert db.get("session") == b"ada"
+
+
+@pytest.mark.parametrize("fast", ["n2", "n3"])
+def test_a_pause_that_two_peers_show_counts_once(fast):
+    with SimCluster(3, mode="leaderless", partitions=1) as cluster:
+        cluster.shift_clock(fast, 8)
+        cluster.sleep(2)
+        cluster.inject(Suspend("n1", stops_clocks=True))
+        cluster.partition(["n1"], ["n2", "n3"])
+        cluster.sleep(PAUSE_S)
+        cluster.heal()
+        cluster.resume("n1")
+        cluster.sleep(2)
+
+        db = cluster.client(near="n1")
+        db.put("code", b"4711", ttl=60)
+        left = db.read("code").expires - cluster.utcnow()
+        assert left.total_seconds() == pytest.approx(60, abs=1)
+
+
 @pytest.mark.detects("waiting-heartbeats-correct-the-time", "writes-wait-for-new-heartbeats")
 @pytest.mark.parametrize("has_clock", [True, False])
 def test_a_write_right_after_a_pause_wins_against_one_during_it(has_clock, monkeypatch):
