@@ -53,6 +53,10 @@ class OperationCopy:
         self._actor = 0
         self._start = b""
 
+    def skip(self) -> None:
+        """Copy no further operations."""
+        self.bound, self.is_complete = 0, True
+
     def request(self, number: int) -> FetchOperations:
         """Return the request for the bound, or for the next page."""
         return FetchOperations(number, self.bound or 0, self._start)

@@ -24,6 +24,8 @@ class _Copy(msgspec.Struct):
     page_factor: int = 1
     has_records: bool = False
     operations: OperationCopy = msgspec.field(default_factory=OperationCopy)
+    is_repeated: bool = False
+    """Whether a restart of the source has made the copy begin again."""
 
     @property
     def needs_records(self) -> bool:
@@ -75,6 +77,8 @@ class ReplicaRebuild:
         copy = self._copies[peer]
         copy.fetch_id = copy.fetch_id or state.next_number()
         copy.sent_at = now.monotonic
+        if not state.rebuilds_operations:
+            copy.operations.skip()
         if copy.needs_records:
             limits = state.settings.page_limits(copy.page_factor)
             # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
@@ -111,10 +115,15 @@ class ReplicaRebuild:
     ) -> None:
         """Handle the bound, or remember the next page of operations."""
         copy = self._copies.get(peer)
-        if copy is not None and reply.id == copy.fetch_id:
-            if not copy.operations.on_fetched(state, reply):
+        if copy is None or reply.id != copy.fetch_id:
+            return
+        if not copy.operations.on_fetched(state, reply):
+            if copy.is_repeated:  # the source may restart during every copy of its records
+                copy.operations.skip()
+            else:
                 copy.begin_again()
-            self._continue(state, now, peer, out)
+                copy.is_repeated = True
+        self._continue(state, now, peer, out)
 
     def _continue(self, state: ReplicaState, now: Instant, peer: NodeId, out: Effects) -> None:
         """Go on after the response of a complete source."""

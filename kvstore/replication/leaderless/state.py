@@ -104,6 +104,8 @@ class ReplicaState:
         """Bytes that the latest catch-up has received since the start."""
         self.compared_source: tuple[NodeId, Index] | None = None
         """A new replica's source, and the log entry after which their comparison began (`catch_up.py`)."""
+        self.rebuilds_operations = True
+        """Whether a rebuild copies operations, too (`format_levels.REBUILT_OPERATIONS`)."""
 
         self._rng = rng
         self._number = rng.getrandbits(60)

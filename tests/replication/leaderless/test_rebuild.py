@@ -20,9 +20,9 @@ def write_to(cluster: LeaderlessCluster, names: tuple[NodeId, ...], key: bytes) 
 
 
 def deliver_until(cluster: LeaderlessCluster, is_last) -> None:
-    """Let n3 continue its rebuild until such a message is delivered."""
+    """Let n3 continue its rebuild until such a message is delivered, or to its end."""
     has_arrived = False
-    while not has_arrived:
+    while not has_arrived and cluster.replicas[N3].state.is_recovering:
         if cluster.in_flight:
             has_arrived = is_last(*cluster.in_flight[0])
             cluster.deliver()
@@ -91,3 +91,21 @@ def test_a_rebuild_remembers_no_write_whose_record_it_has_not_got() -> None:
 
     assert not cluster.replicas[N1].state.is_recovering
     assert not cluster.tables[N1].operations
+
+
+def test_a_rebuild_ends_although_its_source_restarts_during_every_copy() -> None:
+    cluster = LeaderlessCluster(3, batch_records_max=1)
+    for key in KEYS:
+        write_to(cluster, (N1, N2), key)
+    cluster.wipe(N3)
+    cluster.start(N3, recovering=True)
+
+    def is_first_page(sender, _, message) -> bool:
+        return sender == N2 and isinstance(message, PageFetched) and KEYS[0] in dict(message.records)
+
+    for _ in range(3):
+        deliver_until(cluster, is_first_page)
+        cluster.crash(N2)
+        cluster.start(N2)
+
+    assert not cluster.replicas[N3].state.is_recovering and sorted(cluster.tables[N3].rows) == KEYS
