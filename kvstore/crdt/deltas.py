@@ -93,6 +93,24 @@ def in_empty_places(added: Fields, fields: Fields) -> Fields:
     return {kind: store for kind, store in found.items() if store}
 
 
+def in_same_places(added: Fields, fields: Fields) -> Fields:
+    """Return the content of `fields` at the set elements and fields of `added`. The result may have empty stores.
+
+    >>> in_same_places({2: {"tea": {(7, 1): True}}}, {2: {"milk": {(8, 1): True}, "tea": {(8, 2): True}}})
+    {2: {'tea': {(8, 2): True}}}
+    """
+    found: Fields = {}
+    for kind, store in added.items():
+        there = fields.get(kind, EMPTY_STORE)
+        if kind == Type.MAP:
+            found[kind] = {name: in_same_places(each, there.get(name, EMPTY_STORE)) for name, each in store.items()}
+        elif kind == Type.SET:
+            found[kind] = {element: there[element] for element in store if element in there}
+        elif kind not in METADATA_TYPES:
+            found[kind] = there
+    return found
+
+
 # ── dots ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 

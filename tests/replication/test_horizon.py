@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.clocks.hybrid_clock import COUNTER_BITS
 from kvstore.errors import StorageFull
-from kvstore.faults import FullDisk
+from kvstore.faults import ClientWeather, FullDisk, NetworkFaults
 from kvstore.node.causal import causal_partition, operations
 from kvstore.node.storage import client_table
 from kvstore.replication.leaderless.anti_entropy import horizon
@@ -192,9 +192,7 @@ def test_a_removed_element_stays_away_if_the_returning_node_updates_its_set(is_c
         db.set("admins").remove("carl")
 
         if is_cut_off:
-            cluster.partition(["n1"])
-            cluster.start("n1", wait=False)
-            cluster.sleep(3)
+            start_cut_off(cluster, "n1")
         else:
             cluster.start("n1")
         for name in ("eve", "fay"):
@@ -211,9 +209,7 @@ def test_a_removed_element_stays_away_if_another_replica_of_the_minority_updates
         retry_beside_n1(cluster, lambda db, name: db.set("admins").add(name), reached=["n2"], fillers=0)
         cluster.client(near="n3").set("admins").remove("carl")
 
-        cluster.partition(["n2"])
-        cluster.start("n2", wait=False)
-        cluster.sleep(3)
+        start_cut_off(cluster, "n2")
         cluster.client(near="n2", write=1).set("admins").add("eve")
         cluster.heal()
         cluster.sleep(5)
@@ -237,6 +233,79 @@ def test_removed_elements_stay_away_if_the_failed_node_had_stored_several_update
         cluster.settle()
 
         assert db.set("admins").value() == {"ada", "dan"}
+
+
+async def remove_slowly(cluster, removal, meanwhile):
+    """Let n2 serve the read of a removal, and its write three seconds later. The network heals in between."""
+    db = cluster.async_client(near="n2", timeout=60)
+    await db.get("other")
+
+    cluster.inject(ClientWeather(NetworkFaults(delay_us_min=10_000, delay_us_max=10_000)))
+    call = asyncio.ensure_future(removal(db))
+    await asyncio.sleep(0.018)  # the answer to the read is on its way
+    cluster.inject(ClientWeather(NetworkFaults(delay_us_min=3_000_000, delay_us_max=3_000_000)))
+    await asyncio.sleep(0.01)  # and now the write
+
+    cluster.heal()
+    await meanwhile()
+    assert await call
+
+
+def start_cut_off(cluster, node):
+    cluster.partition([node])
+    cluster.start(node, wait=False)
+    cluster.sleep(3)
+
+
+@pytest.mark.detects("removals-cover-late-twins")
+@BOTH_MODES
+@pytest.mark.parametrize(
+    ("removal", "left"),
+    [
+        (lambda db: db.map("team")["admins"].remove("carl"), {"admins": {"ada", "ada's dog", "carl's dog", "eve"}}),
+        (lambda db: db.map("team").remove("admins"), {"admins": {"eve"}}),
+        (lambda db: db.delete("team"), {"admins": {"eve"}}),
+    ],
+    ids=["element", "field", "key"],
+)
+def test_a_removal_covers_an_attempt_that_arrives_between_its_read_and_its_write(mode, removal, left):
+    async def add_at_n1():
+        await asyncio.sleep(0.5)
+        await cluster.async_client(near="n1").map("team")["admins"].add("eve")
+
+    with cluster_of(mode, conflicts="crdt") as cluster:
+        retry_beside_n1(cluster, lambda db, name: db.map("team")["admins"].add(name, f"{name}'s dog"), fillers=0)
+        start_cut_off(cluster, "n1")
+
+        cluster.run(remove_slowly(cluster, removal, add_at_n1))
+        cluster.settle()
+
+        assert [cluster.client(near=node).map("team").value() for node in cluster.nodes] == [left] * 3
+
+
+@BOTH_MODES
+def test_an_add_wins_if_both_attempts_arrive_between_the_read_and_the_write_of_a_removal(mode):
+    async def add_twice():
+        admins = cluster.async_client(near="n1").set("admins")
+        await admins.value()
+        cluster.partition(["n1"])
+        attempt = asyncio.ensure_future(admins.add("carl"))
+        await asyncio.sleep(0.02)
+        cluster.kill("n1")
+        cluster.heal()
+        await attempt
+        cluster.start("n1", wait=False)
+        await asyncio.sleep(1)
+        await cluster.async_client(near="n1").set("admins").add("eve")
+
+    with cluster_of(mode, conflicts="crdt") as cluster:
+        cluster.client().set("admins").add("carl")
+        cluster.settle()
+
+        cluster.run(remove_slowly(cluster, lambda db: db.set("admins").remove("carl"), add_twice))
+        cluster.settle()
+
+        assert cluster.client().set("admins").value() == {"carl", "eve"}
 
 
 def test_a_restore_leaves_out_the_names_of_updates_because_the_format_level_may_be_lower(tmp_path):

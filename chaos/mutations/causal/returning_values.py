@@ -13,6 +13,8 @@ from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.causal.operations import RecentOperations
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.replication import write_rules
+from kvstore.replication.crdt import twins
+from kvstore.replication.crdt.twins import Twins
 from kvstore.replication.leaderless import operation_copy as leaderless_copy
 from kvstore.replication.leaderless import record_store
 from kvstore.replication.leaderless import replica as leaderless_replica
@@ -282,6 +284,18 @@ RULES = (
         "states-name-earlier-updates",
         "A leaderless replica recognises the second attempt of an update within the state of a later one.",
         replace_with(record_store, "named_updates", _find_none),
+        mode="leaderless",
+    ),
+    Rule(
+        "removals-cover-late-twins",
+        "A removal that has seen one attempt of an update removes the other, if that has arrived since its read.",
+        replace_with(Twins, "note", do_nothing),
+        mode="leaderless",
+    ),
+    Rule(
+        "removals-spare-twins-of-unseen-updates",
+        "A removal leaves both attempts of an update that it has not seen.",
+        replace_with(twins, "descends", return_true),
         mode="leaderless",
     ),
     Rule(

@@ -8,6 +8,7 @@ concurrent, so a value has metadata beside its content:
     expiry.py           when each update expires
     expiry_writes.py    how a write changes that
     older_expiry.py     both in the forms of format levels 5 and 6
+    twins.py            lets a removal cover both attempts of a retried update
     imports.py          adds an exported value to the present one, or refuses it
 
 `exports.py` ties an exported value to its key.

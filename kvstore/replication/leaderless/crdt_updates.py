@@ -11,7 +11,7 @@ attempt may arrive within the state of a later update, which then names it (`ear
 A put carries a whole CRDT, which is merged into the present one.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from kvstore.clocks.causality import Context, Versions, includes, joined, vector_part
@@ -19,6 +19,7 @@ from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis
 from kvstore.crdt import deltas
 from kvstore.crdt.data_types import Dot
+from kvstore.crdt.maps import Fields
 from kvstore.crdt.state import (
     EMPTY_EXPIRES,
     Refusal,
@@ -102,14 +103,12 @@ def replacement_for(
     return ReplacementValue(value.data, everything, expires, has_elements=Type.SET in fields or Type.MAP in fields)
 
 
-def without_returned(known: Versions, both: Versions, twins: Collection[Dot], dot: Dot) -> State | None:
-    """Return the state of `both` without what these second attempts have added to places that are empty in `known`.
+def without_returned(whole: State, added: Fields, before: Fields, dot: Dot) -> State | None:
+    """Return a merged state without what second attempts have added to places that were empty before the merge.
 
-    It is that of a write with the dot `dot`. Return None if there is nothing to remove. Raise Corruption.
+    It is that of a write with the dot `dot`. Return None if there is nothing to remove.
     """
-    whole = merge_states(both)
-    added = deltas.filtered(whole.fields, twins.__contains__)
-    returned = deltas.in_empty_places(added, merge_states(known).fields)
+    returned = deltas.in_empty_places(added, before)
     return State(joined(whole.seen, dict([dot])), deltas.without(whole.fields, returned)) if returned else None
 
 

@@ -24,11 +24,13 @@ from kvstore.clocks.hybrid_clock import HybridClock, Timestamp
 from kvstore.clocks.vector_clocks import TRANSACTION_ACTOR, draw_node_actor
 from kvstore.core.errors import Corruption, QuorumUnreachable
 from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
-from kvstore.crdt.state import EMPTY_EXPIRES
+from kvstore.crdt import deltas
+from kvstore.crdt.state import EMPTY_EXPIRES, merge_states
 from kvstore.crdt.state import encode as encode_state
 from kvstore.data_model.log_entries import Entry, LogPosition
 from kvstore.replication.attempts import remembered_timestamp
 from kvstore.replication.crdt.causal_records import stored_expiry
+from kvstore.replication.crdt.twins import Twins
 from kvstore.replication.dropped_values import keep_newest
 from kvstore.replication.expired_values import ExpiredValues
 from kvstore.replication.leaderless.configuration import (
@@ -111,6 +113,7 @@ class ReplicaState:
         self._number = rng.getrandbits(60)
         self.step_log = StepLog()
         self.earlier_updates = EarlierUpdates()
+        self.twins = Twins()
         self.row_repair = RowRepair()
         self.sibling_counter = SiblingCounter()
         self.gc_epochs = GcEpochs(*table.gc_rounds, needs_floor=self.is_recovering)
@@ -299,10 +302,10 @@ class ReplicaState:
         if self.row_repair.was_damaged(key):
             return merged(theirs, known)
         if self.settings.merges:
-            return self._with_correction(known, merged(theirs, known), new_writes)
+            return self._with_correction(key, known, merged(theirs, known), new_writes)
         return merge_versions(self.table, known, theirs, new_writes)
 
-    def _with_correction(self, known: Versions, both: Versions, new_writes: list[Sibling]) -> Versions:
+    def _with_correction(self, key: bytes, known: Versions, both: Versions, new_writes: list[Sibling]) -> Versions:
         """Add a sibling to a merged CRDT if second attempts among the new writes bring back removed content.
 
         It replaces no other sibling, so nothing else is lost if this replica does not store the result.
@@ -311,8 +314,13 @@ class ReplicaState:
         if not (twins and known.context) or self.is_recovering or self.is_splitting:
             return both
 
+        dots = {each.dot for each in twins}
+        whole, before = merge_states(both), merge_states(known).fields
+        added = deltas.filtered(whole.fields, dots.__contains__)
+        self.twins.note(key, dots, added, before)
+
         dot = Dot(self.actor, self.counter + 1)
-        left = None if covers(both.context, dot) else without_returned(known, both, {each.dot for each in twins}, dot)
+        left = None if covers(both.context, dot) else without_returned(whole, added, before, dot)
         if left is None:
             return both
 

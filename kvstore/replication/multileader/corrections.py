@@ -54,8 +54,10 @@ class Corrections:
         write = change.sibling
         if settings.policy is CRDT:
             if write.value is not None and self._is_second_attempt(state, write):
-                added = deltas.in_empty_places(deltas.decode(write.value).added, merge_states(known).fields)
-                self.waiting += [(key, added)] if added else []
+                added, before = deltas.decode(write.value).added, merge_states(known).fields
+                state.twins.note(key, [write.dot], added, before)
+                returned = deltas.in_empty_places(added, before)
+                self.waiting += [(key, returned)] if returned else []
         elif settings.policy is not SIBLINGS or change.renewed:
             return
         elif write.client:

@@ -16,6 +16,7 @@ from kvstore.clocks.short_vectors import NO_COMMON_WRITES
 from kvstore.core.errors import Corruption, NotReady, QuorumUnreachable
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.partitioning.keyspaces import ALL_TO_ALL
+from kvstore.replication.crdt.twins import Twins
 from kvstore.replication.multileader.actors import draw_actor
 from kvstore.replication.multileader.change_sets import Change, ChangeSet, RecordTable
 from kvstore.replication.multileader.corrections import Corrections
@@ -100,6 +101,7 @@ class ReplicaState:
         self._rng = rng
         self.step_log = StepLog()
         self.corrections = Corrections()
+        self.twins = Twins()
         self.garbage = Garbage(table, clock, settings.collect_after_ms, partial(due_at, self))
         self.newly_damaged: list[bytes] = []
         """The rows that the present step has found damaged."""

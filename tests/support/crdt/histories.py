@@ -82,7 +82,9 @@ class Leaderless:
 
     def execute(self, known, operation, command, final_until=0):
         request = WriteRequested(0, 0, [command], 1, 0, final_until={command.key: final_until})
-        replica = SimpleNamespace(settings=self.settings, written_peers=["peer"], earlier_updates=EarlierUpdates())
+        replica = SimpleNamespace(
+            settings=self.settings, written_peers=["peer"], earlier_updates=EarlierUpdates(), twins=None
+        )
         return leaderless_writes._resolve(replica, request, *_arguments(known, operation, command)).after
 
     def deliver(self, known, message):
@@ -99,7 +101,7 @@ class Multileader:
         self.settings = MultileaderSettings(policy=SIBLINGS if merger else CRDT, merger=merger)
 
     def execute(self, known, operation, command):
-        replica = SimpleNamespace(settings=self.settings, vector=vector_of(operation.past), links=["peer"])
+        replica = SimpleNamespace(settings=self.settings, vector=vector_of(operation.past), links=["peer"], twins=None)
         write = multileader_writes._resolve(replica, *_arguments(known, operation, command))
         removal = replace(write.sibling, value=None, client=0)
         removals = [Change(command.key, removal, {-actor: counter}) for actor, counter in write.removed]
