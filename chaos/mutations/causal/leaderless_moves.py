@@ -15,7 +15,7 @@ from kvstore.node.metadata import replica_changes
 from kvstore.node.metadata.commands import replicas as replica_state
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.copied_operations import OPERATIONS_PER_PAGE
-from kvstore.replication.leaderless import catch_up, reads, recovery, writes
+from kvstore.replication.leaderless import operation_copy, reads, recovery, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp
 from kvstore.replication.leaderless.configuration import Configuration, ReplicaChangeStep
@@ -140,7 +140,7 @@ RULES = (
     _rule(
         "operations-are-copied",
         "A new replica recognises the retries that its source recognises.",
-        replace_with(catch_up, "remember_runs", do_nothing),
+        replace_with(operation_copy, "remember_new", lambda table, runs: []),
     ),
     _rule(
         "operations-after-records",
