@@ -5,6 +5,7 @@ import pytest
 
 from kvstore.clocks.causality import EMPTY_VERSIONS, Sibling, Versions
 from kvstore.clocks.encoding import encode
+from kvstore.clocks.held_jump import WRITE_WAIT_MS
 from kvstore.core.ids import Instant, Millis, NodeId, PartitionId
 from kvstore.node.step.effects import Event, FrameArrived
 from kvstore.node.step.requests import (
@@ -115,7 +116,8 @@ class CartsWithFastClock(Carts):
 @pytest.mark.parametrize("conflicts", ("siblings", "lww"))
 def test_a_node_whose_clock_is_ahead_of_the_only_known_one_takes_no_writes(conflicts: str) -> None:
     carts = CartsWithFastClock(conflicts=conflicts)
-    carts.nodes[N1].liveness.clocks._offsets.pop(N3, None)
+    clocks = carts.nodes[N1].liveness.clocks
+    del clocks._offsets[N3], clocks._last_heartbeats[N3]
     carts.cut, carts.ahead_ms = {N3}, 60_000
     carts.run(500)
     refused = carts.try_to_write(N1, b"k", b"v")
@@ -133,7 +135,7 @@ def test_an_isolated_node_with_a_wrong_clock_is_not_the_last_writer_for_ever() -
     """
     carts = CartsWithFastClock(conflicts="lww", exchange_ms=500)
     carts.cut, carts.ahead_ms = {N1}, 86_400_000
-    carts.run(3_000)
+    carts.run(3_000 + WRITE_WAIT_MS)  # its peers count as down, and then a write without a time still has to wait
     assert isinstance(carts.try_to_write(N1, b"k", b"tomorrow", write_quorum=1), Written)
     carts.cut = set()
     carts.run(3_000)
