@@ -788,14 +788,16 @@ class GcFloorReply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., round: _Optional[int] = ...) -> None: ...
 
 class FetchOperations(_message.Message):
-    __slots__ = ("id", "bound", "start")
+    __slots__ = ("id", "bound", "start", "page_factor")
     ID_FIELD_NUMBER: _ClassVar[int]
     BOUND_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
+    PAGE_FACTOR_FIELD_NUMBER: _ClassVar[int]
     id: int
     bound: int
     start: bytes
-    def __init__(self, id: _Optional[int] = ..., bound: _Optional[int] = ..., start: _Optional[bytes] = ...) -> None: ...
+    page_factor: int
+    def __init__(self, id: _Optional[int] = ..., bound: _Optional[int] = ..., start: _Optional[bytes] = ..., page_factor: _Optional[int] = ...) -> None: ...
 
 class OperationsFetched(_message.Message):
     __slots__ = ("id", "runs", "upto", "stamp", "actor")

@@ -122,7 +122,7 @@ class CatchUp:
 
     def _request(self, state: ReplicaState) -> Message:
         if self.phase is not Phase.RECORDS:
-            return self._operations.request(self._fetch_id)
+            return self._operations.request(self._fetch_id, self._page_factor)
         settings = state.settings
         # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
         return FetchPage(self._fetch_id, self.cursor, b"", *settings.page_limits(self._page_factor), True)

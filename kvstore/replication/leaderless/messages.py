@@ -127,6 +127,8 @@ class FetchOperations(msgspec.Struct, frozen=True, gc=False):
     id: int
     bound: int
     start: bytes
+    page_factor: int = 0
+    """The answer may be as large as this many usual pages (`transit.next_page_factor`); 0 counts as 1."""
 
 
 class OperationsFetched(msgspec.Struct, frozen=True, gc=False):

@@ -39,7 +39,8 @@ def on_fetch_operations(state: ReplicaState, sender: NodeId, request: FetchOpera
         # A rebuild does not get the records of damaged rows, so their operations would count as replaced.
         bound = 0 if state.row_repair and sender in state.replicas else table.draw_bound()
     elif bound <= table.timestamp:  # otherwise the bound is from before a restart, and the actor shows that
-        page = table.operation_runs(request.start, bound, OPERATIONS_PER_PAGE)
+        limit = OPERATIONS_PER_PAGE * max(1, request.page_factor)
+        page = table.operation_runs(request.start, bound, limit)
     out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, bound, state.log_id)))
 
 
@@ -57,9 +58,9 @@ class OperationCopy:
         """Copy no further operations."""
         self.bound, self.is_complete = 0, True
 
-    def request(self, number: int) -> FetchOperations:
+    def request(self, number: int, page_factor: int) -> FetchOperations:
         """Return the request for the bound, or for the next page."""
-        return FetchOperations(number, self.bound or 0, self._start)
+        return FetchOperations(number, self.bound or 0, self._start, page_factor)
 
     def on_fetched(self, state: ReplicaState, reply: OperationsFetched) -> bool:
         """Take the bound, or remember and log a page. Return False if all three steps have to be repeated."""

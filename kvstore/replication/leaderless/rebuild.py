@@ -84,7 +84,7 @@ class ReplicaRebuild:
             # With `is_repair`, the source skips a damaged row instead of leaving the request unanswered.
             out.send.append((peer, FetchPage(copy.fetch_id, copy.cursor, b"", *limits, True)))
         else:  # a source that is being rebuilt answers only the request for a page, here an empty one
-            out.send.append((peer, copy.operations.request(copy.fetch_id)))
+            out.send.append((peer, copy.operations.request(copy.fetch_id, copy.page_factor)))
             out.send.append((peer, FetchPage(copy.fetch_id, b"", b"\0", 1, 1, True)))
 
     def awaits(self, reply: PageFetched) -> bool:
